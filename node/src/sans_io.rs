@@ -7,7 +7,9 @@ pub use crate::hosts::welcome::MessageIntervals;
 pub use crate::leader::judge::{RenewalDecision, RenewalReply, decide_renewal};
 pub use crate::leader::lease::{HostView, LeaseState, Leases, Moment, Renewal, RenewalAnswer};
 pub use crate::leader::membership::{MembershipChange, MembershipInputs};
-pub use crate::leader::planning_input::{ClusterClock, FORGOTTEN_HOSTS_WAIT, QueuePlan, plan_queue};
+pub use crate::leader::planning_input::{
+    ClusterClock, FORGOTTEN_HOSTS_WAIT, QueuePlan, plan_queue, remaining_host_wait,
+};
 pub use crate::leader::speculative::predict_placements;
 pub use crate::leader::trimming::TrimSchedule;
 pub use crate::link::hello::{

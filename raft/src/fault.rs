@@ -10,7 +10,7 @@ use crate::db::{ROWS, column_family, to_io_error};
 use crate::error::OpenError;
 use crate::layout::Layout;
 use crate::record::{decode_row, encode_row};
-use crate::state::db::{StateDb, put_digest};
+use crate::state::db::{StateDb, put_digest, row_key};
 use crate::state::store::active_database_path;
 
 /// What [`alter_project_paths`] does with the digest, which is stored in the same database as the rows.
@@ -53,6 +53,26 @@ pub fn alter_project_paths(
     Ok(AlteredProjects {
         projects: append_suffix_to_paths(&state_db, digest_handling).map_err(OpenError::io(&path))?,
     })
+}
+
+/// Adds rows to a stopped node's state database, and makes its digest fit.
+///
+/// # Errors
+/// As for [`alter_project_paths`].
+pub fn add_rows(data_dir: &Path, rows: &[model::Row]) -> Result<(), OpenError> {
+    let path = active_database_path(&Layout::new(data_dir))?;
+    let create_if_missing = false;
+    let state_db = StateDb::open(&path, create_if_missing)?;
+    let write = || {
+        let db = state_db.db()?;
+        for row in rows {
+            db.put_cf(column_family(db, ROWS)?, row_key(&row.key()), encode_row(row)).map_err(to_io_error)?;
+        }
+        let mut batch = WriteBatch::default();
+        put_digest(db, &mut batch, &state_db.load()?.digest())?;
+        db.write(batch).and_then(|()| db.flush_wal(true)).map_err(to_io_error)
+    };
+    write().map_err(OpenError::io(&path))
 }
 
 /// Appends [`PATH_SUFFIX`] to the path of every project, and returns the names of the projects.

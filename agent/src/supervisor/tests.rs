@@ -55,7 +55,7 @@ fn an_end_is_reported_until_acknowledged_and_only_then_reaped() {
     assert!(matches!(world.dirs[&key], Dir::Ended { acknowledged: true, .. }));
 }
 
-/// The cluster needs this report even for a runner that an operator has ended by force (finding 5 in chaos/sim/FINDINGS.md).
+/// The cluster needs this report even for a runner that an operator has ended by force (rule P15).
 #[test]
 fn p8_the_end_of_a_runner_that_is_no_longer_wanted_is_still_reported() {
     let mut world = connected();

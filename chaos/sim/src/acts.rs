@@ -6,6 +6,7 @@ use stratavore_model::command::{
     CordonHost, DeclareHostDead, DeclareRunnerDead, DrainHost, Finalize, Joiner, Kill, Launch, RedeemToken,
     RemoveHost, RemoveNode, Restart, Selector, SetMaintenance, SetQuota,
 };
+use stratavore_model::pool::PoolRecord;
 use stratavore_model::{
     Command, Epoch, HostId, HostRecord, HostState, NEWEST_CLUSTER_VERSION, OnDisconnect, RestartPolicy, Role,
     RunnerId, RunnerRecord, RunnerSpec, State, VERSION_6,
@@ -79,7 +80,7 @@ pub(super) struct Act {
 }
 
 /// Picks one of `items` using a random number; `None` if there are none.
-fn drawn<T>(items: Vec<T>, random: u64) -> Option<T> {
+pub(super) fn drawn<T>(items: Vec<T>, random: u64) -> Option<T> {
     let index = usize::try_from(random % items.len().max(1) as u64).unwrap_or(0);
     items.into_iter().nth(index)
 }
@@ -148,7 +149,8 @@ impl World {
 
     pub(super) fn launch(&self, whom: u64, how: u64) -> Option<Command> {
         let (name, _) = PROJECTS[usize::try_from(whom % 2).unwrap_or(0)];
-        let stop = !how.is_multiple_of(3);
+        // The wait after a restore never ends by itself in a cluster with `keep` runners.
+        let stop = !how.is_multiple_of(3) || self.silent_restore().is_some();
         let restart = match (stop, how >> 8 & 7) {
             (true, 0) => RestartPolicy::OnFailure,
             (true, 1) => RestartPolicy::Always,
@@ -163,7 +165,9 @@ impl World {
         // One launch in eight asks for a particular host by name.
         let named = drawn_host(&self.log.mirror, how >> 40, |_| true).filter(|_| how >> 32 & 7 == 0);
         let host = named.and_then(|host| self.log.mirror.host(host)).map(|host| host.name.to_string());
+        let pool = self.log.mirror.pools().next().filter(|_| host.is_none() && how >> 36 & 1 == 0);
         let spec = RunnerSpec {
+            labels: pool.map(PoolRecord::host_labels).unwrap_or_default(),
             host: host.unwrap_or_default(),
             on_disconnect: if stop { OnDisconnect::Stop } else { OnDisconnect::Keep },
             restart,
@@ -263,8 +267,9 @@ impl World {
             .collect();
         for (host, cordoned) in hosts {
             let working = self.machines.iter().any(|machine| machine.host == host && !machine.retired);
+            let is_left_to_pool = self.is_left_to_pool(host);
             let host = host.to_string();
-            if !working {
+            if !working && !is_left_to_pool {
                 self.ask_until_done(Command::RemoveHost(RemoveHost { host, force: true }));
             } else if cordoned {
                 self.ask_until_done(Command::CordonHost(CordonHost { host, cordoned: false }));

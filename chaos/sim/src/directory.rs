@@ -1,6 +1,6 @@
 //! Faults that make an agent's data directory stale: it is restored from a backup, or copied with the whole
-//! machine. A runner that neither the cluster nor the directory knows of can be started twice, so both faults
-//! happen only when no start is in flight.
+//! machine. A runner that neither the cluster nor the directory knows of can be started twice, so a directory is
+//! put back only when no start is in flight. Below cluster version 8, the same goes for copies.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;
@@ -95,10 +95,10 @@ impl World {
         let host = &self.machines[machine];
         let start_pending = host.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
         let state = &self.log.mirror;
-        let safe_to_copy = !start_pending
-            && !self.has_unreported_start(machine)
-            && state.is_version_at_least(VERSION_6)
-            && state.registered_host_count() > 1;
+        let is_quiet =
+            !start_pending && !self.has_unreported_start(machine) && state.registered_host_count() > 1;
+        let safe_to_copy =
+            state.is_version_at_least(if is_quiet { VERSION_6 } else { stratavore_model::VERSION_8 });
         if safe_to_copy && host.powered && !host.retired && !host.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {
@@ -110,11 +110,7 @@ impl World {
     pub(super) fn scrap_copies(&mut self, machine: usize) {
         for copy in 0..self.machines.len() {
             if self.machines[copy].copy_of == Some(machine) && !self.machines[copy].scrapped {
-                self.machines[copy].scrapped = true;
-                self.machines[copy].retired = true;
-                self.power_off(copy, SECOND);
-                let name = self.machines[copy].name.clone();
-                self.note(|| format!("{name} is switched off for good"));
+                self.scrap(copy);
             }
         }
     }

@@ -78,7 +78,7 @@ kinds! {
     LostAnswer = "lost-answer", 100;
     /// Processes that no signal can kill (uninterruptible sleep).
     Stuck = "stuck", 40;
-    /// A copy of a host's disk boots as a second machine. Only on request: see finding 3 in FINDINGS.md.
+    /// A copy of a host's disk boots as a second machine. It stays, so this happens only on request.
     Clone = "clone", 0;
     /// The cluster is restored from a backup.
     Restore = "restore", 25;
@@ -104,6 +104,10 @@ kinds! {
     DoneUnheard = "done-unheard", 30;
     /// A person pauses a runner.
     PauseRunner = "pause-runner", 100;
+    /// An admin adds a pool, whose provider is slow and unreliable, and takes machines away.
+    Pool = "pool", 70;
+    /// After the other faults, the cluster is restored while a host is cut off for longer than the cluster waits for it.
+    SilentRestore = "silent-restore", 15;
 }
 
 impl FaultKind {
@@ -111,7 +115,13 @@ impl FaultKind {
     pub(super) const fn happens_once(self) -> bool {
         matches!(
             self,
-            Self::Clone | Self::Restore | Self::MonthsOff | Self::Copy | Self::SecondCluster | Self::Crowd
+            Self::Clone
+                | Self::Restore
+                | Self::MonthsOff
+                | Self::Copy
+                | Self::SecondCluster
+                | Self::Crowd
+                | Self::SilentRestore
         )
     }
 
@@ -216,13 +226,14 @@ impl World {
             FaultKind::ClockRate if on => self.change_rate(node, fault.other),
             FaultKind::Election if on => self.depose(fault.other),
             FaultKind::Clone if on => self.clone_machine(machine, 3 * fault.lasts),
-            FaultKind::Restore if on => self.restore_backup(fault.other),
+            FaultKind::Restore if on => self.restore(self.backup(fault.other)),
             FaultKind::Upgrade if on => self.upgrade_node(fault.other),
             FaultKind::BootLoop if on => self.boot_again(machine, self.boots_until(fault.other)),
             FaultKind::Shutdown if on => self.shut_down(machine, fault.lasts),
             FaultKind::OldDirectory => self.set_directory_back(machine, fault.other, on),
             FaultKind::Copy => self.copy_machine(machine, on),
             FaultKind::SecondCluster if on => self.start_rival(node, fault.other, fault.lasts),
+            FaultKind::Pool if on => self.add_or_disturb_pool(fault.whom, fault.other),
             FaultKind::Crowd if on => self.prepare_crowd(machine),
             _ => {}
         }
@@ -238,7 +249,7 @@ impl World {
     }
 
     /// Blocks or unblocks the outgoing and incoming messages of `target`, as `out` and `into` select.
-    fn cut_off(&mut self, target: Endpoint, [out, into]: [bool; 2], on: bool) {
+    pub(super) fn cut_off(&mut self, target: Endpoint, [out, into]: [bool; 2], on: bool) {
         for other in self.endpoints() {
             if other != target {
                 if out {

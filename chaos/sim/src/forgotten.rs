@@ -11,6 +11,7 @@ use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
 
 use super::clients::Question;
 use super::clock::{MS, Ns, SECOND};
+use super::invariants::Exemption;
 use super::node::{Done, Failure, node_id};
 use super::world::{SimEvent, World};
 
@@ -103,21 +104,23 @@ impl World {
     pub(super) fn exempt_unreachable(&mut self, runner: RunnerId) {
         for (machine, key) in self.running_epochs(runner) {
             let epoch = Epoch { incarnation: key.epoch().incarnation, index: key.epoch().index };
-            if self.is_unheard(machine) {
-                self.checks.given_up.insert((runner, epoch));
+            if let Some(exemption) = self.why_unheard(machine) {
+                self.checks.unproven_ends.entry((runner, epoch)).or_insert(exemption);
             }
         }
     }
 
-    fn is_unheard(&self, machine: usize) -> bool {
+    pub(super) fn why_unheard(&self, machine: usize) -> Option<Exemption> {
         let waited = Ns::try_from(FORGOTTEN_HOSTS_WAIT.as_nanos()).unwrap_or(Ns::MAX) + SLOWER;
         match self.admission(&self.log.mirror, machine) {
-            Admission::Admitted => false,
+            Admission::Admitted => None,
             // An operator abandoned the host along with its runners.
-            Admission::Removed => true,
+            Admission::Removed => Some(Exemption::RemovedByForce),
+            Admission::Unknown if !self.log.mirror.is_version_at_least(VERSION_6) => {
+                Some(Exemption::OlderVersion)
+            }
             Admission::Unknown => {
-                !self.log.mirror.is_version_at_least(VERSION_6)
-                    || self.now - self.machines[machine].unheard_at <= waited
+                (self.now - self.machines[machine].unheard_at <= waited).then_some(Exemption::UnknownHost)
             }
         }
     }

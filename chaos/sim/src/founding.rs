@@ -163,7 +163,10 @@ impl World {
     pub(super) fn backup(&self, random: u64) -> (u64, State) {
         let committed = self.log.committed();
         let age = BACKUP_AGE.0 + random % (BACKUP_AGE.1 - BACKUP_AGE.0);
-        let index = committed.saturating_sub(age).max(self.checks.founded_at);
+        self.backup_at(committed.saturating_sub(age).max(self.checks.founded_at))
+    }
+
+    pub(super) fn backup_at(&self, index: u64) -> (u64, State) {
         let mut state = State::new();
         let mut changes = Changes::new();
         let replica = Replica { number: 0, wall: Millis(self.wall(0)) };
@@ -178,8 +181,7 @@ impl World {
 
     /// Restarts every node from the same backup, under the next incarnation (rules P1, P30 in
     /// docs/internals/protocol.md).
-    pub(super) fn restore_backup(&mut self, random: u64) {
-        let (index, state) = self.backup(random);
+    pub(super) fn restore(&mut self, (index, state): (u64, State)) {
         self.rival = None;
         self.note(|| format!("the cluster is restored from a backup of index {index}"));
         for node in 0..self.nodes.len() {
@@ -216,6 +218,7 @@ impl World {
         let plan = HostPlan { slots, weak: false, ppm: 0 };
         let requested = if let Joiner::Host { name, .. } = &redeem.joiner { name.as_ref() } else { None };
         let name = requested.map_or_else(|| format!("host-{}", self.machines.len() + 1), ToString::to_string);
-        self.add_machine(host, name, plan, Disk { spki: redeem.spki, ..Disk::default() });
+        let machine = self.add_machine(host, name, plan, Disk { spki: redeem.spki, ..Disk::default() });
+        self.provider_booted(redeem.token, machine);
     }
 }

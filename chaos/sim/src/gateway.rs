@@ -113,6 +113,9 @@ impl World {
         match interpret_hello_reply(&self.nodes[node].state, host, reply) {
             Err(refusal) => self.close_link(link, refusal.into_message().ok()),
             Ok((host_epoch, acknowledged)) => {
+                if self.nodes[node].state.host(host).is_some_and(|host| host.state == HostState::Removed) {
+                    self.reach(super::Situation::RemovedDuringHello);
+                }
                 if let Some(existing) = self.nodes[node].agents.get(&host) {
                     if existing.connection > connection {
                         return self.close_link(link, None);

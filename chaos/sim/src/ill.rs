@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use stratavore_model::might_run_on_clone;
 use stratavore_model::{
     HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6,
     Want,
@@ -82,7 +83,12 @@ impl World {
         // On a machine that stays off, only an operator can confirm that unkillable processes are gone.
         let has_leftovers = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let replaceable = replaceable && !(has_leftovers && self.is_off(host.id));
-        (should_run && replaceable && !host.is_runner_list_missing && self.now > due).then_some(since)
+        (should_run
+            && replaceable
+            && !might_run_on_clone(host, runner)
+            && !host.is_runner_list_missing
+            && self.now > due)
+            .then_some(since)
     }
 
     /// Finds runners that wait although a suitable host has a free slot. This judges as a user would, without
@@ -120,7 +126,9 @@ impl World {
                     .any(|machine| machine.host == host.id && machine.name == runner.spec.host);
                 // A runner that a host listed and the cluster did not know is pinned to that host.
                 let pin_allows = runner.pinned.is_none_or(|pinned| pinned == host.id);
-                (runner.spec.host.is_empty() && pin_allows) || name_matches
+                let has_labels =
+                    runner.spec.labels.iter().all(|(key, value)| host.labels.get(key) == Some(value));
+                (runner.spec.host.is_empty() && pin_allows && has_labels) || name_matches
             };
             if let Some(host) = free.iter().find(suitable) {
                 let what = format!("runner {} waits, and {} has room for it", runner.id, host.name);

@@ -75,9 +75,15 @@ pub(super) struct Lead {
     pub(super) guessing: bool,
     placed_at: Ns,
     pub(super) trims: Trims,
+    pub(super) pools: super::pool::PoolLoop,
 }
 
 impl Lead {
+    /// Whether the first entry of its term is committed.
+    pub(super) const fn has_begun(&self) -> bool {
+        self.leases.is_some()
+    }
+
     /// Converts a reading of the node's clock to the time since the term began.
     pub(super) fn moment(&self, clock_time: Ns) -> Moment {
         moment(clock_time, self.origin)
@@ -103,6 +109,7 @@ impl World {
             guessing: false,
             placed_at: 0,
             trims: Trims::default(),
+            pools: Default::default(),
         });
         self.ask_round(node, term, Ask::Begin);
         self.at_node(node, self.tick_interval(), SimEvent::LeaderTick);
@@ -161,6 +168,7 @@ impl World {
             lead.tick_due = true;
             self.follow_registry(node);
             self.check_table_limits(node);
+            self.pool_turn(node);
             self.at_node(node, pause, SimEvent::LeaderTick);
             self.lead_turn(node);
             let (now, lead) = (self.now, self.nodes[node].lead.as_ref());

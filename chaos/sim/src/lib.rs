@@ -16,6 +16,7 @@
 //! simulation injects on purpose.
 
 mod acts;
+pub mod age;
 mod agent;
 mod aimed;
 mod calendar;
@@ -50,6 +51,7 @@ mod network;
 mod node;
 mod pause;
 mod plan;
+mod pool;
 mod power;
 pub mod pulls;
 mod queue;
@@ -60,6 +62,8 @@ mod rival;
 pub mod sessions;
 mod shim;
 mod shrink;
+mod silent_restore;
+mod situation;
 mod speculative;
 pub mod spending;
 mod stamp;
@@ -76,9 +80,10 @@ mod world;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use faults::FaultKind;
-pub use invariants::Broken;
+pub use invariants::{Broken, Exemption};
 pub use mutant::{CAN_BE_CHOSEN, Mutant};
 pub use shrink::shrink;
+pub use situation::Situation;
 pub use trace::{Trace, TraceError};
 
 use clock::Ns;
@@ -152,6 +157,9 @@ pub struct Outcome {
     pub faults: BTreeMap<&'static str, u64>,
     /// How often each kind of event was committed.
     pub tally: BTreeMap<&'static str, u64>,
+    /// How often a check has let a violation pass, for each known limit.
+    pub exemptions: BTreeMap<Exemption, u64>,
+    pub situations: BTreeSet<Situation>,
     /// The last lines of the event log, if it was asked for.
     pub story: Vec<String>,
 }
@@ -171,6 +179,7 @@ pub fn play(case: &Case, keep_log: bool) -> Outcome {
     let heals_at = plan.heals_at;
     let mut world = World::new(plan, keep_log);
     world.play(heals_at);
+    world.play_silent_restore();
     if !world.is_over() {
         world.play_healing();
     }
@@ -183,6 +192,8 @@ pub fn play(case: &Case, keep_log: bool) -> Outcome {
         starts: world.checks.starts(),
         tally: world.checks.tally.clone(),
         story: world.story.lines(),
+        exemptions: world.checks.exemptions,
+        situations: world.checks.situations,
         broken: world.checks.broken,
     }
 }

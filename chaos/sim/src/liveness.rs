@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6, Want,
+    HostId, HostRecord, HostState, Millis, RunnerRecord, RunnerState, VERSION_6, Want, might_run_on_clone,
 };
 use stratavore_node::sans_io::{ClusterClock, FORGOTTEN_HOSTS_WAIT, plan_queue};
 
@@ -63,6 +63,7 @@ impl World {
         self.check_convergence();
         if !self.is_over() {
             self.check_promises();
+            self.count_forgotten_machines();
         }
     }
 
@@ -173,16 +174,17 @@ impl World {
         self.find_waiting(&working, &mut found);
         self.find_orphans(&mut found);
         self.find_placeable(&mut found);
+        self.find_pool_discrepancies(&mut found);
         found
     }
 
     fn runner_discrepancy(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
         let host = runner.host.filter(|host| working.contains(host))?;
-        let HostRecord { name, cloned, .. } = self.log.mirror.host(host)?;
+        let record @ HostRecord { name, .. } = self.log.mirror.host(host)?;
         // The runner may be running on the other machine, until a person declares that there is none (rule
         // P8). Cluster version 5 does not mark the earlier boot.
         let is_of_earlier_boot = runner.run_details.boot.is_some() || runner.reason == "host_rebooted";
-        if *cloned && runner.on_disconnect == OnDisconnect::Keep && is_of_earlier_boot {
+        if might_run_on_clone(record, runner) && is_of_earlier_boot {
             return None;
         }
         if !runner.is_live() {

@@ -74,7 +74,7 @@ pub(super) struct Machine {
     pub(super) cloned: bool,
     /// The original machine, if this is a clone that will be switched off later.
     pub(super) copy_of: Option<usize>,
-    /// Whether this is a clone that has been switched off permanently.
+    /// Whether it has been switched off permanently.
     pub(super) scrapped: bool,
     pub(super) power: Power,
     /// After a restore, the last time at which its agent could not reach any serving node.
@@ -194,6 +194,15 @@ impl World {
         }
         let (boot, after) = (self.machines[machine].boot, self.down_for(lasts));
         self.at(now + after, SimEvent::PowerOn { machine, boot });
+    }
+
+    /// Switches the machine off for good.
+    pub(super) fn scrap(&mut self, machine: usize) {
+        self.machines[machine].scrapped = true;
+        self.machines[machine].retired = true;
+        self.power_off(machine, SECOND);
+        let name = self.machines[machine].name.clone();
+        self.note(|| format!("{name} is switched off for good"));
     }
 
     pub(super) fn machine_turn(&mut self, machine: usize, what: SimEvent) {

@@ -52,6 +52,8 @@ enum Command {
         #[arg(long)]
         group_per_launch: bool,
     },
+    /// Give a stopped cluster of one node the sessions and hosts of a past year, as copies of its one resting session.
+    Age(stratavore_sim::age::Arguments),
     /// Change the path of every project in the state database of a stopped node, so that it differs from the others'.
     AlterRow {
         /// Data directory of the node.
@@ -83,6 +85,7 @@ fn main() -> ExitCode {
             million::run(group_per_launch);
             Ok(true)
         }
+        Some(Command::Age(arguments)) => stratavore_sim::age::run(&arguments).map(|()| true),
         Some(Command::AlterRow { data_dir, fit_digest }) => alter_row(&data_dir, fit_digest),
     };
     match passed {

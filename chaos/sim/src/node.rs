@@ -50,6 +50,7 @@ pub(super) enum Done {
     /// A deletion of old data, with the time at which the leader decided on it.
     Trim(Moment),
     Assign,
+    Pool,
     /// For the speculative placements that were proposed with a launch.
     Guess,
     Forgotten(HostId, SpkiHash),
@@ -220,6 +221,7 @@ impl World {
             }
             SimEvent::CallTimeout(call) => self.finish(node, call, Err(Failure::Unknown)),
             SimEvent::RoundDone { term, ask, holds } => self.round_done(node, term, ask, holds),
+            SimEvent::ProviderAnswer(step) => self.provider_answered(node, *step),
             SimEvent::LeaderTick => self.leader_tick(node),
             SimEvent::Place => self.place(node),
             SimEvent::ReportsRetry => self.propose_reporting(node),
@@ -368,6 +370,7 @@ impl World {
                 let index = outcome.map(|_| self.nodes[node].applied);
                 self.trim_done(node, entry.term, at, index);
             }
+            Done::Pool => self.pool_step_done(node, entry, &outcome),
             Done::Assign => self.assign_done(node, entry),
             Done::Guess => self.guess_done(node, entry),
             Done::Forgotten(host, spki) => self.forgotten_done(node, host, spki, outcome.map(drop)),

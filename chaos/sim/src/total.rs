@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Outcome;
 use super::forgotten::FORGOTTEN;
 use super::invariants::CHECKED_RULES;
+use super::{Exemption, Situation};
 
 const HOUR_NS: f64 = 3.6e12;
 
@@ -15,7 +16,7 @@ const FAILURES_SHOWN: usize = 20;
 const WIDTH: usize = 110;
 
 /// The kinds of events that the summary counts, because they show how much effect the faults had.
-const COUNTED_EVENTS: [&str; 9] = [
+const COUNTED_EVENTS: [&str; 11] = [
     "runner.placed",
     "runner.lost",
     "runner.fenced",
@@ -24,6 +25,8 @@ const COUNTED_EVENTS: [&str; 9] = [
     "host.lease_bounded",
     "runner.declared_dead",
     "cluster.recovered",
+    "pool.ordered",
+    "pool.released",
     FORGOTTEN,
 ];
 
@@ -40,6 +43,9 @@ pub(super) struct Total {
     starts: u64,
     faults: BTreeMap<&'static str, u64>,
     tally: BTreeMap<&'static str, u64>,
+    exemptions: BTreeMap<&'static str, u64>,
+    /// How many seeds have reached each situation, and the lowest of them.
+    situations: BTreeMap<Situation, (u64, u64)>,
     pub(super) failed: BTreeMap<u64, String>,
 }
 
@@ -82,6 +88,14 @@ impl Total {
                 *sum.entry(kind).or_insert(0) += times;
             }
         }
+        for (exemption, times) in &outcome.exemptions {
+            *self.exemptions.entry(exemption.name()).or_insert(0) += times;
+        }
+        for situation in &outcome.situations {
+            let (count, first) = self.situations.entry(*situation).or_insert((0, seed));
+            *count += 1;
+            *first = seed.min(*first);
+        }
         let broken = outcome.broken.as_ref()?;
         Some(self.failed.entry(seed).or_insert_with(|| format!("{}: {}", broken.rule, broken.what)))
     }
@@ -114,8 +128,20 @@ impl Total {
         lines.extend(listed("faults", format!("{faults} faults"), &self.faults, self.faults.keys()));
         let happened = format!("{} committed entries, {} commands started", self.entries, self.starts);
         lines.extend(listed("happened", happened, &self.tally, COUNTED_EVENTS.iter()));
+        lines.push("reached     these rare situations:".into());
+        lines.extend(Situation::ALL.iter().map(|situation| match self.situations.get(situation) {
+            Some((count, first)) => format!("  {:<32}in {count}, first in seed {first}", situation.name()),
+            None => format!("  {:<32}never", situation.name()),
+        }));
+        let exempted = format!("{} violations under known limits", self.exemptions.values().sum::<u64>());
+        lines.extend(listed(
+            "exempted",
+            exempted,
+            &self.exemptions,
+            Exemption::ALL.map(Exemption::name).iter(),
+        ));
         if failed == 0 {
-            lines.push("held        in every seed, whatever went wrong:".into());
+            lines.push("held        in every seed, but for those exemptions:".into());
             lines.extend(CHECKED_RULES.iter().map(|(rule, what)| format!("  {rule:<10}{what}")));
         }
         let broken = self.failed.iter().take(FAILURES_SHOWN);

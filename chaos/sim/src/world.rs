@@ -178,6 +178,9 @@ pub(super) enum SimEvent {
     BringBack(usize),
     RivalPulse,
     Crowd(usize),
+    Provider(super::pool::ProviderEvent),
+    /// A call to a pool's provider has ended.
+    ProviderAnswer(Box<stratavore_model::command::AdvanceOrder>),
 }
 
 /// An event with its target.
@@ -210,6 +213,7 @@ pub(super) struct World {
     pub(super) checks: CheckState,
     pub(super) taken: super::taken::Taken,
     pub(super) rival: Option<super::rival::Rival>,
+    pub(super) provider: super::pool::Provider,
     pub(super) healed: bool,
     pub(super) events: u64,
     /// The current virtual second, and the number of events in it.
@@ -248,6 +252,7 @@ impl World {
             checks: CheckState::default(),
             taken: super::taken::Taken::default(),
             rival: None,
+            provider: super::pool::Provider::new(seed),
             healed: false,
             events: 0,
             busy: (0, 0),
@@ -366,6 +371,7 @@ impl World {
             SimEvent::LinkRetry { link, upwards } => self.retry_link(link, upwards),
             SimEvent::JoinAgain(machine) => self.join_again(machine),
             SimEvent::BringBack(machine) => self.bring_back(machine),
+            SimEvent::Provider(event) => self.provider_turn(event),
             SimEvent::RivalPulse => self.rival_pulse(),
             SimEvent::Crowd(machine) => self.launch_crowd(machine),
             SimEvent::Round { node, life, term, ask } => self.round(node, life, term, ask),

@@ -11,9 +11,6 @@ use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::DAY_MS;
 
-/// How long a session must have been unused before its row is removed.
-const UNUSED_MS: u64 = 30 * DAY_MS;
-
 /// The Raft leader proposes this command. When it is applied, each listed session is checked again, because the session might
 /// have changed in the meantime.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +22,9 @@ pub struct DropSessions {
 }
 
 impl DropSessions {
+    /// How long a session must have been unused before its row is removed.
+    pub const UNUSED_MS: u64 = 30 * DAY_MS;
+
     /// Whether the session has not run for thirty days and could have its row rebuilt from the session store. A session can be
     /// created from an *origin*, which is another session or an upload. The row cannot be rebuilt until the session has been
     /// copied from its origin.
@@ -34,7 +34,7 @@ impl DropSessions {
         // sessions look old.
         let now = state.clock().retention_now;
         !session.deleted
-            && session.active_at < now.minus(UNUSED_MS)
+            && session.active_at < now.minus(Self::UNUSED_MS)
             && session.owning_runner(state).is_none()
             && session.uncopied_origin().is_none()
             && session.needed_by(state).is_none()

@@ -51,7 +51,8 @@ pub struct QueuePlan {
 }
 
 /// How much of [`FORGOTTEN_HOSTS_WAIT`] remains, if this cluster has to wait at all.
-pub(super) fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
+#[must_use]
+pub fn remaining_host_wait(state: &State, term_age: Moment) -> Option<Duration> {
     Timer::ForgottenHosts
         .length(FORGOTTEN_HOSTS_WAIT)
         .checked_sub(term_age)

@@ -8,7 +8,7 @@ use stratavore_model::{
 };
 
 use super::super::world::World;
-use super::{Found, Pair, Step};
+use super::{Exemption, Found, Pair, Step};
 
 /// End reasons that mean a machine or the cluster ended the runner, not its own command.
 const NOT_ITS_OWN: [&str; 13] = [
@@ -29,14 +29,16 @@ const NOT_ITS_OWN: [&str; 13] = [
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
     let (Some(before), Some(after)) = (pair.before, pair.after) else { return };
-    if !step.before.is_version_at_least(VERSION_6) {
-        return;
-    }
+    let is_old = !step.before.is_version_at_least(VERSION_6) || world.checks.revivable.contains(&pair.id);
+    let exemption = is_old.then_some(Exemption::OlderVersion);
     if let Some(why) = wrongly_ended(world, before, after) {
-        found.push(("I19", format!("{} has ended for good: {why}", pair.id)));
+        let predates_restore =
+            after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
+        let lost_order = (predates_restore && why == "not_wanted").then_some(Exemption::LostStopOrder);
+        found.push_unless(exemption.or(lost_order), "I19", format!("{} has ended for good: {why}", pair.id));
     }
     if let Some(why) = wrongly_restarted(world, step, before, after) {
-        found.push(("I19", format!("{} is started again: {why}", pair.id)));
+        found.push_unless(exemption, "I19", format!("{} is started again: {why}", pair.id));
     }
 }
 
@@ -54,11 +56,8 @@ fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> 
     let stays_ended = before.is_live() && after.state.is_ended() && !after.restart_wanted;
     // After a restore, the step that ends the runner may have adopted a later epoch.
     let lost_with_machine = world.taken.since(after.id, after.epoch.or(before.epoch)).is_some();
-    // A stop order that a restore has lost may have come from a person; see the known limits in FINDINGS.md.
-    let before_restore = after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
-    let maybe_user_stop = before_restore && reason == "not_wanted";
-    let involuntary = (lost_with_machine && !maybe_user_stop)
-        || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
+    let involuntary =
+        lost_with_machine || NOT_ITS_OWN.contains(&reason.split(':').next().unwrap_or_default());
     (restartable && stays_ended && involuntary).then(|| reason.to_owned())
 }
 

@@ -2,6 +2,7 @@
 //! processes comes from the simulated machines, not from their reports. File names and labels such as I1 and P4
 //! are the numbers of rules in docs/internals/protocol.md.
 
+mod exemption;
 mod i01_fenced_is_dead;
 mod i02_launches_stay;
 mod i03_quota;
@@ -35,7 +36,11 @@ use uuid::Uuid;
 
 use super::clock::Ns;
 use super::forgotten::FORGOTTEN;
+use super::situation::Situation;
 use super::world::World;
+
+pub use exemption::Exemption;
+use exemption::Found;
 
 /// The checks made for every seed, as the summary lists them.
 pub(super) const CHECKED_RULES: &[(&str, &str)] = &[
@@ -57,6 +62,7 @@ pub(super) const CHECKED_RULES: &[(&str, &str)] = &[
     ("P1", "no host leaves nodes that serve it for a later incarnation"),
     ("P7", "no leader grants a lease while it fences"),
     ("P25", "a request that is asked again is not carried out again"),
+    ("pools", "a pool destroys no work, keeps its limit, leaves no machine behind, and serves what waits"),
     ("log", "no loop answers its own entries, and the model's own rules hold"),
 ];
 
@@ -101,11 +107,13 @@ pub(super) struct CheckState {
     executed: BTreeMap<RunnerKey, u32>,
     ends: BTreeMap<(RunnerId, Epoch), End>,
     newest: BTreeMap<RunnerId, Epoch>,
-    /// Epochs that an operator abandoned with their host; these runners may restart although they may still
-    /// be running there (rule P18). Also those of [`i01_fenced_is_dead::start_replaced_by_delayed_hello`].
-    pub(super) given_up: BTreeSet<(RunnerId, Epoch)>,
-    /// See [`i01_fenced_is_dead::start_left_to_original`] and [`i01_fenced_is_dead::run_left_to_original`].
-    left_to_original: BTreeSet<(RunnerId, Epoch)>,
+    /// Epochs that the cluster has given up without proof of their end, each with the limit that allows this.
+    pub(super) unproven_ends: BTreeMap<(RunnerId, Epoch), Exemption>,
+    /// Runners that were deleted below cluster version 7, where a host's old order can bring them back (rule P14).
+    revivable: BTreeSet<RunnerId>,
+    pub(super) removed_by_operator: BTreeSet<stratavore_model::HostId>,
+    pub(super) exemptions: BTreeMap<Exemption, u64>,
+    pub(super) situations: BTreeSet<Situation>,
     /// Runners that a person has killed and that have not been restarted since (rule I19).
     killed: BTreeSet<RunnerId>,
     /// The log index at which each request launched its runners (rule P25).
@@ -145,8 +153,6 @@ struct Pair<'a> {
     after: Option<&'a RunnerRecord>,
 }
 
-type Found = Vec<(&'static str, String)>;
-
 impl World {
     /// Records a violation, which stops the simulation.
     pub(super) fn broken(&mut self, rule: &'static str, what: String) {
@@ -155,9 +161,16 @@ impl World {
         self.checks.broken.get_or_insert(Broken { rule, what, at });
     }
 
+    /// Counts a violation that a known limit allows.
+    pub(super) fn exempt(&mut self, exemption: Exemption, what: &str) {
+        self.note(|| format!("exempt as {}: {what}", exemption.name()));
+        *self.checks.exemptions.entry(exemption).or_insert(0) += 1;
+    }
+
     /// Stops the simulation with the first violation found, if any.
     fn report_first(&mut self, found: Found) {
-        if let Some((rule, what)) = found.into_iter().next() {
+        found.exempted.iter().for_each(|(exemption, what)| self.exempt(*exemption, what));
+        if let Some((rule, what)) = found.broken.into_iter().next() {
             self.broken(rule, what);
         }
     }
@@ -167,6 +180,7 @@ impl World {
         if let Some(what) = quiet::check(&mut self.checks.span, self.now, step) {
             return self.broken("quiet", what);
         }
+        self.note_situations(step);
         let recovers = matches!(step.entry.command, Command::RaiseIncarnation(_));
         if recovers || p04_time::has_jumped(self, step) {
             self.checks.jumped_at = Some(self.now);
@@ -183,6 +197,9 @@ impl World {
             // After a recovery the state of runners is unknown, but they are not declared dead: their hosts may
             // still report them.
             if !matches!(step.entry.command, Command::RaiseIncarnation(_)) {
+                if let Some((epoch, exemption)) = i01_fenced_is_dead::unproven_end(self, step, &pair) {
+                    self.checks.unproven_ends.insert((*id, epoch), exemption);
+                }
                 i01_fenced_is_dead::check(self, &pair, &mut found);
             }
             i02_launches_stay::check(self, step, &pair, &mut found);
@@ -212,6 +229,9 @@ impl World {
     }
 
     fn remember(&mut self, step: &Step<'_>) {
+        if let (Command::RemoveHost(_), Reply::Host(host)) = (&step.entry.command, &step.outcome.reply) {
+            self.checks.removed_by_operator.insert(*host);
+        }
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let launched = p25_launched_once::launches(step, *id);
@@ -230,26 +250,13 @@ impl World {
             let Some(after) = self.log.mirror.runner(*id) else {
                 // `i02_launches_stay` has already checked that the runner was old enough to be deleted.
                 self.clients.promised.retain(|promised| promised != id);
-                // Before version 7, a host's old order brings a deleted runner back as an orphan (finding 58 in FINDINGS.md).
+
                 if !self.log.mirror.is_version_at_least(stratavore_model::VERSION_7) {
-                    self.checks.killed.remove(id);
-                    self.checks.newest.remove(id);
+                    self.checks.revivable.insert(*id);
                 }
                 continue;
             };
-            if let Some(last) =
-                after.earlier.last().filter(|last| i01_fenced_is_dead::is_start_given_up(last))
-            {
-                self.checks.given_up.insert((*id, last.epoch));
-            }
-            let left = step.before.runner(*id).and_then(|before| {
-                i01_fenced_is_dead::start_left_to_original(&self.log.mirror, before, after)
-                    .or_else(|| i01_fenced_is_dead::run_left_to_original(self, before, after))
-            });
-            self.checks.left_to_original.extend(left.map(|epoch| (*id, epoch)));
-            let replaced =
-                i01_fenced_is_dead::start_replaced_by_delayed_hello((step.before, &self.log.mirror), after);
-            self.checks.given_up.extend(replaced.map(|epoch| (*id, epoch)));
+
             let Some(epoch) = after.epoch else { continue };
             let newest = self.checks.newest.entry(*id).or_insert(epoch);
             *newest = (*newest).max(epoch);
@@ -262,9 +269,6 @@ impl World {
                     settled: after.settled,
                 };
                 self.checks.ends.insert((*id, epoch), end);
-                if i01_fenced_is_dead::is_given_up(&self.log.mirror, step.before.runner(*id), after) {
-                    self.checks.given_up.insert((*id, epoch));
-                }
             }
         }
     }
