@@ -174,8 +174,10 @@ impl PoolRecord {
     pub fn room(&self, state: &State, now: Millis) -> u32 {
         let max = self.settings.max as usize;
         let hosts = state.orders_of(&self.name).filter_map(|order| order.arrived_host(state));
-        let vanished = hosts
-            .filter(|host| is_silent(state, host) && now.since(host.since) >= self.settings.join_timeout_ms);
+        let vanished = hosts.filter(|host| {
+            is_silent(state, host)
+                && (now.since(host.since) >= self.settings.join_timeout_ms || host.since > state.now())
+        });
         let places = max + vanished.take(max).count();
         u32::try_from(places.saturating_sub(state.orders_of(&self.name).count())).unwrap_or(u32::MAX)
     }
@@ -311,7 +313,7 @@ pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
     }
 }
 
-/// The one rule for when a pool may give up a host. It takes several hosts, because it reads all runners and sessions.
+/// The one rule for when a pool may give up a host. It takes several hosts, because it reads all runners.
 pub fn host_uses<'a>(
     state: &State,
     hosts: impl IntoIterator<Item = &'a HostRecord>,
@@ -320,17 +322,19 @@ pub fn host_uses<'a>(
     let unsaved = BTreeMap::from_iter(
         state.orders().filter_map(|order| order.host.zip(order.unsaved_session.as_ref())),
     );
+    // A time from before a reset of the clock would keep an idle machine for as long as the clock was wrong.
+    let unless_future = |at: Millis| if at > state.now() { Millis(0) } else { at };
     let first_look = |host: &HostRecord| match state.runners_on(host.id).count() {
         0 if is_silent(state, host) => match unsaved.get(&host.id) {
             Some(name) => HostUse::Stuck(format!(
                 "it does not answer, and might have work of {name} that is not stored"
             )),
-            None => HostUse::IdleSince(host.since),
+            None => HostUse::IdleSince(unless_future(host.since)),
         },
         _ if host.state != HostState::Ready => {
             HostUse::Stuck("it does not answer, and might have work that is not stored".into())
         }
-        0 => HostUse::IdleSince(host.since),
+        0 => HostUse::IdleSince(unless_future(host.since)),
         1 => HostUse::Busy("1 runner".into()),
         count => HostUse::Busy(format!("{count} runners")),
     };
@@ -338,17 +342,18 @@ pub fn host_uses<'a>(
     if !uses.values().any(|found| matches!(found, HostUse::IdleSince(_))) {
         return uses;
     }
+    let sessions = Vec::from_iter(uses.keys().flat_map(|host| state.sessions_last_on(*host)));
     let mut note = |host: Option<HostId>, finding: &dyn Fn() -> HostUse| {
         if let Some(found) = host.and_then(|host| uses.get_mut(&host))
             && let HostUse::IdleSince(since) = *found
         {
             *found = match finding() {
-                HostUse::IdleSince(at) => HostUse::IdleSince(at.max(since)),
+                HostUse::IdleSince(at) => HostUse::IdleSince(unless_future(at).max(since)),
                 other => other,
             };
         }
     };
-    for session in state.sessions().filter(|session| !session.deleted) {
+    for session in sessions {
         let (point, summary, name) = (session.resume_point, &session.summary, &session.name);
         note(point.map(|point| point.host), &|| {
             if is_stored(session) {

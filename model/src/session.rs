@@ -7,6 +7,7 @@
 pub mod assessment;
 pub mod checks;
 pub(crate) mod failed_start;
+mod lookup;
 pub mod mailbox; // Messages that wait for a chat or task.
 pub mod overlap;
 pub(crate) mod owner;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use uuid::Uuid;
 
+pub use self::lookup::{ids_with_prefix, not_found, resolve};
 pub use self::state::{Mode, SessionState};
 use crate::apply::reply::{Code, Rejected};
 use crate::host::HostState;
@@ -453,41 +455,6 @@ impl SessionRecord {
 pub fn session_of_runner<'a>(state: &'a State, runner: &RunnerRecord) -> Option<&'a SessionRecord> {
     let session = state.session(runner.spec.session.as_ref()?.id)?;
     (session.runner == Some(runner.id) && !session.deleted).then_some(session)
-}
-
-/// Finds a session by its id, its name, the id of one of its runners, or a unique prefix of its id. If several sessions have the
-/// same name, a session with an owner is preferred, and then the most recently active session.
-///
-/// # Errors
-/// Fails if no session matches, or if the prefix matches several ids.
-pub fn resolve<'a>(state: &'a State, text: &str) -> Result<&'a SessionRecord, Rejected> {
-    let text = text.to_ascii_lowercase();
-    let all = || state.sessions().filter(|session| !session.deleted);
-    let by_runner_id = || Some(state.runner(text.parse().ok()?)?.spec.session.as_ref()?.id);
-    let by_id = text.parse().ok().or_else(by_runner_id).and_then(|id| state.session(id));
-    let by_name = || {
-        let named = all().filter(|session| session.name.as_str() == text);
-        named.max_by_key(|session| (session.owning_runner(state).is_some(), session.active_at))
-    };
-    if let Some(session) = by_id.filter(|session| !session.deleted).or_else(by_name) {
-        return Ok(session);
-    }
-    let mut matching = all().filter(|session| !text.is_empty() && session.id.to_string().starts_with(&text));
-    match (matching.next(), matching.next()) {
-        (Some(only), None) => Ok(only),
-        (Some(one), Some(other)) => {
-            let message = format!("{text} matches both sessions {} and {}", one.id, other.id);
-            Err(Rejected::new(Code::RunnerAmbiguous, message, "type more of the id"))
-        }
-        (None, _) => Err(not_found(&text)),
-    }
-}
-
-/// Builds the error for a session that does not exist.
-#[must_use]
-pub fn not_found(text: &str) -> Rejected {
-    let message = format!("there is no session {:?}", truncate_text(text));
-    Rejected::new(Code::SessionNotFound, message, "run `stratavore sessions` to list the sessions")
 }
 
 pub(crate) fn require_session(state: &State, id: Uuid) -> Result<&SessionRecord, Rejected> {

@@ -32,6 +32,7 @@ pub mod sides;
 pub mod start;
 pub mod status;
 pub mod waiting;
+pub mod year;
 
 /// One measured figure.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,7 +80,8 @@ impl Effort {
     }
 }
 
-/// How many runners `fleet`, `events` and `quiet-pulls` launch: `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
+/// How many runners `fleet`, `events` and `quiet-pulls` launch, and how many sessions `year` has:
+/// `usual`, unless `STRATAVORE_BENCH_RUNNERS` asks for another number.
 fn runner_count(usual: u32) -> u32 {
     let wanted = std::env::var("STRATAVORE_BENCH_RUNNERS");
     wanted.map_or(usual, |text| text.parse().expect("a number in STRATAVORE_BENCH_RUNNERS"))
@@ -95,7 +97,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 42] = [
+pub const ALL: [Benchmark; 43] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -127,6 +129,7 @@ pub const ALL: [Benchmark; 42] = [
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },
     Benchmark { name: "open-pages", run: open_pages::thousand },
     Benchmark { name: "waiting", run: |_| waiting::million() },
+    Benchmark { name: "year", run: |_| year::beside_a_tenth() },
     Benchmark { name: "durable", run: durable::writes },
     Benchmark { name: "batched", run: batched::reports },
     Benchmark { name: "reads", run: reads::linearizable },

@@ -125,6 +125,7 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
 /// Returns the id of the session to resume: the only resting one, or the user's choice among the most recent.
 async fn choose_resting_session(app: &App, project: &str) -> Result<Option<String>> {
     let request = v1::ListSessionsRequest {
+        newest: 200,
         project: project.into(),
         // `storing` and `failed` sessions can be resumed too. A `failed` session is filtered out below unless it has at least
         // one turn.

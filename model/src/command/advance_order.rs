@@ -15,7 +15,6 @@ use crate::pool::{
     HostUse, OrderRecord, OrderState, POOL_LABEL, PoolRecord, Trouble, facts_of, finish_closing, host_uses,
     require_pool,
 };
-use crate::session::unsaved::sessions_last_on;
 use crate::state::State;
 use crate::state::row::RowKey;
 
@@ -243,7 +242,7 @@ fn retire(tx: &mut Tx<'_>, pool: PoolRecord, order: OrderRecord) -> Result<(), R
 
 /// Names the sessions that had files on the machine which no checkpoint takes.
 fn describe_left_out(state: &State, order: &OrderRecord) -> String {
-    let sessions = order.host.into_iter().flat_map(|host| sessions_last_on(state, host));
+    let sessions = order.host.into_iter().flat_map(|host| state.sessions_last_on(host));
     let names: Vec<_> = sessions
         .filter(|session| !session.summary.left_out.is_empty())
         .map(|session| session.name.as_str())

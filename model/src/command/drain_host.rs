@@ -11,7 +11,6 @@ use crate::event::audit::Arguments;
 use crate::host::HostRecord;
 use crate::runner::lifecycle::{AfterStop, ask_to_stop};
 use crate::runner::{OnDisconnect, RunnerRecord, Want};
-use crate::session::unsaved::sessions_last_on;
 use crate::session::{SessionRecord, session_of_runner};
 use crate::state::canonical::Format;
 use crate::state::query::resolve_host;
@@ -53,7 +52,7 @@ impl CommandHandler for DrainHost {
             let is_at_risk = |session: &&SessionRecord| {
                 session.owning_runner(tx.state()).is_some() || session.summary.has_unsaved_work()
             };
-            let here: Vec<_> = sessions_last_on(tx.state(), id).filter(is_at_risk).cloned().collect();
+            let here: Vec<_> = tx.state().sessions_last_on(id).filter(is_at_risk).cloned().collect();
             for mut session in here {
                 session.accept_loss(tx.state());
                 tx.put(session.into());

@@ -17,7 +17,6 @@ use crate::runner::end::version_5;
 use crate::runner::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
 use crate::runner::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
-use crate::session::unsaved::sessions_last_on;
 use crate::state::canonical::Format;
 use crate::state::query::resolve_host;
 use crate::state::row::Row;
@@ -66,7 +65,7 @@ impl CommandHandler for RemoveHost {
             return Err(Rejected::new(Code::HostHasRunners, message, advice).with_field("host"));
         }
         let unsaved =
-            sessions_last_on(tx.state(), id).find_map(|session| session.unsaved_work(tx.state(), None));
+            tx.state().sessions_last_on(id).find_map(|session| session.unsaved_work(tx.state(), None));
         if let Some(reason) = unsaved.filter(|_| !self.force) {
             return Err(Rejected::new(
                 Code::UnsavedWork,

@@ -65,13 +65,6 @@ impl LastHost {
     }
 }
 
-/// The sessions that ran on the host last, whether they run or rest.
-pub fn sessions_last_on(state: &State, host: HostId) -> impl Iterator<Item = &SessionRecord> {
-    state.sessions().filter(move |session| {
-        !session.deleted && session.resume_point.is_some_and(|point| point.host == host)
-    })
-}
-
 impl SessionRecord {
     /// Whether the session may start on `target`, and the host that it would wait for. `None` stands for any other host.
     #[must_use]

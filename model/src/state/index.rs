@@ -69,6 +69,9 @@ pub(super) struct Index {
     pub(super) hosts_without_runner_list: BTreeSet<HostId>,
     /// The hashes of the registered public keys (in SPKI form), ordered by the user, host or node that owns the key.
     pub(super) keys_by_identity: BTreeSet<(Actor, SpkiHash)>,
+    pub(super) removed_key_count: usize,
+    /// The hosts' keys that each join token has admitted.
+    pub(super) host_keys_by_token: BTreeMap<crate::TokenId, BTreeSet<SpkiHash>>,
     /// The rows that record past requests, so that a retry can be recognised. The oldest row comes first, and is the first to be
     /// deleted from the state. The `Uuid` is the request id.
     pub(super) dedup_order: BTreeSet<(Millis, Actor, Uuid)>,
@@ -331,6 +334,13 @@ impl Index {
     }
 
     pub(super) fn update_key(&mut self, key: &KeyRecord, adding: bool) {
+        if key.removed {
+            self.removed_key_count =
+                self.removed_key_count.saturating_add_signed(if adding { 1 } else { -1 });
+        }
+        if let (Actor::Host(_), Some(token)) = (&key.identity, &key.token) {
+            update_set(&mut self.host_keys_by_token, token, key.spki, adding);
+        }
         let entry = (key.identity.clone(), key.spki);
         if adding {
             self.keys_by_identity.insert(entry)

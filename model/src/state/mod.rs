@@ -293,6 +293,11 @@ impl State {
         self.index.keys_by_identity.range(range).filter_map(|(_, hash)| self.keys.get(hash))
     }
 
+    #[must_use]
+    pub const fn removed_key_count(&self) -> usize {
+        self.index.removed_key_count
+    }
+
     /// The public keys of all nodes. This includes removed keys, and keys registered in advance for a node that will restore a
     /// backup.
     pub fn node_keys(&self) -> impl Iterator<Item = &KeyRecord> {

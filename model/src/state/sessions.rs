@@ -1,15 +1,16 @@
-//! Finds the sessions that have an owner without a scan of all sessions, most of which are resting.
+//! Finds sessions without a scan of all, most of which are resting.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
 use uuid::Uuid;
 
 use super::State;
 use super::index::update_set;
-use crate::id::RunnerId;
+use crate::id::{HostId, RunnerId};
 use crate::session::{SessionRecord, Workspace};
+use crate::time::Millis;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct SessionIndex {
@@ -18,9 +19,41 @@ pub(super) struct SessionIndex {
     owned: BTreeSet<Uuid>,
     /// The owned sessions that work directly in each directory.
     in_place: BTreeMap<String, BTreeSet<Uuid>>,
+    deleted: BTreeSet<Uuid>,
+    /// This and the following leave out deleted sessions. An attempt is also under the name of its task.
+    by_name: BTreeMap<String, BTreeSet<Uuid>>,
+    by_last_host: BTreeMap<HostId, BTreeSet<Uuid>>,
+    by_activity: BTreeSet<(Millis, Uuid)>,
+    /// By the scope that they have yet to be copied from.
+    by_uncopied_origin: BTreeMap<String, BTreeSet<Uuid>>,
+}
+
+fn set_member<T: Ord>(set: &mut BTreeSet<T>, value: T, is_member: bool) {
+    if is_member {
+        set.insert(value)
+    } else {
+        set.remove(&value)
+    };
 }
 
 impl SessionIndex {
+    fn update(&mut self, session: &SessionRecord, adding: bool) {
+        if session.deleted {
+            return set_member(&mut self.deleted, session.id, adding);
+        }
+        update_set(&mut self.by_name, &session.name.to_string(), session.id, adding);
+        set_member(&mut self.by_activity, (session.active_at, session.id), adding);
+        if let Some(attempt) = session.attempt() {
+            update_set(&mut self.by_name, &attempt.name, session.id, adding);
+        }
+        if let Some(point) = session.resume_point {
+            update_set(&mut self.by_last_host, &point.host, session.id, adding);
+        }
+        if let Some(origin) = session.uncopied_origin() {
+            update_set(&mut self.by_uncopied_origin, &origin.scope, session.id, adding);
+        }
+    }
+
     fn set_owned(&mut self, session: &SessionRecord, is_owned: bool) {
         let has_changed =
             if is_owned { self.owned.insert(session.id) } else { self.owned.remove(&session.id) };
@@ -37,6 +70,52 @@ impl State {
         self.index.sessions.owned.iter().filter_map(|id| self.session(*id))
     }
 
+    fn sessions_in<'a>(&'a self, ids: Option<&'a BTreeSet<Uuid>>) -> impl Iterator<Item = &'a SessionRecord> {
+        ids.into_iter().flatten().filter_map(|id| self.session(*id))
+    }
+
+    /// The sessions with this name, and the attempts at tasks with it, in id order.
+    pub(crate) fn sessions_named<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a SessionRecord> + use<'a> {
+        self.sessions_in(self.index.sessions.by_name.get(name))
+    }
+
+    /// The sessions that ran on the host last, whether they run or rest, in id order.
+    pub fn sessions_last_on(&self, host: HostId) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions_in(self.index.sessions.by_last_host.get(&host))
+    }
+
+    /// The sessions that are not deleted, the least recently active first.
+    pub fn sessions_by_activity(&self) -> impl DoubleEndedIterator<Item = &SessionRecord> {
+        self.index.sessions.by_activity.iter().filter_map(|(_, id)| self.session(*id))
+    }
+
+    pub fn sessions_active_since(&self, since: Millis) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions_by_activity().rev().take_while(move |session| session.active_at > since)
+    }
+
+    /// The deleted sessions that still have a row.
+    pub fn deleted_sessions(&self) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions_in(Some(&self.index.sessions.deleted))
+    }
+
+    /// Whether a session has yet to be copied from this scope of the store.
+    #[must_use]
+    pub fn is_uncopied_origin(&self, scope: &str) -> bool {
+        self.index.sessions.by_uncopied_origin.contains_key(scope)
+    }
+
+    /// In id order, with deleted sessions.
+    pub fn sessions_between(&self, ids: RangeInclusive<Uuid>) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions.range(ids).map(|(_, session)| Arc::as_ref(session))
+    }
+
+    pub fn session_ids(&self) -> impl Iterator<Item = &Uuid> {
+        self.sessions.keys()
+    }
+
     /// The sessions after the id `after`, or all, in id order. For reading them in pages.
     pub fn sessions_after(&self, after: Option<Uuid>) -> impl Iterator<Item = &SessionRecord> {
         let start = after.map_or(Bound::Unbounded, Bound::Excluded);
@@ -50,6 +129,7 @@ impl State {
 
     pub(super) fn index_session(&mut self, session: &SessionRecord, adding: bool) {
         self.index.workflows.update(session, adding);
+        self.index.sessions.update(session, adding);
         let Some(runner) = session.runner else { return };
         update_set(&mut self.index.sessions.by_runner, &runner, session.id, adding);
         let is_owned = adding && session.owning_runner(self).is_some();

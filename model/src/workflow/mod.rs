@@ -294,11 +294,7 @@ pub fn named<'a>(
     text: &str,
     wanted: impl Fn(&SessionRecord) -> bool,
 ) -> Option<&'a SessionRecord> {
-    let text = text.to_ascii_lowercase();
-    let has_name = |session: &SessionRecord| {
-        session.name.as_str() == text || session.attempt().is_some_and(|attempt| attempt.name == text)
-    };
-    let all = state.sessions().filter(|session| !session.deleted && has_name(session) && wanted(session));
+    let all = state.sessions_named(&text.to_ascii_lowercase()).filter(|session| wanted(session));
     all.max_by_key(|session| (session.owning_runner(state).is_some(), session.created_at))
 }
 

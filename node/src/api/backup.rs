@@ -85,6 +85,7 @@ async fn send_backup(
         }
     }
     let mut notes = Vec::new();
+    let mut has_gaps = false;
     if let Some(sessions) = &sessions {
         let failed = |error| {
             ApiError::Backup(format!("the sessions cannot be read (--state-only leaves them out): {error}"))
@@ -100,6 +101,7 @@ async fn send_backup(
                 return Ok(());
             }
         }
+        has_gaps = !export.unreadable.is_empty();
         notes.extend(crate::backups::describe_unreadable(&export));
         if sessions.config.archive().is_some() {
             notes.push("what the archive has of the sessions is not in this file, so a restore needs the same sessions.archive".into());
@@ -107,6 +109,7 @@ async fn send_backup(
     }
     let last_message = SaveSnapshotResponse {
         has_sessions: sessions.is_some(),
+        has_gaps,
         notes,
         bytes: total_bytes,
         applied_index: header.index,

@@ -54,6 +54,32 @@ pub(super) fn is_selected(request: &ListSessionsRequest, session: &Session) -> b
         && (request.states.is_empty() || request.states.contains(&session.state))
 }
 
+fn matching_rows(
+    state: &State,
+    caller: &Authorized<Operate>,
+    request: &ListSessionsRequest,
+    first: Uuid,
+) -> Vec<Uuid> {
+    let matches = |row: &&SessionRecord| {
+        (request.project.is_empty() || request.project == row.project.as_str())
+            && (request.states.is_empty()
+                || request.states.iter().any(|wanted| wanted == row.shown_state(state).as_str()))
+            && caller.is_allowed(state, Some(&row.project))
+    };
+    match request.newest as usize {
+        _ if request.states == [FOUND_STATUS] => Vec::new(),
+        count @ 1..=PAGE_SESSIONS_MAX => {
+            state.sessions_by_activity().rev().filter(matches).take(count).map(|row| row.id).collect()
+        }
+        _ => state
+            .sessions_between(first..=Uuid::max())
+            .filter(matches)
+            .take(PAGE_SESSIONS_MAX + 1)
+            .map(|row| row.id)
+            .collect(),
+    }
+}
+
 impl Api {
     pub(crate) async fn list_sessions(
         &self,
@@ -80,14 +106,19 @@ impl Api {
         if asks_for_similar(&request) {
             return Box::pin(self.list_similar_sessions(caller, request)).await;
         }
-        self.await_final_reports(|state| state.sessions().any(|row| is_final_report_imminent(row, state)))
-            .await;
+        self.await_final_reports(|state| {
+            let since = crate::convert::id::now().minus(FINAL_REPORT_TIMEOUT.as_secs() * 1000);
+            state.sessions_active_since(since).any(|row| is_final_report_imminent(row, state))
+        })
+        .await;
         let mut response = ListSessionsResponse::default();
-        let (mut candidates, omitted_found_count) = self.candidates(&request).await?;
+        let first = request.page_token.parse().unwrap_or_default();
+        let (mut candidates, omitted_found_count) = self.candidates(&caller, &request, first).await?;
         response.more_found = u32::try_from(omitted_found_count).unwrap_or(u32::MAX);
         let mut found_count = 0;
-        for (id, excerpt) in candidates.split_off(&request.page_token.parse().unwrap_or_default()) {
-            if response.sessions.len() == PAGE_SESSIONS_MAX || found_count == PAGE_FOUND_MAX {
+        let mut row_count = 0;
+        for (id, excerpt) in candidates.split_off(&first) {
+            if row_count + found_count == PAGE_SESSIONS_MAX || found_count == PAGE_FOUND_MAX {
                 response.next_page_token = id.to_string();
                 break;
             }
@@ -95,6 +126,8 @@ impl Api {
             if row.is_none() {
                 row = self.sessions.rebuild_row_from_store(id).await?;
                 found_count += 1;
+            } else {
+                row_count += 1;
             }
             let Some(row) = row.filter(|row| self.may_list(&caller, row)) else { continue };
             let session =
@@ -117,12 +150,15 @@ impl Api {
         tokio::time::timeout(FINAL_REPORT_TIMEOUT, reports_arrived).await.ok();
     }
 
-    /// Returns the ids of the sessions that might match the request. For a text search, each id comes with an excerpt of the
+    /// Returns the ids of the sessions that might match the request, for more than a page from `first` on.
+    /// For a text search, each id comes with an excerpt of the
     /// matching text. Also returns how many found sessions were left out: an unfiltered listing omits them all if there are more
     /// than [`PAGE_FOUND_MAX`].
     async fn candidates(
         &self,
+        caller: &Authorized<Operate>,
         request: &ListSessionsRequest,
+        first: Uuid,
     ) -> Result<(BTreeMap<Uuid, String>, usize), ApiError> {
         if !request.search.trim().is_empty() {
             let hits =
@@ -133,16 +169,21 @@ impl Api {
             ));
         }
         let (mut ids, mut omitted_found_count) = (Vec::new(), 0);
+        let found = || self.sessions.found_ids(first..=Uuid::max(), PAGE_FOUND_MAX + 1);
         if request.states.iter().any(|status| status == FOUND_STATUS) {
-            ids = self.sessions.ids_of_sessions_without_rows().await?;
-        } else if request.states.is_empty()
-            && let Ok(Ok(found_ids)) =
-                tokio::time::timeout(STORE_TIMEOUT, self.sessions.ids_of_sessions_without_rows()).await
-        {
-            (omitted_found_count, ids) =
-                if found_ids.len() > PAGE_FOUND_MAX { (found_ids.len(), Vec::new()) } else { (0, found_ids) };
+            ids = found().await?;
+        } else if request.states.is_empty() {
+            let count_or_list = async {
+                Ok::<_, ApiError>(match self.sessions.found_count().await? {
+                    1..=PAGE_FOUND_MAX => (0, found().await?),
+                    count => (count, Vec::new()),
+                })
+            };
+            if let Ok(Ok(answer)) = tokio::time::timeout(STORE_TIMEOUT, Box::pin(count_or_list)).await {
+                (omitted_found_count, ids) = answer;
+            }
         }
-        self.raft.read(|state| ids.extend(state.sessions().map(|session| session.id)));
+        self.raft.read(|state| ids.extend(matching_rows(state, caller, request, first)));
         Ok((ids.into_iter().map(|id| (id, String::new())).collect(), omitted_found_count))
     }
 
@@ -158,7 +199,7 @@ impl Api {
         .await;
         let row = match self.raft.read(|state| resolve_task(state, &caller, &request.session).cloned()) {
             Err(error) if error.code == Code::SessionNotFound => {
-                self.lookup_found_session(&request.session).await?.ok_or(error)?
+                Box::pin(self.sessions.find(&request.session)).await?.ok_or(error)?
             }
             result => result?,
         };
@@ -170,17 +211,6 @@ impl Api {
             *missing = if missing.is_empty() { notice } else { format!("{missing}; {notice}") };
         }
         Ok(GetSessionResponse { session: Some(session) })
-    }
-
-    /// Looks up a found session by a unique prefix of its id, or by its name.
-    async fn lookup_found_session(&self, text: &str) -> Result<Option<SessionRecord>, ApiError> {
-        let ids = self.sessions.ids_of_sessions_without_rows().await?;
-        let with_prefix: Vec<_> =
-            ids.iter().filter(|id| !text.is_empty() && id.to_string().starts_with(text)).collect();
-        if let [only] = with_prefix[..] {
-            return self.sessions.rebuild_row_from_store(*only).await;
-        }
-        self.sessions.found_by_name(&ids, text).await
     }
 
     pub(crate) async fn adopt_session(

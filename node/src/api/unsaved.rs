@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures::StreamExt;
-use stratavore_model::session::unsaved::sessions_last_on;
 use stratavore_model::state::query;
 use stratavore_model::{Actor, SessionRecord, State, VERSION_7};
 use stratavore_proto::v1::{self, stream_header, tunnel_open};
@@ -22,7 +21,7 @@ pub(super) fn sessions_on<'a>(
     state: &'a State,
     host: &str,
 ) -> impl Iterator<Item = &'a SessionRecord> + use<'a> {
-    query::resolve_host(state, host).ok().into_iter().flat_map(|host| sessions_last_on(state, host.id))
+    query::resolve_host(state, host).ok().into_iter().flat_map(|host| state.sessions_last_on(host.id))
 }
 
 impl Api {

@@ -52,6 +52,7 @@ pub(crate) fn to_proto(
         taints: record.taints.clone(),
         draining: record.draining,
         memory_pressure: record.memory_pressure,
+        ephemeral: state.is_in_fleet(record.id) || state.is_in_pool(record.id),
         // The cluster creates a new record when a forgotten host tries to connect, but refuses the host until it joins again.
         forgotten: state.is_forgotten(record),
     }

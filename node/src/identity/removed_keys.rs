@@ -63,12 +63,21 @@ impl Recorder {
     /// retried after the next change of the replicated state.
     async fn run(mut self, stop: CancellationToken) -> Result<(), Infallible> {
         let mut applied_index = self.raft.subscribe_to_applied_index();
+        // Each pooled machine leaves a key, so they are searched only when there are more.
+        let mut recorded_count = 0;
         loop {
-            let unwritten = self.raft.read(|state| {
-                let removed = state.keys().filter(|key| key.removed && !self.written.contains(&key.spki));
-                removed.map(|key| (key.spki, key.identity.clone())).collect::<Vec<_>>()
+            let (count, unwritten) = self.raft.read(|state| {
+                let keys =
+                    (state.removed_key_count() != recorded_count).then(|| state.keys()).into_iter().flatten();
+                let removed = keys.filter(|key| key.removed && !self.written.contains(&key.spki));
+                (
+                    state.removed_key_count(),
+                    removed.map(|key| (key.spki, key.identity.clone())).collect::<Vec<_>>(),
+                )
             });
-            if !unwritten.is_empty() {
+            if unwritten.is_empty() {
+                recorded_count = count;
+            } else {
                 let (path, text) = (self.path.clone(), format_lines(&unwritten));
                 let appended = tokio::task::spawn_blocking(move || append(&path, &text));
                 match appended.await.map_err(io::Error::other).flatten() {

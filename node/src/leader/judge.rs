@@ -156,7 +156,9 @@ fn host_views(state: &State, host: &HostRecord) -> impl Iterator<Item = HostView
 impl LeaseState for State {
     fn hosts(&self) -> Vec<HostView> {
         let mut views = Vec::with_capacity(Self::hosts(self).len());
-        Self::hosts(self).for_each(|host| views.extend(host_views(self, host)));
+        let is_over =
+            |host: &HostRecord| host.state == HostState::Removed && self.runners_on(host.id).next().is_none();
+        Self::hosts(self).filter(|host| !is_over(host)).for_each(|host| views.extend(host_views(self, host)));
         views
     }
 

@@ -313,9 +313,8 @@ fn might_have_successor(state: &State, session_run: SessionRun) -> bool {
         session.owning_runner(state).and_then(|owner| owner.epoch),
     ];
     let scope = session_run.session.to_string();
-    // A fork's origin is the session that it copies. `uncopied_origin` returns it only until the copy has been made.
-    epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch))
-        || state.sessions().any(|fork| fork.uncopied_origin().is_some_and(|origin| origin.scope == scope))
+
+    epochs.into_iter().any(|epoch| epoch > Some(session_run.epoch)) || state.is_uncopied_origin(&scope)
 }
 
 /// The host's access according to the replicated state, which knows only the session's newest run.

@@ -7,7 +7,7 @@
 pub(crate) mod calls;
 mod copy;
 mod forge_calls;
-mod found_names;
+mod found;
 mod handover;
 pub(crate) mod mail;
 mod members;
@@ -22,6 +22,7 @@ mod resend;
 mod restored;
 mod share;
 pub(crate) mod store_only;
+mod stored_index;
 mod sweep;
 mod trail;
 mod turns;
@@ -78,7 +79,7 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
-    found_names: Arc<found_names::FoundNames>,
+    found: Arc<found::Found>,
     resent: Arc<resend::Resent>,
     repositories: Arc<repositories::Repositories>,
     overlap_problems: Arc<overlaps::Problems>,
@@ -124,7 +125,7 @@ impl Sessions {
             channels,
             earlier_runs: Arc::default(),
             resent: Arc::default(),
-            found_names: Arc::default(),
+            found: Arc::new(found::Found::open(data_dir)),
             repositories: Arc::new(repositories::Repositories::new(data_dir)),
             overlap_problems: Arc::default(),
         })
@@ -181,7 +182,7 @@ impl Sessions {
         let percent = percent_used(status);
         let full_alarm = format!(
             "the session store is at {percent} % of sessions.bytes_max, and at 100 % checkpoints stop; \
-             run `stratavore cluster prune`, raise that limit, or set sessions.archive"
+             run `stratavore cluster prune`, raise that limit, or set sessions.archive or sessions.keep"
         );
         let disk_alarm = |DiskShortage { free, blobs_stop_at }| {
             let effect = match free < blobs_stop_at {

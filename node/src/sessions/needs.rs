@@ -27,7 +27,7 @@ pub(super) struct Offer {
 
 /// The name of a session of the project that may have chosen shared packs without having recorded them in a journal yet.
 pub(super) fn session_choosing_packs(state: &State, project: &ProjectName) -> Option<String> {
-    let mut sessions = state.sessions().filter(|session| session.project == *project);
+    let mut sessions = state.owned_sessions().filter(|session| session.project == *project);
     let choosing = sessions.find(|session| {
         session.summary.checkpoint.is_empty()
             && session.summary.problem.is_empty()

@@ -31,24 +31,6 @@ pub(super) struct StoredSession {
 }
 
 impl Sessions {
-    /// The sorted ids of all sessions that exist only in the store.
-    pub(crate) async fn ids_of_sessions_without_rows(&self) -> Result<Vec<Uuid>, ApiError> {
-        if !self.might_hold_sessions() {
-            return Ok(Vec::new());
-        }
-        let mut ids: Vec<Uuid> = self
-            .initialized_store()
-            .await?
-            .scopes()
-            .await?
-            .iter()
-            .filter_map(|scope| scope.parse().ok())
-            .collect();
-        self.raft.read(|state| ids.retain(|id| state.session(*id).is_none()));
-        ids.sort_unstable();
-        Ok(ids)
-    }
-
     /// Rebuilds a session's row from its newest journal. Returns `None` if the session has no journal, if the session was
     /// deleted, or if the journal cannot be parsed.
     pub(crate) async fn rebuild_row_from_store(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {

@@ -1,7 +1,7 @@
 //! The leader's regular pass over the projects' shares. It frees what unfinished uploads and removed projects have left, and joins the
 //! changes of memory files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stratavore_journal::{memory, names, remote};
@@ -9,7 +9,7 @@ use stratavore_model::ProjectName;
 use stratavore_store::StreamInfo;
 
 use super::needs::session_choosing_packs;
-use super::share::{check_may_free, project_of};
+use super::share::check_may_free;
 use super::{Sessions, was_store_used};
 use crate::error::ApiError;
 
@@ -18,6 +18,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 const WHOLE_PACK_SWEEPS: u32 = 60;
 /// A person's changes of memory are joined once there are this many.
 const MEMORY_CHANGES_MAX: usize = 16;
+/// A store that has been short of room for this many sweeps is pruned. That reads all journals, so it is repeated seldom.
+const SWEEPS_BEFORE_PRUNE: u64 = 10;
+const SWEEPS_BETWEEN_PRUNES: u64 = 24 * 60;
 
 /// A share's packs and history objects, and for how many sweeps they have been the same.
 #[derive(Default)]
@@ -29,6 +32,7 @@ struct Seen {
 impl Sessions {
     pub(super) async fn run_sweeps(&self) {
         let mut seen = BTreeMap::<ProjectName, Seen>::new();
+        let mut short_sweeps = 0;
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
             if !self.raft.leadership().borrow().is_leader
@@ -37,8 +41,11 @@ impl Sessions {
                 seen.clear();
                 continue;
             }
-            let Ok(scopes) = self.store.scopes().await else { continue };
-            let projects: BTreeSet<_> = scopes.iter().filter_map(|scope| project_of(scope)).collect();
+            short_sweeps = if super::is_short_of_room(&self.store.status()) { short_sweeps + 1 } else { 0 };
+            if short_sweeps % SWEEPS_BETWEEN_PRUNES == SWEEPS_BEFORE_PRUNE {
+                Box::pin(self.prune_for_room()).await;
+            }
+            let Ok(projects) = self.projects_with_shares().await else { continue };
             seen.retain(|project, _| projects.contains(project));
             for project in projects {
                 if let Err(error) =
@@ -47,6 +54,18 @@ impl Sessions {
                     tracing::debug!(%project, %error, "cannot tidy the project's share of the store; retrying");
                 }
             }
+        }
+    }
+
+    async fn prune_for_room(&self) {
+        let dry_run = false;
+        match self.prune(dry_run).await {
+            Ok(items) => {
+                let bytes: u64 =
+                    items.iter().filter(|item| item.kept_because.is_empty()).map(|item| item.bytes).sum();
+                tracing::info!(bytes, "the store is short of room, so what no session needs was freed");
+            }
+            Err(error) => tracing::warn!(%error, "cannot prune the store; try `stratavore cluster prune`"),
         }
     }
 

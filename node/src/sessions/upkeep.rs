@@ -35,7 +35,7 @@ const ARCHIVING_DELAY_MS: u64 = 60_000;
 /// The most sessions of one kind that a round cleans up. This limits the size of the Raft entry that drops those rows.
 const SESSIONS_PER_ROUND_MAX: usize = 1000;
 
-/// What one pass over the sessions' rows has found.
+/// What is due in one round.
 #[derive(Default)]
 struct Survey {
     /// Never cut short, unlike the three lists below: the next round looks at a later time, and would miss the rest.
@@ -43,8 +43,7 @@ struct Survey {
     expired: Vec<Uuid>,
     deleted: Vec<Uuid>,
     long_unused: Vec<Uuid>,
-    origins: BTreeSet<String>,
-    uncopied_origins: BTreeSet<String>,
+    copied_uploads: BTreeSet<String>,
 }
 
 impl Sessions {
@@ -72,7 +71,7 @@ impl Sessions {
             }
             let now = self.raft.read(State::now);
             let since = archiving_queued_until.max(now.minus(ARCHIVING_DELAY_MS));
-            let survey = self.survey(since);
+            let survey = self.raft.read(|state| self.survey(state, since));
             for id in &survey.active {
                 self.store.archive_soon(&id.to_string());
             }
@@ -88,25 +87,37 @@ impl Sessions {
         }
     }
 
-    /// Reads the rows in pages, so that entries are applied in between.
-    fn survey(&self, active_since: Millis) -> Survey {
-        let mut survey = Survey::default();
-        crate::paged::for_each_session(&self.raft, |row, state| {
-            survey.active.extend((row.active_at > active_since).then_some(row.id));
-            for (ids, is_due) in [
-                (&mut survey.expired, self.is_expired(row, state) && row.needed_by(state).is_none()),
-                (&mut survey.deleted, row.deleted),
-                (&mut survey.long_unused, DropSessions::is_long_unused(row, state)),
-            ] {
-                if is_due && ids.len() < SESSIONS_PER_ROUND_MAX {
-                    ids.push(row.id);
-                }
-            }
-            let origin = row.spec.session.as_ref().and_then(|spec| spec.origin.as_ref());
-            survey.origins.extend(origin.map(|origin| origin.scope.clone()));
-            survey.uncopied_origins.extend(row.uncopied_origin().map(|origin| origin.scope.clone()));
+    /// Reads only the newest and the oldest rows. An upload that it misses is left to [`Self::delete_scopes_without_rows`].
+    fn survey(&self, state: &State, active_since: Millis) -> Survey {
+        fn some_ids<'a>(rows: impl Iterator<Item = &'a SessionRecord>) -> Vec<Uuid> {
+            rows.take(SESSIONS_PER_ROUND_MAX).map(|row| row.id).collect()
+        }
+        let older_than = |age_ms| {
+            state
+                .sessions_by_activity()
+                .take_while(move |row| row.active_at < retention_time(state).minus(age_ms))
+        };
+        let expired = self.config.keep_ms().into_iter().flat_map(older_than).filter(|row| {
+            self.is_expired(row, state)
+                && row.needed_by(state).is_none()
+                && !state.is_uncopied_origin(&row.id.to_string())
         });
-        survey
+        let recent = state
+            .sessions_active_since(state.now().minus(ARCHIVING_DELAY_MS))
+            .chain(state.deleted_sessions());
+        let origins = recent.filter_map(|row| Some(&row.spec.session.as_ref()?.origin.as_ref()?.scope));
+        Survey {
+            active: state.sessions_active_since(active_since).map(|row| row.id).collect(),
+            expired: some_ids(expired),
+            deleted: some_ids(state.deleted_sessions()),
+            long_unused: some_ids(
+                older_than(DropSessions::UNUSED_MS).filter(|row| DropSessions::is_long_unused(row, state)),
+            ),
+            copied_uploads: origins
+                .filter(|scope| scope.starts_with(names::UPLOAD_PREFIX) && !state.is_uncopied_origin(scope))
+                .cloned()
+                .collect(),
+        }
     }
 
     /// Whether the session is no longer running and has been inactive for longer than the setting `sessions.keep`.
@@ -120,15 +131,13 @@ impl Sessions {
     /// Marks expired sessions as deleted, and deletes the data of deleted sessions and of uploads that are no longer needed. Then
     /// drops the rows of deleted sessions and of sessions that have been inactive for thirty days.
     async fn clean_up_sessions(&self, survey: Survey) -> Result<(), ApiError> {
-        let Survey { expired, deleted, long_unused, origins, uncopied_origins, .. } = survey;
-        for session in expired.into_iter().filter(|id| !uncopied_origins.contains(&id.to_string())) {
+        let Survey { expired, deleted, long_unused, mut copied_uploads, .. } = survey;
+        for session in expired {
             self.propose(Actor::System, Command::DeleteSession(DeleteSession { session })).await?;
         }
-        let copied_uploads = origins
-            .difference(&uncopied_origins)
-            .filter(|scope| scope.starts_with(names::UPLOAD_PREFIX) && !self.store.is_deleted(scope));
+        copied_uploads.retain(|scope| !self.store.is_deleted(scope));
         let scopes: Vec<String> =
-            copied_uploads.cloned().chain(deleted.iter().map(Uuid::to_string)).collect();
+            copied_uploads.into_iter().chain(deleted.iter().map(Uuid::to_string)).collect();
         for scope in scopes {
             self.initialized_store().await?.delete_scope(&scope).await?;
         }
@@ -143,20 +152,19 @@ impl Sessions {
     async fn delete_scopes_without_rows(&self) -> Result<(), ApiError> {
         let scopes = self.initialized_store().await?.scopes().await?;
         let now = self.raft.read(retention_time);
-        let uncopied_origins = self.survey(now).uncopied_origins;
+
         for scope in scopes {
             let uploaded_at = scope
                 .strip_prefix(names::UPLOAD_PREFIX)
                 .and_then(|id| dedup::uuid_creation_time(&id.parse().ok()?));
-            if uploaded_at.is_some_and(|time| time < now.minus(DAY_MS)) && !uncopied_origins.contains(&scope)
+            if uploaded_at.is_some_and(|time| time < now.minus(DAY_MS))
+                && !self.raft.read(|state| state.is_uncopied_origin(&scope))
             {
                 self.store.delete_scope(&scope).await?;
             }
         }
-        if self.config.keep_ms().is_none() {
-            return Ok(());
-        }
-        for id in self.ids_of_sessions_without_rows().await? {
+        let Some(keep_ms) = self.config.keep_ms() else { return Ok(()) };
+        for id in self.found_before(now.minus(keep_ms)).await? {
             let rebuilt_row = self.rebuild_row_from_store(id).await?;
             if let Some(session) =
                 rebuilt_row.filter(|row| self.raft.read(|state| self.is_expired(row, state)))

@@ -6,6 +6,7 @@ mod answer;
 mod archive;
 pub mod backup;
 mod disk;
+mod feed;
 mod machine;
 mod majority;
 mod node;
@@ -26,6 +27,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 pub use archive::{ArchiveConfig, Shelf};
+pub use feed::{Change, Feed};
 pub use machine::{DiskSpace, Machine};
 pub use removal::Removal;
 pub use store::Store;

@@ -122,7 +122,7 @@ impl Store {
         encode(&reply.unwrap_or_else(Reply::from_error))
     }
 
-    async fn with_retries<T, F>(&self, operation: impl Fn(Arc<Node>) -> F) -> Result<T>
+    pub(crate) async fn with_retries<T, F>(&self, operation: impl Fn(Arc<Node>) -> F) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {

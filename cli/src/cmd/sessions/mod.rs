@@ -11,6 +11,7 @@ mod messages;
 mod network;
 mod overlaps;
 
+use std::io::IsTerminal;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
@@ -53,6 +54,9 @@ struct Filter {
     /// The 20 sessions that are most like this session or text, the best first.
     #[arg(long, value_name = "SESSION|TEXT", num_args = 1.., conflicts_with = "search", add = complete::sessions())]
     like: Vec<String>,
+    /// Only the N most recently active; 0 for all. The default is 100 for a table on a terminal, and otherwise all.
+    #[arg(long, value_name = "N", conflicts_with = "like")]
+    limit: Option<u32>,
 }
 
 #[derive(Debug, Clone, Subcommand)]
@@ -139,6 +143,8 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
     OK
 }
 
+const TERMINAL_LIMIT: u32 = 100;
+
 async fn list(app: &App, filter: Filter) -> Result<()> {
     let states = filter.state.iter().map(|state| state.trim().to_lowercase()).collect();
     let request = ListSessionsRequest {
@@ -150,8 +156,18 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
     if !filter.like.is_empty() {
         return like::run(app, &filter.like.join(" "), request).await;
     }
-    let (sessions, omitted_count) = session::list(app, request).await?;
-    view::session::print(app.output(), &sessions)?;
+    let is_for_person = app.output() == Output::Table && std::io::stdout().is_terminal();
+    let limit = filter.limit.or_else(|| is_for_person.then_some(TERMINAL_LIMIT)).filter(|limit| *limit > 0);
+    // One more tells whether there are others.
+    let newest = limit.map_or(0, |limit| limit.saturating_add(1));
+    let (sessions, omitted_count) = session::list(app, ListSessionsRequest { newest, ..request }).await?;
+    let shown = limit.map_or(sessions.len(), |limit| sessions.len().min(limit as usize));
+    view::session::print(app.output(), &sessions[..shown])?;
+    if shown < sessions.len() {
+        view::print_message(
+            "older sessions are left out; --limit 0 lists all, and --state or --search finds some",
+        );
+    }
     // Sessions in the state `found` are omitted unless the user asks for them. They exist only as stored files, for example after
     // an import.
     if omitted_count > 0 {

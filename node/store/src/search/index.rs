@@ -136,6 +136,10 @@ impl Index {
         Ok(())
     }
 
+    pub(super) const fn needs_commit(&self) -> bool {
+        self.needs_commit
+    }
+
     pub(super) fn close(self) {
         // Errors are ignored: any damage is found when the index is opened again.
         self.writer.map(IndexWriter::wait_merging_threads);

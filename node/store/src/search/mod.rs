@@ -245,12 +245,15 @@ impl Node {
         drop(progress);
         let Some(index) = index.as_mut() else { return Ok(()) };
         deleted_journals.iter().try_for_each(|(id, _)| index.remove(*id)).map_err(index_error)?;
+        let has_changed = index.needs_commit();
         index.commit().map_err(index_error)?;
         // The binding makes the old searcher drop after the lock is released.
-        let _old_searcher = self.search.progress.lock().searcher.replace(index.searcher());
-        // Lines are added only under the lock of the index, so all that are indexed have been committed.
-        for journal in self.search.progress.lock().journals.values_mut() {
-            journal.searchable_upto = journal.indexed_upto;
+        let old_searcher = self.search.progress.lock().searcher.replace(index.searcher());
+        // An idle node must not walk all journals in each round.
+        if has_changed || old_searcher.is_none() {
+            for journal in self.search.progress.lock().journals.values_mut() {
+                journal.searchable_upto = journal.indexed_upto;
+            }
         }
         Ok(())
     }
