@@ -111,7 +111,8 @@ fn next_step(view: &View<'_>, order: &OrderRecord, now: Millis) -> Option<Action
     match (order.state, order.arrived_host(state)) {
         (OrderState::Ordered, Some(_)) => advance(OrderStep::Arrived, String::new()),
         (OrderState::Ordered, None) if might_be_forgotten => None,
-        (OrderState::Ordered, None) if now >= order.deadline => {
+        // An order from the future is from before a reset of the clock.
+        (OrderState::Ordered, None) if now >= order.deadline || now < order.ordered_at => {
             let what = if order.host.is_some() {
                 "its host has joined, but not connected"
             } else {
