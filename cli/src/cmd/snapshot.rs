@@ -53,6 +53,14 @@ pub(crate) async fn save(app: &App, file: &Path, extent: Extent) -> Result<Clust
             "the file has no conversations or checkpoints, because the node runs an earlier release; upgrade it, or set sessions.archive",
         );
     }
+    if summary.has_gaps {
+        return Err(Failure::new(
+            Exit::Generic,
+            format!("{} is written, but is not complete", file.display()),
+        )
+        .cause(summary.notes.join("; "))
+        .advise("keep it, and the earlier backups too"));
+    }
     summary.notes.iter().for_each(|note| view::print_message(note));
     Ok(ClusterOutcome::Snapshot {
         file: file.display().to_string(),

@@ -20,7 +20,7 @@ pub(crate) fn describe_unreadable(export: &Export) -> Option<String> {
     let first = export.unreadable.first()?;
     Some(format!(
         "the backup lacks parts of {} file(s) of sessions, such as {first}, because neither a node nor the archive has them; check \
-         sessions.archive, and keep the older backups",
+         sessions.archive, or delete those sessions. Until then, the schedule keeps all older backups",
         export.unreadable.len()
     ))
 }

@@ -175,7 +175,7 @@ impl Schedule {
                 cluster: cluster.id.to_string(),
                 incarnation: cluster.incarnation.n,
             });
-            (series, state.keys().filter(|key| key.removed).count())
+            (series, state.removed_key_count())
         });
         let Some(series) = series else { return Ok(()) };
         let is_due = || policy::is_due(self.status.newest(), self.clock.now().0, self.every_ms);
@@ -192,7 +192,7 @@ impl Schedule {
         }
         let list = series.removed_keys_name();
         if is_due() {
-            progress.unpruned = Some(Box::pin(self.take_backup(series, newest, progress)).await?);
+            Box::pin(self.take_backup(series, newest, progress)).await?;
         }
         if removed_count > 0 && (removed_count != progress.removed_count || !files.contains(&list)) {
             self.store_removed_keys(&list).await?;
@@ -213,7 +213,7 @@ impl Schedule {
         series: Series,
         previous_ms: Option<u64>,
         progress: &mut Progress,
-    ) -> Outcome<BackupName> {
+    ) -> Outcome {
         let is_valid = |reserved: &ReservedNode| {
             self.raft.read(|state| state.keys_of(&Actor::Node(reserved.node)).any(|key| !key.removed))
         };
@@ -230,7 +230,7 @@ impl Schedule {
         std::fs::remove_file(&path)?;
         let file = name.to_string();
         // The sessions are read after the state, so they have all that it names.
-        let tail = Box::pin(self.store_sessions(&name, previous_ms, &scratch)).await?;
+        let (tail, is_whole) = Box::pin(self.store_sessions(&name, previous_ms, &scratch)).await?;
         self.store(&file, plain.chain(io::Cursor::new(tail)), &scratch).await?;
         if let Err(error) = self.read_back(&file, &scratch).await {
             // It would count as the newest backup.
@@ -240,7 +240,9 @@ impl Schedule {
         progress.unused = None;
         self.status.update(|knowledge| knowledge.newest = Some(name.at_ms));
         tracing::info!(backup = %file, "a backup is stored");
-        Ok(name)
+        // Older backups might have the only copy of what this one lacks.
+        progress.unpruned = is_whole.then_some(name);
+        Ok(())
     }
 
     fn segments(&self, scratch: &Scratch) -> Outcome<Segments> {
@@ -251,13 +253,13 @@ impl Schedule {
         })
     }
 
-    /// Returns the tail of the backup's file.
+    /// Returns the tail of the backup's file, and whether everything could be read.
     async fn store_sessions(
         &self,
         name: &BackupName,
         previous_ms: Option<u64>,
         scratch: &Scratch,
-    ) -> Outcome<Vec<u8>> {
+    ) -> Outcome<(Vec<u8>, bool)> {
         // A night of failed attempts must not fill the shelf.
         self.sweep_sessions(name).await?;
         let mut export = Export::begin(&self.sessions.store).await?;
@@ -274,7 +276,7 @@ impl Schedule {
                 notes.flush().await;
             }
         }
-        Ok(tail)
+        Ok((tail, export.unreadable.is_empty()))
     }
 
     /// Deletes the segments from before `newest` that no backup of its series needs.
