@@ -260,6 +260,17 @@ fn check_host(host: &Host) -> Vec<Check> {
     match host.state() {
         HostState::Ready => {}
         HostState::Removed | HostState::Unspecified => return Vec::new(),
+        HostState::Unreachable if host.ephemeral && host.slots_used == 0 => {
+            let next = format!(
+                "the cluster removes it in time unless it has unsaved work; `stratavore hosts remove {}` does so now",
+                host.name
+            );
+            return vec![Check::warn(
+                name,
+                "unreachable, without runners; its machine was probably taken away",
+                next,
+            )];
+        }
         state => {
             let state_name = view::host::state_name(state);
             return vec![Check::fail(
@@ -314,7 +325,7 @@ fn missing_features(host: &Host) -> Vec<(String, String)> {
                            processes, and might miss some (shown as fence=weak)";
         missing_features.push((
             consequence.to_owned(),
-            "run the host agent as root, or allow user namespaces".to_owned(),
+            "run the host agent as root, or allow user namespaces; in a container, use the variant for sandboxes in docs/guides/compose-and-kubernetes.md".to_owned(),
         ));
     }
     for (feature, consequence, next) in LIMIT_FEATURES {
@@ -347,5 +358,11 @@ mod tests {
         assert_eq!(check_host(&Host { features: all_features, ..featureless.clone() }).len(), 1);
         let unreachable = Host { state: HostState::Unreachable.into(), ..featureless };
         assert_eq!(check_host(&unreachable)[0].verdict, CheckVerdict::Fail);
+        for (slots_used, verdict) in [(0, CheckVerdict::Warn), (1, CheckVerdict::Fail)] {
+            assert_eq!(
+                check_host(&Host { ephemeral: true, slots_used, ..unreachable.clone() })[0].verdict,
+                verdict
+            );
+        }
     }
 }

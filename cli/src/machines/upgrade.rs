@@ -15,7 +15,7 @@ use super::machine::{self, Machine};
 use super::plan::{self, Plan};
 use super::release::Release;
 use super::report::{self, Outcome};
-use super::upgrade_backup::Backup;
+use super::upgrade_backup::{Backup, Moment};
 use super::{PARALLEL, ReleaseArg, Role, tools};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
@@ -48,6 +48,8 @@ struct Sought {
     name: String,
     /// Where it might be, the likeliest first.
     guesses: Vec<Destination>,
+    /// The upgrade is complete without it, since machines of its kind come and go.
+    is_ephemeral: bool,
 }
 
 #[derive(Debug)]
@@ -67,6 +69,9 @@ pub(crate) struct Upgrade {
     hosts: Vec<Step>,
     outcomes: Vec<Outcome>,
     is_stopped: bool,
+    left_out: usize,
+    /// Whether a node runs the release already.
+    is_continued: bool,
 }
 
 /// The machines that have been asked.
@@ -85,6 +90,8 @@ impl Upgrade {
             hosts: Vec::new(),
             outcomes: Vec::new(),
             is_stopped: false,
+            left_out: 0,
+            is_continued: false,
         };
         for (destination, machine) in
             inspected.iter().filter(|(destination, _)| args.machines.contains(destination))
@@ -104,6 +111,18 @@ impl Upgrade {
                         .await
                         .map_err(|failure| (machine.name().to_owned(), failure))
                 }
+                None if one.is_ephemeral => {
+                    let note = "ssh does not reach it; give the new release to the machines that its pool or fleet creates next";
+                    upgrade.outcomes.push(Outcome::new(
+                        &one.name,
+                        one.role,
+                        &one.name,
+                        "left out",
+                        vec![note.into()],
+                    ));
+                    upgrade.left_out += 1;
+                    continue;
+                }
                 None => Err((format!("{} {}", one.role.word(), one.name), one.not_found(&inspected))),
             };
             if let Err((machine, failure)) = planned {
@@ -121,6 +140,7 @@ impl Upgrade {
         plan::check_replaceable(facts, role)?;
         match plan::upgrade(facts, role, &self.release.offer(facts, role).await?)? {
             None => {
+                self.is_continued |= role == Role::Node;
                 self.outcomes.push(Outcome::new(machine.name(), role, &sought.name, "unchanged", Vec::new()))
             }
             Some(plan) => {
@@ -136,7 +156,8 @@ impl Upgrade {
         if self.is_stopped || (self.nodes.is_empty() && self.hosts.is_empty()) {
             return Ok(None);
         }
-        Backup::prepare(app, &self.cluster, args.backup.as_deref()).map(Some)
+        let moment = if self.is_continued { Moment::During } else { Moment::Before };
+        Backup::prepare(app, &self.cluster, moment, args.backup.as_deref()).map(Some)
     }
 
     /// Takes the steps, and returns whether every member runs the release now.
@@ -161,7 +182,13 @@ impl Upgrade {
             }
         }
         let is_complete = report::exit_of(&self.outcomes) == Exit::Ok;
-        view::print_message(&if is_complete {
+        view::print_message(&if is_complete && self.left_out > 0 {
+            format!(
+                "every machine runs release {}, except {} of pools and fleets",
+                self.release.version(),
+                self.left_out
+            )
+        } else if is_complete {
             format!("every machine runs release {}", self.release.version())
         } else {
             "the upgrade is not complete, and nothing was finalized; next: remove the cause and run this command again, \
@@ -243,7 +270,13 @@ fn members(status: &GetStatusResponse, known: &Known) -> Vec<Sought> {
     let sought = |role: Role, id: String, name: String, guess: &str| {
         let guesses =
             machines.destination(role, &id).into_iter().chain(Destination::parse(guess).ok()).collect();
-        Sought { role, member: Member { cluster: status.cluster_id.clone(), id }, name, guesses }
+        Sought {
+            role,
+            member: Member { cluster: status.cluster_id.clone(), id },
+            name,
+            guesses,
+            is_ephemeral: false,
+        }
     };
     let mut nodes: Vec<_> = status.nodes.iter().collect();
     nodes.sort_by_key(|node| (node.reachable, node.role == "leader", node.id));
@@ -252,7 +285,12 @@ fn members(status: &GetStatusResponse, known: &Known) -> Vec<Sought> {
     });
     let hosts = status.hosts.iter().filter(|host| host.state() != HostState::Removed);
     nodes
-        .chain(hosts.map(|host| sought(Role::Host, host.id.clone(), host.name.clone(), &host.name)))
+        .chain(hosts.map(|host| {
+            let mut sought = sought(Role::Host, host.id.clone(), host.name.clone(), &host.name);
+            // Each attempt at a vanished machine would wait for ssh's timeout.
+            sought.guesses.retain(|_| !host.ephemeral || host.state() == HostState::Ready);
+            Sought { is_ephemeral: host.ephemeral, ..sought }
+        }))
         .collect()
 }
 

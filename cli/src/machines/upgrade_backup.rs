@@ -1,4 +1,4 @@
-//! Where an upgrade keeps its backup. The file has all secrets, so by default there is only one for each cluster.
+//! Where an upgrade keeps its backup. The file has all secrets, so by default each upgrade replaces the last one's.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,8 +21,15 @@ pub(crate) enum Backup {
     },
 }
 
+/// An upgrade that is continued must not replace the only backup that the earlier release has written.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Moment {
+    Before,
+    During,
+}
+
 impl Backup {
-    pub(super) fn prepare(app: &App, cluster: &str, named: Option<&Path>) -> Result<Self> {
+    pub(super) fn prepare(app: &App, cluster: &str, moment: Moment, named: Option<&Path>) -> Result<Self> {
         if let Some(file) = named {
             return Ok(Self::Named(file.to_owned()));
         }
@@ -32,7 +39,10 @@ impl Backup {
             .map_err(|error| unwritable(&directory, &error))?;
         Ok(Self::Latest {
             staging,
-            target: directory.join(format!("{cluster}-before-upgrade.backup")),
+            target: directory.join(match moment {
+                Moment::Before => format!("{cluster}-before-upgrade.backup"),
+                Moment::During => format!("{cluster}-during-upgrade.backup"),
+            }),
             cluster: cluster.to_owned(),
         })
     }

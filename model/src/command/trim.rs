@@ -3,7 +3,7 @@
 //!
 //! - Settled runners.
 //! - Join tokens that are used, revoked or expired.
-//! - Removed hosts.
+//! - Removed hosts. It also removes the hosts of fleets that have vanished.
 //! - Events. They are deleted in *segments*, which are runs of consecutive events.
 //! - Dedup rows. A request id contains its creation time. The cluster refuses an id that was created before a time called the
 //!   *dedup floor*, because the id's row might have been deleted.
@@ -20,6 +20,7 @@ use crate::cluster::ClockRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::{HostRecord, HostState};
 use crate::identity::token::{TokenRecord, TokenState};
+use crate::pool::{HostUse, host_uses};
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::{DAY_MS, Millis};
@@ -59,6 +60,9 @@ const TOKEN_KEPT_MS: u64 = DAY_MS;
 /// Removed hosts stay listed this long. Their public keys are kept permanently, so that these hosts can never connect again.
 const REMOVED_HOST_KEPT_MS: u64 = 7 * DAY_MS;
 
+/// A fleet's host that holds nothing is removed after this much silence.
+const FLEET_SILENCE_MS: u64 = 14 * DAY_MS;
+
 /// How many times faster than real time the trim clock is allowed to advance (rule P4).
 const TRIM_CLOCK_SPEED_MAX: u64 = 24;
 
@@ -96,6 +100,7 @@ impl CommandHandler for Trim {
         trim_runners(tx, trim_clock);
         trim_tokens(tx, trim_clock);
         trim_hosts(tx, trim_clock);
+        remove_vanished_hosts(tx, trim_clock);
         self.trim_events(tx, trim_clock);
         Ok(Success::done(Reply::Done))
     }
@@ -179,6 +184,25 @@ fn trim_tokens(tx: &mut Tx<'_>, trim_clock: Millis) {
     let to_remove: Vec<_> = tx.state().tokens().filter(is_old).map(|token| token.id).collect();
     for id in to_remove {
         tx.remove(RowKey::Token(id));
+    }
+}
+
+/// Nobody tells the cluster when a cloud takes a fleet's machine away.
+fn remove_vanished_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
+    let state = tx.state();
+    if !state.is_version_at_least(crate::VERSION_8) {
+        return;
+    }
+    let vanished = state.hosts().filter(|host| {
+        host.state == HostState::Unreachable
+            && host.since < trim_clock.minus(FLEET_SILENCE_MS)
+            && state.is_in_fleet(host.id)
+    });
+    for (host, finding) in host_uses(state, vanished, tx.now()) {
+        if matches!(finding, HostUse::IdleSince(_)) {
+            // A refusal has no effect, and leaves the host to a person.
+            drop(super::RemoveHost { host: host.to_string(), force: false }.apply(tx));
+        }
     }
 }
 
@@ -379,5 +403,37 @@ mod tests {
         trim(&mut lab, REMOVED_HOST_KEPT_MS + HOUR_MS);
         assert_eq!((lab.state.tokens().len(), lab.state.hosts().len()), (0, 0));
         assert_eq!(lab.state.keys().filter(|key| key.removed).count(), 1, "the key stays revoked");
+    }
+
+    #[test]
+    fn p26_only_a_fleets_host_that_is_long_silent_and_holds_nothing_is_removed() {
+        use crate::command::{CreateToken, Joiner};
+        for (version, days, removes) in [(8, 15, true), (8, 13, false), (7, 15, false)] {
+            let mut lab = crate::lab::lab_at_cluster_version(version);
+            lab.create_project("web", 9).unwrap();
+            let own = lab.add_connected_host("own", 4);
+            let token = CreateToken { uses: Some(3), ..lab.token_command(Role::Host) };
+            lab.apply_as_admin(Command::CreateToken(token.clone())).unwrap();
+            let [idle, busy, ready] = [(); 3].map(|()| {
+                let id = lab.fresh_host_id();
+                let redeem = lab.redeem_command(
+                    token.id,
+                    Joiner::Host { id, name: None, labels: Default::default(), slots: 4 },
+                );
+                lab.as_node(Command::RedeemToken(redeem)).unwrap();
+                lab.connect(id, "boot", 1, vec![]);
+                id
+            });
+            lab.place_runner(busy, crate::OnDisconnect::Keep, true);
+            for host in [own, idle, busy] {
+                lab.mark_unreachable(host).unwrap();
+            }
+            lab.advance_clock(days * DAY_MS);
+            let events = EventRetention { age_ms: 0, count: 0, bytes: 0 };
+            lab.apply_as_system(Command::Trim(Trim { elapsed_ms: DAY_MS, events })).unwrap();
+            let removed = [idle, own, busy, ready]
+                .map(|host| lab.state.host(host).unwrap().state == HostState::Removed);
+            assert_eq!(removed, [removes, false, false, false], "version {version}, {days} days");
+        }
     }
 }
