@@ -87,7 +87,10 @@ impl Api {
             )
             .await;
         }
-        let warnings = self.prepare_launch(&caller, &mut request).await?;
+        let mut warnings = self.prepare_launch(&caller, &mut request).await?;
+        warnings.extend(
+            self.sessions.gate.admit_host().err().map(|trial| format!("it will never start: {trial}")),
+        );
         let mut response =
             self.propose_and_respond(&caller, &request_id, command::launch(request), launch_response).await?;
         response.notes.splice(..0, warnings);
@@ -229,6 +232,12 @@ impl Api {
                 .map(|record| explain::build_response(record, state, self.clock.now()))
         })?;
         self.raft.read(|state| caller.redact(state, &mut explained.runner));
+        if let (Err(trial), 1..) = (self.sessions.gate.admit_host(), explained.queue_position) {
+            explained.summary = format!("no_host: {trial}");
+            explained.advice =
+                "read the session with `stratavore sessions show` or `pull`, or restore without --trial"
+                    .into();
+        }
         Ok(explained)
     }
 
