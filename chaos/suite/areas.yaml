@@ -248,7 +248,8 @@ simulation:
     - "sim/"
   rest:
     - "sim/pause::"
-    - "sim/seeds::seeds_that_once_failed"
+    - "sim/seeds::each_rare_situation"
+    - "sim/seeds::a_pool_removes"
     - "sim/spending::each_"
     - "sim/spending::s10_budgets_and_a_schedule"
     - "sim/steady::"

@@ -1,10 +1,11 @@
 //! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds.
 
-use stratavore_model::Command;
-use stratavore_model::command::DrainHost;
+use stratavore_model::command::{DrainHost, HostConnect};
+use stratavore_model::{Command, VERSION_8};
 
 use super::clock::{MS, SECOND};
 use super::faults::{Fault, FaultKind};
+use super::node::Done;
 use super::world::World;
 
 impl World {
@@ -38,5 +39,27 @@ impl World {
             host: self.machines[machine].host.to_string(),
             accept_loss: false,
         }));
+    }
+
+    /// Earlier cluster versions take such a hello for a reboot (rule P8).
+    pub(super) fn repeat_old_hello(&mut self, node: usize, machine: usize) {
+        let state = &self.log.mirror;
+        let Some(host) =
+            state.host(self.machines[machine].host).filter(|_| state.is_version_at_least(VERSION_8))
+        else {
+            return;
+        };
+        let is_old = |hello: &HostConnect| {
+            hello.host == host.id
+                && hello.connection < host.connection
+                && ![&host.boot_id, &host.previous_boot_id].contains(&&hello.boot_id)
+        };
+        let mut entries = self.log.slots.iter().rev().filter_map(|slot| slot.entry.as_deref());
+        let old = entries
+            .find(|entry| matches!(&entry.command, Command::HostConnect(hello) if is_old(hello)))
+            .cloned();
+        if let Some(entry) = old.filter(|_| self.can_serve(node)) {
+            self.propose(node, entry, Done::Nobody);
+        }
     }
 }

@@ -108,6 +108,8 @@ kinds! {
     Pool = "pool", 70;
     /// After the other faults, the cluster is restored while a host is cut off for longer than the cluster waits for it.
     SilentRestore = "silent-restore", 15;
+    /// The hello of a boot that is over reaches the log once more.
+    LateHello = "late-hello", 50;
 }
 
 impl FaultKind {
@@ -234,6 +236,7 @@ impl World {
             FaultKind::Copy => self.copy_machine(machine, on),
             FaultKind::SecondCluster if on => self.start_rival(node, fault.other, fault.lasts),
             FaultKind::Pool if on => self.add_or_disturb_pool(fault.whom, fault.other),
+            FaultKind::LateHello if on => self.repeat_old_hello(node, machine),
             FaultKind::Crowd if on => self.prepare_crowd(machine),
             _ => {}
         }

@@ -296,7 +296,7 @@ impl Lab {
             host,
             boot_id: boot.into(),
             facts,
-            agent_version: "0.3.0".into(),
+            agent_version: "0.1.0".into(),
             gateway: NodeId(1),
             connection,
             seen,

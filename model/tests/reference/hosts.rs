@@ -27,8 +27,7 @@ impl Reference {
         let (current, previous) = (record.boots.last().copied(), record.boots.iter().rev().nth(1).copied());
         let previous_is_back = previous == Some(boot) && current != Some(boot);
         let is_known = current == Some(boot) || (self.since_v6 && previous_is_back);
-        let is_held =
-            self.since_v7 && current.is_some() && (self.since_v8 || record.state == HostState::Ready);
+        let is_held = self.since_v7 && current.is_some() && record.state == HostState::Ready;
         if (is_known || is_held) && connection < record.connection {
             return Err(Code::StaleConnection);
         }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use stratavore_sim::{Case, FaultKind, Outcome, play};
+use stratavore_sim::{Case, FaultKind, Outcome, Situation, play};
 
 fn sim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_stratavore-sim")).args(arguments).output().unwrap()
@@ -45,7 +45,15 @@ fn mutants_need_a_build_with_their_feature() {
 fn a_run_prints_a_summary() {
     let output = sim(&["--seeds", "1..3", "--minutes", "1"]);
     let summary = String::from_utf8(output.stdout).unwrap();
-    for word in ["2 played, 0 failed", "virtual hours", "real time per core", "committed entries", "held"] {
+    for word in [
+        "2 played, 0 failed",
+        "virtual hours",
+        "real time per core",
+        "committed entries",
+        "held",
+        "exempted",
+        "reached",
+    ] {
         assert!(summary.contains(word), "{word}: {summary}");
     }
     assert!(output.status.success());
@@ -104,7 +112,6 @@ fn p22_invariants_hold_in_a_cluster_that_is_not_finalized() {
     holds(&Case::new(30, 3));
 }
 
-/// Regression test for finding 43 in FINDINGS.md.
 #[test]
 fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
     let restored = |seed| holds(&Case { only: vec![FaultKind::Restore], ..Case::new(seed, 10) });
@@ -112,19 +119,44 @@ fn p30_hosts_that_joined_after_the_backup_are_waited_for() {
     assert!((1..60).any(forgets_a_host), "no cluster was restored from before a host joined");
 }
 
-/// Regression test for finding 1 in FINDINGS.md.
 #[test]
 fn p4_refused_placements_do_not_loop_while_clocks_differ() {
-    holds(&Case::new(22, 10));
+    let outcome =
+        holds(&Case { only: vec![FaultKind::ClockStep, FaultKind::AllClocks], ..Case::new(22, 10) });
+    assert!(outcome.tally["runner.restarted"] > 0, "no runner has waited for its back-off");
 }
 
-/// Regression test for the last findings in FINDINGS.md.
 #[test]
-fn seeds_that_once_failed_pass() {
-    let of_the_product = [2518, 2665, 3372, 4029, 9565, 11354, 13127, 46263, 51051, 57344];
-    let of_the_simulation =
-        [3048, 5378, 5822, 8754, 11329, 12775, 12815, 16386, 17033, 21745, 27105, 33079, 40129];
-    for seed in of_the_product.into_iter().chain(of_the_simulation) {
-        holds(&Case::new(seed, 10));
-    }
+fn each_rare_situation_is_reached_and_passed() {
+    let misses = |situation: &&Situation| {
+        let case = match situation {
+            Situation::CopyMeetsUnreportedStart => Case::new(84, 10),
+            Situation::NoticedCopyWithoutDeadlines => Case::new(319, 10),
+            Situation::OriginalReturns => Case::new(63, 10),
+            Situation::DelayedHello => Case {
+                only: vec![FaultKind::LateHello, FaultKind::Reboot, FaultKind::Partition],
+                ..Case::new(1, 10)
+            },
+            Situation::RemovedDuringHello => Case::new(971, 10),
+            Situation::FenceWithoutRunners => Case::new(18, 10),
+            Situation::OrderOfDeletedRunner => Case::new(13127, 10),
+            Situation::SupersededStart => Case::new(161, 10),
+            Situation::WaitEnded => Case::new(31, 10),
+            Situation::VanishedHostRetired => Case::new(2, 10),
+        };
+        !holds(&case).situations.contains(situation)
+    };
+    let missed = Vec::from_iter(Situation::ALL.iter().filter(misses));
+    assert!(missed.is_empty(), "take new seeds for {missed:?} from the summary of `make sim-long`");
+}
+
+/// This seed resets a wrong clock while a pool has a silent host.
+#[test]
+fn a_pool_removes_its_machines_after_a_reset_of_the_clock() {
+    let outcome = holds(&Case::new(131, 10));
+    assert!(
+        ["pool.released", "cluster.clock_reset"].iter().all(|event| outcome.tally.contains_key(event)),
+        "{:?}",
+        outcome.tally
+    );
 }

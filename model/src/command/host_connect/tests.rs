@@ -65,7 +65,7 @@ fn p14_an_unlisted_runner_is_not_lost_if_the_host_never_got_its_start_request() 
     lab.connect_seen(host, "boot-a", 2, Some(seen), vec![]);
     assert_eq!(shown(&lab, later), ShownState::Starting);
     lab.connect_seen(host, "boot-b", 3, Some(seen), vec![]);
-    assert_eq!(shown(&lab, later), ShownState::Starting, "it cannot have been started in the old boot");
+    assert_eq!(shown(&lab, later), ShownState::Lost, "the new boot might be a copy (rule P8)");
 }
 
 #[test]
