@@ -283,7 +283,9 @@ impl SessionRun {
         let noted = noted.await;
         let saved = saved.and(noted).and(self.upload_journal().await);
         if saved.is_err() {
-            self.session_dir.save(&RunPlan { stored: false, ..self.plan.clone() }).await.ok();
+            if self.session_dir.save(&RunPlan { stored: false, ..self.plan.clone() }).await.is_err() {
+                self.sessions.unmarked_runs.lock().insert(self.session_dir.session.clone(), self.plan.epoch);
+            }
             self.sessions.has_new_unsaved_work.store(true, Ordering::Relaxed);
         }
         self.observe(Event::Checkpointed(outcome_of(&saved)));

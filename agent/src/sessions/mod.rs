@@ -106,6 +106,8 @@ pub(crate) struct Sessions {
     should_reduce_traffic: AtomicBool,
     /// Set when a run has closed without storing everything, so that the upkeep tries again soon.
     has_new_unsaved_work: AtomicBool,
+    /// By session, a run that has reported unsaved work while a full disk kept it from noting that in its plan.
+    unmarked_runs: Mutex<BTreeMap<String, u64>>,
     /// The sessions' summaries (activity, title and so on) that have not been sent to the cluster yet. A queued summary is called
     /// a note.
     pending_summaries: NoteQueue,
@@ -158,6 +160,7 @@ impl Sessions {
             node_connection: watch::Sender::new(None),
             should_reduce_traffic: AtomicBool::new(false),
             has_new_unsaved_work: AtomicBool::new(false),
+            unmarked_runs: Mutex::default(),
             pending_summaries: NoteQueue::default(),
             inbox: questions::Inbox::default(),
             mail_waiters: mail::Waiters::default(),

@@ -187,6 +187,7 @@ impl Sessions {
         });
         let mut is_unfinished = false;
         for (ended_ms, is_stored, session_dir) in resting.await.unwrap_or_default() {
+            let is_stored = is_stored && !self.unmarked_runs.lock().contains_key(&session_dir.session);
             let Ok(_guard) = self.lock_of(&session_dir.session).try_lock_owned() else {
                 is_unfinished |= !is_stored;
                 continue;
@@ -210,6 +211,7 @@ impl Sessions {
     /// Uploads the parts of a session's finished runs that the store lacks (rule S6), and takes their final checkpoints where
     /// needed. The caller holds the session's lock.
     pub(super) async fn upload_missing_runs(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
+        self.mark_unstored_run(session_dir).await?;
         // A run that is not `ready` never got as far as starting the coding agent.
         let plans: Vec<_> =
             session_dir.read_plans().into_iter().filter(|plan| plan.ready && plan.ended_ms != 0).collect();
@@ -256,6 +258,16 @@ impl Sessions {
         Ok(())
     }
 
+    /// Without the mark nothing would store the run again, and its row would name a full disk for good.
+    async fn mark_unstored_run(&self, session_dir: &SessionDir) -> Result<(), Error> {
+        let Some(epoch) = self.unmarked_runs.lock().get(&session_dir.session).copied() else { return Ok(()) };
+        if let Some(plan) = session_dir.read_plans().into_iter().find(|plan| plan.epoch == epoch) {
+            session_dir.save(&RunPlan { stored: false, ..plan }).await?;
+        }
+        self.unmarked_runs.lock().remove(&session_dir.session);
+        Ok(())
+    }
+
     /// An archive can have a journal without the packs that it names, if the nodes were lost before those were copied.
     async fn has_stored_packs(&self, session_dir: &SessionDir, plan: &RunPlan) -> Result<bool, Error> {
         let (dir, copy) = (session_dir.clone(), plan.clone());
@@ -298,6 +310,8 @@ impl Sessions {
             if last_epoch_per_tree.contains(&plan.epoch)
                 && session_dir.for_plan(&plan).owns_tree(&plan.start.tree)
             {
+                // Where not even this can be written, the checkpoint would fail and call a stored session unsaved.
+                session_dir.save(&plan).await?;
                 let checkpoint = Box::pin(self.ensure_stored_checkpoint(session_dir, plan)).await?;
                 // `unsaved` counts the files that the checkpoint lacks although git does not ignore them.
                 if checkpoint.unsaved > 0 {

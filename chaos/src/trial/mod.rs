@@ -227,6 +227,7 @@ fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
         world.calm.store(true, Ordering::Relaxed);
     });
     world.judge_pool();
+    world.await_stored();
     Some(())
 }
 

@@ -109,6 +109,18 @@ impl World {
         })
     }
 
+    /// A session that goes on calling itself unsaved would hold up the next drain of its host.
+    pub(super) fn await_stored(&self) {
+        let hosts = Vec::from_iter((0..SLOTS).map(|slot| self.host_name(slot)));
+        let is_unsaved = |row: &Value| {
+            hosts.iter().any(|host| row["host"] == **host)
+                && row["problem"].as_str().is_some_and(|text| text.starts_with("not stored"))
+        };
+        self.insist("storing all sessions", || {
+            Some(self.list(&["sessions"])).filter(|rows| !rows.is_empty() && !rows.iter().any(is_unsaved))
+        });
+    }
+
     /// Without this, a machine that forbids sandboxes would show only as a launch that waits.
     pub(super) fn check_sandboxes(&self) -> Option<()> {
         let list = || Some(self.list(&["hosts"])).filter(|hosts| !hosts.is_empty());

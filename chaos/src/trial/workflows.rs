@@ -98,10 +98,13 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
 }
 
 /// The scripted model does not repeat work that a fault has destroyed, so a check fails and a person asks again.
+/// A task that is only unstored must go on by itself.
 fn resume_failed(world: &World, number: u32, rows: &[Value]) {
     let has_result = |name: &str, succeeded: bool| {
         rows.iter().any(|row| {
-            row["name"] == *format!("flow{number}-{name}") && row["result"]["succeeded"] == succeeded
+            row["name"] == *format!("flow{number}-{name}")
+                && row["result"]["succeeded"] == succeeded
+                && row["result"]["outcome"] != "unstored"
         })
     };
     for (task, name) in [("plan", "plan"), ("left", "left-1"), ("right", "right"), ("join", "join")] {
