@@ -1,5 +1,6 @@
 //! Composes the command lines of bubblewrap (rule X1 in docs/internals/protocol.md).
 
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -72,6 +73,15 @@ impl BubblewrapSettings {
         SYSTEM_DIRS.iter().map(Path::new).chain(self.listed.iter().map(PathBuf::as_path))
     }
 
+    /// The highest shown directory above `dir` that the sandbox's user cannot enter. It would keep that user from the session's own files.
+    fn closed_ancestor<'a>(&self, dir: &'a Path) -> Option<&'a Path> {
+        self.uid?;
+        let holds_nothing_shown =
+            |ancestor: &&Path| self.shown_dirs().all(|shown| !shown.starts_with(ancestor));
+        let is_closed = |ancestor: &&Path| ancestor.metadata().is_ok_and(|found| found.mode() & 0o001 == 0);
+        dir.ancestors().take_while(holds_nothing_shown).filter(is_closed).last()
+    }
+
     /// Whether a path of the host exists inside too.
     pub(super) fn shows(&self, path: &Path) -> bool {
         self.shown_dirs().any(|dir| path.starts_with(dir)) && !self.covered().any(|dir| path.starts_with(dir))
@@ -126,7 +136,7 @@ impl BubblewrapSettings {
             bind(&mut command, "--ro-bind-try", dir, dir);
         }
         for dir in self.covered().filter(|dir| dir.is_dir()) {
-            command.arg("--tmpfs").arg(dir);
+            command.arg("--tmpfs").arg(self.closed_ancestor(dir).unwrap_or(dir));
         }
         others.into_iter().for_each(|mount| add_mount(&mut command, mount));
         command
