@@ -43,6 +43,20 @@ impl TempVault {
             .await
     }
 
+    /// Fetches two checkpoints to compare. After a restore, only the packs of the later one may have the earlier.
+    pub(crate) async fn fetch_pair(
+        &self,
+        app: &App,
+        session: &Session,
+        earlier: &Checkpoint,
+        later: &Checkpoint,
+    ) -> Result<()> {
+        self.fetch(app, session, later).await?;
+        let later = later.clone();
+        self.run_blocking("compare the checkpoints", move |vault, _| vault.import_files(&later)).await?;
+        self.fetch(app, session, earlier).await
+    }
+
     /// Runs `work` on the vault in a blocking thread, so that the async runtime can still handle Ctrl-C and the connection to the
     /// cluster. `action` names the operation in error messages.
     pub(crate) async fn run_blocking<T: Send + 'static>(

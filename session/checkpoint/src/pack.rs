@@ -99,10 +99,10 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
     Ok(Pack { name, bytes, shared, copy: 0 })
 }
 
-/// Writes a session pack with the objects of `commit` and `states` that are neither in `base_checkpoint` nor in `shared_packs`.
+/// Writes a session pack with the objects of `commits` and `states` that are neither in `base_checkpoint` nor in `shared_packs`.
 pub(crate) fn write_session_pack(
     store: &Store,
-    commit: &str,
+    commits: Vec<String>,
     states: &[RepositoryState],
     base_checkpoint: Option<&BaseCheckpoint>,
     shared_packs: &SharedPacks,
@@ -115,7 +115,7 @@ pub(crate) fn write_session_pack(
     // Stored trees in which git looks for an older version of each file, as the base of a delta.
     let mut delta_bases = base_tree.clone();
     delta_bases.extend(base_checkpoint.map(|base_checkpoint| format!("{}:tree", base_checkpoint.commit)));
-    // Objects to leave out when `commit` is walked below, because they are stored already or the loop over `states` adds them.
+    // Objects to leave out when `commits` are walked below, because they are stored already or the loop over `states` adds them.
     let mut excluded: Vec<_> = base_tree.iter().chain(&shared_packs.lfs).cloned().collect();
     // Both hold input lines for `git pack-objects`. An edge, `-ID`, names a stored commit that git can use for deltas. An object
     // is `ID PATH`.
@@ -149,7 +149,7 @@ pub(crate) fn write_session_pack(
             }
         }
     }
-    let checkpoint_reach = ReachableObjects { tips: vec![commit.into()], ..ReachableObjects::default() };
+    let checkpoint_reach = ReachableObjects { tips: commits, ..ReachableObjects::default() };
     for line in lines(&store.walk(store.git("rev-list --objects"), &checkpoint_reach, &excluded)?) {
         // Make the paths relative to the work tree, so that they match the paths in `delta_bases`.
         objects.push(match split_once(line, b' ') {

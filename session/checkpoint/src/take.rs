@@ -181,9 +181,12 @@ fn take_without(
         .map_or(&shared_packs.packs, |base_checkpoint| &base_checkpoint.packs)
         .clone();
     if base_checkpoint.as_ref().is_none_or(|base_checkpoint| base_checkpoint.commit != checkpoint.commit) {
+        // Without a base the earlier packs may be lost, and diffs need the checkpoint that the session began with.
+        let floor = Some(&checkpoint.line.floor)
+            .filter(|floor| request.base.is_none() && is_object_id(floor) && store.has_with_all_files(floor));
         let session_pack = pack::write_session_pack(
             store,
-            &checkpoint.commit,
+            [&checkpoint.commit].into_iter().chain(floor).cloned().collect(),
             &states,
             base_checkpoint.as_ref(),
             &shared_packs,

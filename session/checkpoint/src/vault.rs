@@ -144,6 +144,12 @@ impl Vault {
         Store::open(&self.dir, Format::of_object_id(&checkpoint.commit))
     }
 
+    /// Imports what has been fetched of a checkpoint's files, so that [`Self::missing_packs`] counts it for other checkpoints.
+    pub fn import_files(&self, checkpoint: &Checkpoint) -> Result<()> {
+        let _lock = self.lock()?;
+        self.load(checkpoint, Need::Files).map(drop)
+    }
+
     /// Imports the fetched packs, unless the needed objects are already here.
     pub(crate) fn load(&self, checkpoint: &Checkpoint, need: Need) -> Result<(Store, Manifest)> {
         let store = self.open_store_for(checkpoint)?;

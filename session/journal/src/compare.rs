@@ -52,14 +52,20 @@ impl Comparison {
         patch_bytes_max: usize,
     ) -> Result<Difference, R::Error> {
         let vault = Vault::open(dir.as_ref()).map_err(remote_error)?;
-        trees.fetch(remote, &vault, &self.packs()).await?;
+        let (later, earlier): (Vec<_>, Vec<_>) =
+            self.packs().into_iter().partition(|pack| self.1.checkpoint.packs.contains(pack));
+        trees.fetch(remote, &vault, &later).await?;
+        // After a restore, only the packs of the later checkpoint may have the earlier.
+        let fetched = trees.fetch(remote, &vault, &earlier).await;
         let compare = move || -> stratavore_checkpoint::Result<Difference> {
             let _dir = dir;
             let (from, to) = (&self.0.checkpoint, &self.1.checkpoint);
+            vault.import_files(to)?;
             let (patch, is_truncated) = vault.diff_up_to(from, to, patch_bytes_max)?;
             Ok(Difference { patch, is_truncated, files: vault.changed_files(from, to)? })
         };
-        Ok(tokio::task::spawn_blocking(compare).await.map_err(remote_error)?.map_err(remote_error)?)
+        let compared = tokio::task::spawn_blocking(compare).await.map_err(remote_error)?;
+        compared.map_err(|error| fetched.err().unwrap_or_else(|| remote_error(error).into()))
     }
 }
 

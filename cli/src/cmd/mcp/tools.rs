@@ -366,8 +366,7 @@ impl<'a> Tools<'a> {
         // repository's objects, so that less has to be fetched.
         let temp = TempVault::new()?;
         temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
-        temp.fetch(self.app, session, &first).await?;
-        temp.fetch(self.app, session, &newest).await?;
+        temp.fetch_pair(self.app, session, &first, &newest).await?;
         let comparison = temp.run_blocking("compare the checkpoints", move |vault, _| {
             let stat_only = false;
             Ok((vault.diff(&first, &newest, stat_only)?, vault.changed_files(&first, &newest)?))

@@ -50,8 +50,7 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     let temp = TempVault::new()?;
     // If the current directory is a clone of the session's repository, reuse its git objects instead of fetching them.
     temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
-    temp.fetch(app, &session, &from).await?;
-    temp.fetch(app, &session, &to).await?;
+    temp.fetch_pair(app, &session, &from, &to).await?;
     let comparison = temp.run_blocking("compare the checkpoints", move |vault, _| {
         Ok((vault.diff(&from, &to, args.stat)?, vault.changed_files(&from, &to)?))
     });
