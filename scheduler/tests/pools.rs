@@ -357,4 +357,8 @@ fn a_host_that_has_not_reported_since_a_restore_keeps_its_machine() {
     assert!(!cloud.0.state.host(host).unwrap().is_runner_list_missing);
     cloud.after(100 * IDLE_MS);
     assert_eq!(cloud.0.state.order(order).unwrap().state, OrderState::Serving);
+    let remove =
+        |force| Command::RemoveHost(stratavore_model::command::RemoveHost { host: host.to_string(), force });
+    assert_eq!(cloud.0.apply_as_admin(remove(false)).unwrap_err().code.as_str(), "unsaved_work");
+    cloud.0.apply_as_admin(remove(true)).unwrap();
 }

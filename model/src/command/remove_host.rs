@@ -13,10 +13,12 @@ use crate::event::audit::Arguments;
 use crate::host::lease::{awaits_reboot_confirmation, effective_policy, update_sole_host_lease};
 use crate::host::{HostRecord, HostState};
 use crate::identity::{Actor, KeyRecord};
+use crate::pool::{HostUse, host_uses, is_replaced_by_pool};
 use crate::runner::end::version_5;
 use crate::runner::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
 use crate::runner::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
+use crate::state::State;
 use crate::state::canonical::Format;
 use crate::state::query::resolve_host;
 use crate::state::row::Row;
@@ -66,6 +68,7 @@ impl CommandHandler for RemoveHost {
         }
         let unsaved =
             tx.state().sessions_last_on(id).find_map(|session| session.unsaved_work(tx.state(), None));
+        let unsaved = unsaved.or_else(|| why_machine_must_stay(tx.state(), &host));
         if let Some(reason) = unsaved.filter(|_| !self.force) {
             return Err(Rejected::new(
                 Code::UnsavedWork,
@@ -101,6 +104,19 @@ impl CommandHandler for RemoveHost {
         // `stop` runners no longer stop after their hold (rule P13).
         update_sole_host_lease(tx);
         Ok(Success::with_host_id(id))
+    }
+}
+
+/// The removal of a pool's host destroys its machine, so the pool's own caution applies.
+fn why_machine_must_stay(state: &State, host: &HostRecord) -> Option<String> {
+    if host.state != HostState::Unreachable || !is_replaced_by_pool(state, host.id) {
+        return None;
+    }
+    match host_uses(state, [host], state.now()).remove(&host.id)? {
+        HostUse::IdleSince(_) => None,
+        HostUse::Busy(why) | HostUse::Stuck(why) => {
+            Some(format!("its pool would destroy the machine of host {}, but {why}", host.name))
+        }
     }
 }
 
