@@ -92,15 +92,7 @@ async fn verify(request: Request, config: &Config, scratch: &Scratch) -> Result<
     // A trial contacts nothing.
     let (data_dir, no_servers) = (scratch.join("node"), Config::default());
     let restored = Box::pin(restore::restore(&data_dir, request, &no_servers)).await?;
-    if let Some(index) = &restored.missing_index {
-        let what = "the backup would bring back the cluster, but not its sessions";
-        return Err(Failure::new(
-            Code::Corrupt,
-            what,
-            format!("{index} is missing"),
-            "copy that folder together with the backup",
-        ));
-    }
+
     let sessions = read_back(&data_dir, config, scratch).await?;
     Ok(format!(
         "{notes}taken: {}, of cluster {}, at Raft index {}\nholds: {}\n{sessions}\n\

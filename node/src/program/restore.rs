@@ -141,7 +141,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     dir.write_node_file(&NodeFile::new(identities.cluster, identities.node_id, &nonce, host_name, ports))?;
     Ok(Restored {
         sessions: restored_sessions::describe(&imported, &identities.sessions, config),
-        missing_index: imported.missing_index,
+
         gate,
         cluster_id: identities.cluster.to_string(),
         data_dir: data_dir.to_owned(),

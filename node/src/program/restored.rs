@@ -32,8 +32,6 @@ pub struct Restored {
     pub(crate) gate: Shut,
     /// Lines that say which conversations are back.
     pub(crate) sessions: Vec<String>,
-    /// The file that should say where the backup's sessions are, if it is missing.
-    pub(crate) missing_index: Option<String>,
 }
 
 impl fmt::Display for Restored {

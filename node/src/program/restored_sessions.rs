@@ -44,6 +44,14 @@ impl NewStore {
                 "remove the cause, and run the command again",
             )
         })?;
+        if let Some(index) = imported.missing_index.as_ref().filter(|_| !accept_loss) {
+            return Err(Failure::new(
+                Code::Corrupt,
+                "the backup would bring back the cluster, but not its sessions",
+                format!("{index} is missing"),
+                "copy that folder and the list of removed keys together with the backup; `restore --accept-loss` goes on without them",
+            ));
+        }
         if imported.damage.is_empty() || accept_loss {
             return Ok(imported);
         }

@@ -56,7 +56,19 @@ fn hosts_to_ask(state: &State, session: &SessionRecord, run: SessionRun) -> Vec<
     if !might_have_lost_runs(state, session, run) {
         return Vec::new();
     }
-    session_hosts(state).into_iter().filter(|host| host.id != run.host).collect()
+    let asked = session_hosts(state).into_iter().filter(|host| host.id != run.host);
+    asked.chain(removed_unheard(state).cloned()).collect()
+}
+
+/// The hosts that were removed since the restore without having reported. What they had is lost, and the run must be told.
+fn removed_unheard(state: &State) -> impl Iterator<Item = &HostRecord> {
+    // A restore replaces all nodes.
+    let restored_at = state.nodes().filter(|node| !node.removed).map(|node| node.joined_at).min();
+    state.hosts().filter(move |host| {
+        host.state == HostState::Removed
+            && Some(host.since) >= restored_at
+            && host.ended_host_epoch.is_some_and(|epoch| epoch.incarnation < state.incarnation())
+    })
 }
 
 fn session_hosts(state: &State) -> Vec<HostRecord> {

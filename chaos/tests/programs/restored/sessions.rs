@@ -53,6 +53,7 @@ fn a_scheduled_backup_without_an_archive_brings_a_session_back_after_the_loss_of
     assert_has(&verified.stdout, "and 2 file(s)");
     farm.laptop(&format!("cp $(ls {shelf}/*.backup | tail -n 1) ../alone.backup"));
     verify(&farm, "../alone.backup").refused(10, &[".index is missing", "copy that folder"]);
+    farm.try_restore(Path::new("../alone.backup"), &[]).refused(10, &[".index is missing", "--accept-loss"]);
 
     assert_has(&farm.try_restore(Path::new("newest"), &[]).ok().stdout, "sessions: 1 restored");
     farm.start_node();
@@ -60,6 +61,7 @@ fn a_scheduled_backup_without_an_archive_brings_a_session_back_after_the_loss_of
     farm.add_host();
     farm.cli(&["resume", "web-1", "--detach", "-m", "say: after the loss"]).ok();
     assert_has(&farm.request_with("after the loss"), "rhubarb");
+    assert_has(&farm.request_with("after the loss"), "host host-0 did not answer");
     assert_eq!(farm.beside("web-1", "cat README plant"), "first\nsorrel\n");
 }
 
@@ -147,4 +149,31 @@ fn names_work_however_many_sessions_are_found() {
         );
     }
     assert_has(&farm.cli(&words("sessions show topic-60")).stderr, "there is no session");
+    let list = |line: &str| farm.cli(&words(&format!("sessions {line} -o name"))).ok();
+    assert_has(&farm.cli(&["sessions"]).ok().stderr, "59 more sessions");
+    assert_eq!(list("--state found").stdout.lines().count(), 59);
+    for line in ["--state found --limit 2", "--limit 2 list --state found", "--state found list --limit 2"] {
+        let listed = list(line);
+        assert_eq!(listed.stdout.lines().count(), 2, "{line}");
+        assert_has(&listed.stderr, "older sessions are left out");
+    }
+    assert_eq!(list("--limit 1").stdout.lines().count(), 1);
+    assert_eq!(farm.session(&text(&farm.session(&names[4]), "id")[..13])["name"], names[4]);
+}
+
+#[test]
+fn s6_a_session_that_only_its_host_brings_back_can_be_compared_with_its_beginning() {
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 1);
+    farm.repository();
+    farm.project("web");
+    farm.cli(&words("cluster snapshot ../backup")).ok();
+    farm.laptop("echo uncommitted >plant");
+    let name = farm.chat(&[]);
+    farm.turn(&name, "run: echo sorrel >plant ;; say: rhubarb");
+    farm.rest(&name);
+    farm.kill_node();
+    fs::remove_dir_all(farm.node_data()).unwrap();
+    farm.try_restore(Path::new("../backup"), &[]).ok();
+    farm.start_node();
+    assert_has(&farm.cli_until_ok(&["sessions", "diff", &name]).stdout, "-uncommitted\n+sorrel");
 }
