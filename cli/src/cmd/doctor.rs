@@ -96,7 +96,8 @@ fn render_table(checks: &[Check]) -> String {
             CheckVerdict::Warn => Cell::styled(CAUTION, "warn"),
             CheckVerdict::Fail => Cell::styled(BAD, "FAIL"),
         };
-        table.add_row(vec![verdict, check.name.as_str().into(), check.detail.as_str().into()]);
+        let detail = crate::suggested_commands::adapt_suggestions(&check.detail);
+        table.add_row(vec![verdict, check.name.as_str().into(), detail.as_str().into()]);
         if let Some(next) = &check.next {
             let next = crate::suggested_commands::adapt_suggestions(&format!("next: {next}"));
             table.add_row(vec!["".into(), "".into(), Cell::styled(QUIET, next)]);
@@ -260,6 +261,10 @@ fn check_host(host: &Host) -> Vec<Check> {
     match host.state() {
         HostState::Ready => {}
         HostState::Removed | HostState::Unspecified => return Vec::new(),
+        _ if host.forgotten => {
+            let next = "on that machine, run `stratavore-agent join --again` with a new token, as docs/guides/backup.md says";
+            return vec![Check::fail(name, "it joined after the backup that was restored", next)];
+        }
         HostState::Unreachable if host.ephemeral && host.slots_used == 0 => {
             let next = format!(
                 "the cluster removes it in time unless it has unsaved work; `stratavore hosts remove {}` does so now",

@@ -68,9 +68,7 @@ pub(crate) fn print_install_hint(runner: &stratavore_proto::v1::Runner) {
     let program =
         runner.spec.as_ref().and_then(|spec| spec.session.as_ref()).map_or("", |session| &session.program);
     if let Some(instructions) = stratavore_adapter::how_to_install(program) {
-        view::print_message(&format!(
-            "the runner needs a host that has {program}; to install it: {instructions}"
-        ));
+        view::print_message(&format!("if no host has {program}, this installs it: {instructions}"));
     }
 }
 

@@ -126,7 +126,18 @@ pub(crate) enum HostsCommand {
 pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
     let changed_host = match args.command {
         None => return list(app, &args.list).await,
-        Some(HostsCommand::List(args)) => return list(app, &args).await,
+        Some(HostsCommand::List(after)) => {
+            let HostsListArgs { all, stale, verbose } = args.list;
+            return list(
+                app,
+                &HostsListArgs {
+                    all: all || after.all,
+                    stale: stale || after.stale,
+                    verbose: verbose || after.verbose,
+                },
+            )
+            .await;
+        }
         Some(HostsCommand::Add(args)) => return Box::pin(add::run(app, args)).await,
         Some(HostsCommand::Cordon(host)) => cordon(app, &host, true).await?,
         Some(HostsCommand::Uncordon(host)) => cordon(app, &host, false).await?,

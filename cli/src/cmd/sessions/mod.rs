@@ -38,7 +38,7 @@ pub(crate) struct SessionsArgs {
     action: Option<Action>,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 struct Filter {
     /// Only the sessions of this project.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
@@ -126,8 +126,8 @@ enum Action {
 pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
     let action_from_show_flag = args.show.map(|session| Action::Show { session, transcript: false });
     let project = args.filter.project.clone();
-    match args.action.or(action_from_show_flag).unwrap_or(Action::List(args.filter)) {
-        Action::List(filter) => list(app, filter).await?,
+    match args.action.or(action_from_show_flag).unwrap_or_else(|| Action::List(Filter::default())) {
+        Action::List(filter) => list(app, filter.or(args.filter)).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
         Action::Messages(args) => messages::run(app, args).await?,
         Action::Network(args) => network::run(app, args).await?,
@@ -141,6 +141,19 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Delete { sessions, yes } => delete(app, &sessions, yes).await?,
     }
     OK
+}
+
+impl Filter {
+    /// Options count before the word `list` as they do after it.
+    fn or(self, before: Self) -> Self {
+        Self {
+            project: self.project.or(before.project),
+            state: [before.state, self.state].concat(),
+            search: [before.search, self.search].concat(),
+            like: [before.like, self.like].concat(),
+            limit: self.limit.or(before.limit),
+        }
+    }
 }
 
 const TERMINAL_LIMIT: u32 = 100;

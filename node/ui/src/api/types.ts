@@ -480,6 +480,7 @@ export interface Host {
   cordoned: boolean;
   cpu_milli: number;
   draining: boolean;
+  ephemeral: boolean;
   features: string[];
   forgotten: boolean;
   gateway: string;
