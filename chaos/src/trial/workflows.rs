@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 use super::judge::{Excuse, Promise};
 use super::operator::succeeded;
 use super::pool::POOL;
+use super::schedule::SLOTS;
 use super::witness;
-use super::world::World;
+use super::world::{PATIENCE, World};
 use crate::sessions::CLAUDE;
 
 pub(super) const PROJECT: &str = "flows";
@@ -72,7 +73,8 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
             row["name"].as_str().is_some_and(|name| name.starts_with(&format!("flow{number}-")))
         }))
     };
-    wait("its last task does not succeed", &|| {
+    let began = world.now();
+    let succeeded_at_last = wait("its last task does not succeed", &|| {
         let rows = rows();
         if rows.len() > 5 {
             world.breach(
@@ -81,11 +83,17 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
             );
         }
         let is_done = rows.iter().any(|row| row["name"] == *last && row["result"]["succeeded"] == true);
-        if !is_done && rows.iter().all(|row| row["live"] == false) {
+        if !is_done && !is_lost() && rows.iter().all(|row| row["live"] == false) {
             resume_failed(world, number, &rows);
         }
         is_done
-    })?;
+    });
+    if succeeded_at_last.is_err() && is_lost() && world.now() - began > PATIENCE {
+        // The restore must not excuse a workflow that had been stuck before.
+        world
+            .breach(Promise::Workflows, format!("flow{number} had not ended after {} s", PATIENCE.as_secs()));
+    }
+    succeeded_at_last?;
     let export = file.with_extension("export");
     wait("it cannot be exported", &|| {
         fs::remove_dir_all(&export).ok();
@@ -98,13 +106,16 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
 }
 
 /// The scripted model does not repeat work that a fault has destroyed, so a check fails and a person asks again.
-/// A task that is only unstored must go on by itself.
+/// A task that is only unstored must go on by itself, unless its host is gone.
 fn resume_failed(world: &World, number: u32, rows: &[Value]) {
+    let may_be_stored = |row: &Value| {
+        row["result"]["outcome"] == "unstored" && (0..SLOTS).any(|slot| row["host"] == *world.host_name(slot))
+    };
     let has_result = |name: &str, succeeded: bool| {
         rows.iter().any(|row| {
             row["name"] == *format!("flow{number}-{name}")
                 && row["result"]["succeeded"] == succeeded
-                && row["result"]["outcome"] != "unstored"
+                && !may_be_stored(row)
         })
     };
     for (task, name) in [("plan", "plan"), ("left", "left-1"), ("right", "right"), ("join", "join")] {

@@ -21,7 +21,7 @@ use crate::ran::{Ran, run};
 /// How long a command may try.
 const COMMAND_TIMEOUT: &str = "15s";
 /// How long a step is repeated before it counts as impossible. A runner that has failed often waits up to five minutes.
-const PATIENCE: Duration = Duration::from_secs(360);
+pub(super) const PATIENCE: Duration = Duration::from_secs(360);
 /// The pause between two looks or tries.
 pub(super) const TICK: Duration = Duration::from_secs(2);
 /// The exit codes after which the outcome is unknown: no node replied, or the time ran out.

@@ -161,13 +161,23 @@ impl<'a> Tx<'a> {
         result
     }
 
-    /// The sessions whose rows, or whose runners' rows, have changed so far.
+    /// The sessions whose rows, or whose runners' rows, have changed so far, and those that a removed host has left unstored.
     pub(crate) fn changed_sessions(&self) -> impl Iterator<Item = Uuid> {
-        self.row_changes.iter().filter_map(|(key, change)| match (key, &change.after) {
-            (RowKey::Session(id), _) => Some(*id),
-            (_, Some(Row::Runner(runner))) => Some(runner.spec.session.as_ref()?.id),
+        let removed_hosts = self.row_changes.iter().filter_map(|(_, change)| match &change.after {
+            Some(Row::Host(host)) if host.state == crate::HostState::Removed => Some(host.id),
             _ => None,
-        })
+        });
+        let left = removed_hosts
+            .flat_map(|host| self.state.sessions_last_on(host))
+            .filter(|session| session.is_left_unstored(self.state));
+        self.row_changes
+            .iter()
+            .filter_map(|(key, change)| match (key, &change.after) {
+                (RowKey::Session(id), _) => Some(*id),
+                (_, Some(Row::Runner(runner))) => Some(runner.spec.session.as_ref()?.id),
+                _ => None,
+            })
+            .chain(left.map(|session| session.id))
     }
 
     pub(crate) fn state(&self) -> &State {

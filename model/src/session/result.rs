@@ -107,7 +107,8 @@ impl SessionRecord {
         self.spec.publishing().is_some_and(|publishing| publishing.woken)
     }
 
-    /// `None` while it runs, and after a good exit until its host has reported. A chat has one too, for the tasks that wait for it.
+    /// `None` while it runs, and after a good exit until its host has reported or is removed.
+    /// A chat has one too, for the tasks that wait for it.
     #[must_use]
     pub fn result(&self, state: &State) -> Option<TaskResult> {
         if self.owning_runner(state).is_some() {
@@ -120,7 +121,7 @@ impl SessionRecord {
             stored.epoch == self.resume_point.map(|point| point.epoch)
                 && (stored.handed_checkpoint().is_some() || is_failure_on_record)
         };
-        self.result.as_deref().filter(is_final).cloned().or_else(|| decide(self, runner))
+        self.result.as_deref().filter(is_final).cloned().or_else(|| decide(state, self, runner))
     }
 
     /// The result to show to people.
@@ -186,6 +187,14 @@ impl SessionRecord {
             .then_some(&summary.checkpoint)
     }
 
+    /// Whether the report that its last run is stored can no longer come.
+    pub(crate) fn is_left_unstored(&self, state: &State) -> bool {
+        let is_removed = |host| state.host(host).is_none_or(|host| host.state == crate::HostState::Removed);
+        state.is_version_at_least(crate::VERSION_8)
+            && self.stored_checkpoint().is_none()
+            && self.resume_point.is_some_and(|point| is_removed(point.host))
+    }
+
     fn skipped_because(&self) -> Option<&String> {
         self.step.as_ref().map(|step| &step.skipped_because).filter(|cause| !cause.is_empty())
     }
@@ -206,7 +215,7 @@ pub(crate) fn is_good_exit(state: RunnerState, exit: Option<&Exit>) -> bool {
 }
 
 /// Judges a session that has no owner. `runner` is its last, unless that row is gone.
-fn decide(session: &SessionRecord, runner: Option<&RunnerRecord>) -> Option<TaskResult> {
+fn decide(state: &State, session: &SessionRecord, runner: Option<&RunnerRecord>) -> Option<TaskResult> {
     let has_exited_well =
         runner.map_or(session.has_succeeded, |runner| is_good_exit(runner.state, runner.exit.as_deref()));
     let failure = if let Some(cause) = session.skipped_because() {
@@ -215,6 +224,8 @@ fn decide(session: &SessionRecord, runner: Option<&RunnerRecord>) -> Option<Task
         Some(failure_of_exit(session, runner))
     } else if session.summary.closed {
         failure_of_work(session).or_else(|| failure_of_storing(session))
+    } else if session.is_left_unstored(state) {
+        Some((Outcome::Unstored, "its host was removed before it had stored the end of the work".into()))
     } else {
         return None;
     };

@@ -48,7 +48,13 @@ pub(super) fn progress<'a>(state: &State, name: &str, attempts: &[&'a SessionRec
     {
         Progress::Open(" (choose one of its attempts)")
     } else if outcomes.iter().any(|outcome| !matches!(outcome, Progress::Failed(_))) {
-        Progress::Open("")
+        // While one of them runs, it has the empty remark, and that is what the successor waits for.
+        let remarks = outcomes
+            .iter()
+            .filter_map(|outcome| if let Progress::Open(remark) = outcome { Some(*remark) } else { None });
+        Progress::Open(
+            remarks.min().filter(|_| state.is_version_at_least(crate::VERSION_8)).unwrap_or_default(),
+        )
     } else {
         let failed = || format!("no attempt at {name} has passed; resuming one continues the rest");
         Progress::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))

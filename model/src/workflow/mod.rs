@@ -258,6 +258,7 @@ impl SessionRecord {
             Outcome::Unstored if result.checkpoint.is_some() => failed("has work that checkpoints leave out"),
             Outcome::Succeeded | Outcome::Accepted | Outcome::Unstored => match result.handed_checkpoint() {
                 Some(checkpoint) => Progress::Succeeded(self, checkpoint.clone()),
+                None if self.is_left_unstored(state) => failed("has lost its host before it was stored"),
                 None if self.summary.problem.is_empty() => failed("has stored no files"),
                 None => storing,
             },

@@ -300,6 +300,29 @@ fn w5_a_successor_starts_only_after_a_result_that_a_person_would_call_a_success(
 }
 
 #[test]
+fn w5_a_task_whose_host_is_removed_before_it_is_stored_has_a_result_and_can_be_resumed() {
+    for has_reported_problem in [false, true] {
+        let (mut lab, host) = farm(vec![task("a", &[]), task("b", &["a"])]);
+        lab.run_task(host, "a", 0);
+        if has_reported_problem {
+            lab.store_task_with("a", |summary| summary.problem = "not stored".into());
+        }
+        lab.apply_as_admin(Command::RemoveHost(crate::command::RemoveHost { host: "a".into(), force: true }))
+            .unwrap();
+        assert_eq!(
+            (outcome(&lab, "a"), lab.events_of(EventKind::TaskFailed) > 0),
+            (Some(Outcome::Unstored), true)
+        );
+        assert!(
+            lab.runner_of("b").reason.starts_with("skipped: a has lost its host"),
+            "{has_reported_problem}"
+        );
+        lab.resume("a").unwrap();
+        assert_eq!(reasons(&lab, ["b"]), ["waits for a"]);
+    }
+}
+
+#[test]
 fn w5_later_edits_are_handed_on_only_when_a_person_accepts_them() {
     let (mut lab, host) = farm(vec![task("a", &[]), task("b", &["a"]), task("c", &["b"])]);
     assert!(lab.accept("a").unwrap_err().message.contains("no result yet"));

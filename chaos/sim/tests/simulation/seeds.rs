@@ -133,15 +133,12 @@ fn each_rare_situation_is_reached_and_passed() {
             Situation::CopyMeetsUnreportedStart => Case::new(84, 10),
             Situation::NoticedCopyWithoutDeadlines => Case::new(319, 10),
             Situation::OriginalReturns => Case::new(63, 10),
-            Situation::DelayedHello => Case {
-                only: vec![FaultKind::LateHello, FaultKind::Reboot, FaultKind::Partition],
-                ..Case::new(1, 10)
-            },
+
             Situation::RemovedDuringHello => Case::new(971, 10),
             Situation::FenceWithoutRunners => Case::new(18, 10),
             Situation::OrderOfDeletedRunner => Case::new(13127, 10),
             Situation::SupersededStart => Case::new(161, 10),
-            Situation::WaitEnded => Case::new(31, 10),
+            Situation::DelayedHello | Situation::WaitEnded => Case::new(31, 10),
             Situation::VanishedHostRetired => Case::new(2, 10),
         };
         !holds(&case).situations.contains(situation)
