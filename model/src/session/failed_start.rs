@@ -11,7 +11,7 @@ use crate::runner::{OnDisconnect, RunnerRecord, RunnerState, Want};
 use crate::state::State;
 
 /// The exit code with which a session's runner reports that it could not start the coding agent.
-const NOT_STARTED_EXIT_CODE: i32 = 125;
+pub(super) const NOT_STARTED_EXIT_CODE: i32 = 125;
 const HOSTS_TRIED_MAX: usize = 3;
 /// What the start of a session waits for between its host's report and the runner's end.
 const ANOTHER_HOST: &str = "another host";

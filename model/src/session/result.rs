@@ -256,6 +256,11 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
     }
     let is_for_checks = code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::FAILED;
     let reason = reported.unwrap_or_else(|| match code {
+        Some(super::failed_start::NOT_STARTED_EXIT_CODE)
+            if runner.epoch != session.resume_point.map(|point| point.epoch) =>
+        {
+            format!("it could not start; `stratavore logs {}` says why", runner.name)
+        }
         Some(code) => format!("exited with {code}"),
         None => format!("it has ended before it had finished ({cause})"),
     });

@@ -52,9 +52,7 @@ pub(super) fn progress<'a>(state: &State, name: &str, attempts: &[&'a SessionRec
         let remarks = outcomes
             .iter()
             .filter_map(|outcome| if let Progress::Open(remark) = outcome { Some(*remark) } else { None });
-        Progress::Open(
-            remarks.min().filter(|_| state.is_version_at_least(crate::VERSION_8)).unwrap_or_default(),
-        )
+        Progress::Open(remarks.min().filter(|_| state.is_version_at_least(VERSION_8)).unwrap_or_default())
     } else {
         let failed = || format!("no attempt at {name} has passed; resuming one continues the rest");
         Progress::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))

@@ -8,7 +8,7 @@ use stratavore_model::forge::CiSummary;
 
 use crate::ci::Ci;
 use crate::contribution::{Cause, Contribution, Head, ObstacleKind};
-use crate::facts::{Session, Setting, Turn};
+use crate::facts::{Activity, Session, Setting, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_model};
 
@@ -143,7 +143,9 @@ impl Contribution {
                 return;
             }
             Outcome::Unfit | Outcome::RewriteRefused(_) if attempts > ATTEMPTS_MAX => {
-                self.block(ObstacleKind::Refusal, messages::UNFIT, "")
+                let reason =
+                    if session.activity == Activity::Unstored { messages::UNSTORED } else { messages::UNFIT };
+                self.block(ObstacleKind::Refusal, reason, "")
             }
             Outcome::Unfit | Outcome::RewriteRefused(_) if session.is_live => {
                 return self.notes.attempts = attempts;

@@ -48,6 +48,7 @@ pub(crate) const NO_SESSION: &str = "the session was deleted, or the store does 
 pub(crate) const NO_MODEL: &str =
     "a review, a failure of CI or a conflict needs a person, since the session runs a plain command";
 pub(crate) const UNFIT: &str = "the session's changes are still not committed on top of the branch after three attempts; its logs say why";
+pub(crate) const UNSTORED: &str = "the session's work could not be stored in three attempts; `stratavore sessions` says why, and a new comment tries again";
 pub(crate) const MERGED: &str = "the pull request was merged";
 pub(crate) const PULL_CLOSED: &str = "the pull request was closed";
 pub(crate) const ISSUE_CLOSED: &str = "the issue was closed, so nothing is published";
