@@ -57,7 +57,7 @@ fn hosts_to_ask(state: &State, session: &SessionRecord, run: SessionRun) -> Vec<
         return Vec::new();
     }
     let asked = session_hosts(state).into_iter().filter(|host| host.id != run.host);
-    asked.chain(removed_unheard(state).cloned()).collect()
+    asked.chain(removed_unheard(state).filter(|host| host.since > session.created_at).cloned()).collect()
 }
 
 /// The hosts that were removed since the restore without having reported. What they had is lost, and the run must be told.
