@@ -163,7 +163,7 @@ impl<'a> Tx<'a> {
 
     /// The sessions whose rows, or whose runners' rows, have changed so far, and those that a removed host has left unstored.
     pub(crate) fn changed_sessions(&self) -> impl Iterator<Item = Uuid> {
-        let removed_hosts = self.row_changes.iter().filter_map(|(_, change)| match &change.after {
+        let removed_hosts = self.row_changes.values().filter_map(|change| match &change.after {
             Some(Row::Host(host)) if host.state == crate::HostState::Removed => Some(host.id),
             _ => None,
         });

@@ -71,7 +71,9 @@ fn exemption_of(world: &World, machine: usize, key: &RunnerKey) -> Option<Exempt
     let recorded = named(key).and_then(|start| world.checks.unproven_ends.get(&start).copied());
     let is_stuck = machine.shims.get(key).is_some_and(Shim::is_stuck);
     let is_old_copy = machine.cloned && !world.log.mirror.is_version_at_least(VERSION_7);
-    recorded.or_else(|| is_stuck.then_some(Exemption::Unkillable)).or_else(|| is_old_copy.then_some(Exemption::OlderVersion))
+    recorded
+        .or_else(|| is_stuck.then_some(Exemption::Unkillable))
+        .or_else(|| is_old_copy.then_some(Exemption::OlderVersion))
 }
 
 pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {

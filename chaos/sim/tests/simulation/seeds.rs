@@ -151,9 +151,6 @@ fn each_rare_situation_is_reached_and_passed() {
 #[test]
 fn a_pool_removes_its_machines_after_a_reset_of_the_clock() {
     let outcome = holds(&Case::new(131, 10));
-    assert!(
-        ["pool.released", "cluster.clock_reset"].iter().all(|event| outcome.tally.contains_key(event)),
-        "{:?}",
-        outcome.tally
-    );
+    assert!(outcome.situations.contains(&Situation::VanishedHostRetired));
+    assert!(outcome.story.iter().any(|line| line.contains("reset_clock")), "the clock was not reset");
 }
