@@ -9,7 +9,7 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::processes::{cpu_time, memory_kib};
 use stratavore_chaos::samples::Samples;
-use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use crate::bench::{Figure, runner_count};
 
@@ -67,7 +67,15 @@ impl AgedFarm {
         let line = line.replace("OLDEST", &format!("past-{}", self.sessions));
         let began = Instant::now();
         self.farm.cli(&Vec::from_iter(line.split(' '))).ok();
-        began.elapsed()
+        let took = began.elapsed();
+        // A session that is starting would take processor time from the next command.
+        if line.starts_with("launch") {
+            let busy = ["sessions", "--state", "pending,starting,running,storing", "-o", "json"];
+            eventually_true("the session to rest", TIMEOUT, || {
+                self.farm.cli(&busy).ok().items("SessionList").is_empty()
+            });
+        }
+        took
     }
 }
 
