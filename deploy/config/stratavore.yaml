@@ -141,6 +141,8 @@ agent:
   images_max: 10            # how many unused images that were pulled or built for sessions are kept
   environments_bytes: 21474836480 # how much of what setups have built is kept for later sandboxes
   environment_overlays: false # true saves disk space, but sessions cannot remove or rename directories like node_modules
+  spare_trees: 5            # at most this many trees of a large project are written ahead; 0: none
+  busy_tasks: 0             # no further task comes while this many are starting or computing; 0: the cores plus two
   sandbox_docker: false     # true offers sandboxes a rootless Docker engine of their own; see SECURITY.md
   session_disk_bytes: 0     # a session whose files grow beyond this is stopped; 0: no limit
 

@@ -61,6 +61,10 @@ pub struct AgentSection {
     pub environments_bytes: u64,
     /// Whether sessions get the large directories of an environment as overlays. Otherwise they get copies.
     pub environment_overlays: bool,
+    /// Keep at most this many spare trees of each large project.
+    pub spare_trees: u32,
+    /// The host gets no further task while this many are starting or computing. 0 means two more than its cores.
+    pub busy_tasks: u32,
     /// Sandboxes and containers get a rootless Docker engine of their own, if their project allows that.
     pub sandbox_docker: bool,
     /// A session whose files on this host grow beyond this size is stopped. 0 means no limit.
@@ -92,6 +96,8 @@ impl Default for AgentSection {
             images_max: 10,
             environments_bytes: 20 * 1024 * 1024 * 1024,
             environment_overlays: false,
+            spare_trees: 5,
+            busy_tasks: 0,
             sandbox_docker: false,
             session_disk_bytes: 0,
         }

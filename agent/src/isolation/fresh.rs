@@ -61,6 +61,12 @@ impl FreshSandboxes {
         Ok(context)
     }
 
+    /// Moves the tree out of the sandbox in `dir`, which has ended.
+    pub(crate) fn take_tree(&self, dir: &Path, to: &Path) -> io::Result<()> {
+        workspace_dir::take_out_tree(&dir.join("files"), &self.session.project)?;
+        fs::rename(dir.join("files/tree"), to)
+    }
+
     /// Runs the entry point of sessions with what `plan` returns, and reads its [`RESULT_FILE`].
     pub(crate) fn run<T: DeserializeOwned>(
         &self,

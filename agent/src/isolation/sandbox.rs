@@ -113,8 +113,12 @@ impl Sandbox {
     pub(crate) fn hand_over(&self, tree: &Path) -> io::Result<()> {
         let mut unvisited = Vec::from_iter(self.bubblewrap.uid.map(|_| tree.to_owned()));
         while let Some(path) = unvisited.pop() {
-            lchown(&path, self.bubblewrap.uid, self.bubblewrap.uid)?;
-            if path.symlink_metadata()?.is_dir() {
+            let found = path.symlink_metadata()?;
+            // Git would take any file that was given away for changed.
+            if Some(std::os::unix::fs::MetadataExt::uid(&found)) != self.bubblewrap.uid {
+                lchown(&path, self.bubblewrap.uid, self.bubblewrap.uid)?;
+            }
+            if found.is_dir() {
                 path.read_dir()?.try_for_each(|entry| entry.map(|entry| unvisited.push(entry.path())))?;
             }
         }

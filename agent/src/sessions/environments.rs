@@ -183,7 +183,12 @@ impl Sessions {
         }) {
             return result.map_err(Error::Failed);
         }
-        let found = fetch.make_tree("stratavore/setup").await?;
+        let found = fetch
+            .make_tree(
+                "stratavore/setup",
+                self.tree_maker(session_dir, project, super::spare_trees::FileTime::Now),
+            )
+            .await?;
         let result =
             self.build_ahead(order, session_dir.clone(), sandbox).await.map_err(|error| error.to_string());
         let built = (self.cause_of_build(order, found.commit()).await, Instant::now(), result.clone());

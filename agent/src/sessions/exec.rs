@@ -60,7 +60,9 @@ impl SessionRun {
         if !new.is_empty() {
             let dir = self.session_dir.clone();
             let plan = self.plan.clone();
-            let sorted = run_blocking(move || Ok(SecretValues::sort(&dir, &plan, new, Vec::new()))).await?;
+            let sessions = self.sessions.clone();
+            let sorted =
+                run_blocking(move || Ok(SecretValues::sort(&sessions, &dir, &plan, new, Vec::new()))).await?;
             self.sessions
                 .exec_secrets
                 .lock()

@@ -39,6 +39,7 @@ pub mod sandboxes;
 mod secrets;
 mod session_dir;
 mod session_run;
+mod spare_trees;
 pub(crate) mod start_log;
 mod task_files;
 mod terms;
@@ -130,6 +131,8 @@ pub(crate) struct Sessions {
     /// The rank of each unfinished session run, by runner. If memory runs short, the run with the lowest rank is parked first.
     parking_ranks: Mutex<BTreeMap<String, pressure::ParkingRank>>,
     warmed: environments::Warmed,
+    /// By project, which values of secrets its repository has.
+    searches: Mutex<BTreeMap<String, stratavore_checkpoint::Searches>>,
     /// The permits for [`Self::run_tree_job`].
     tree_jobs: Semaphore,
     /// A new run saves its [`RunPlan`] (the data that it needs to start) in the session's directory. This lock keeps the
@@ -170,6 +173,7 @@ impl Sessions {
             ports: Mutex::default(),
             parking_ranks: Mutex::default(),
             warmed: Mutex::default(),
+            searches: Mutex::default(),
             tree_jobs: Semaphore::new(TREE_JOBS_MAX),
             removal_lock: ().into(),
             session_runs: TaskTracker::new(),
@@ -187,6 +191,7 @@ impl Sessions {
         if !sessions.config.environment_overlays {
             tokio::spawn(Arc::clone(&sessions).keep_spares());
         }
+        tokio::spawn(Arc::clone(&sessions).keep_spare_trees());
         tokio::spawn(notes::send_queued_notes(Arc::clone(&sessions)));
         tokio::spawn(runner_calls::accept_connections(Arc::clone(&sessions)));
         tokio::spawn(questions::receive_answers(Arc::clone(&sessions)));

@@ -25,8 +25,9 @@ use stratavore_adapter::mail::{self, Handed, Outbox};
 use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
-    Baseline, CheckSettings, Checkpoint, CheckpointRequest, Comparison, Conflict, History, MergePlan, Merged,
-    NewCheckpoint, Pack, PackDir, RemoteBranch, Settings, SharedHistory, Sides, TestChanges, Vault,
+    Baseline, CheckSettings, Checkpoint, CheckpointRequest, Comparison, Conflict, Destination, History,
+    MergePlan, Merged, NewCheckpoint, Pack, PackDir, RemoteBranch, Searches, Settings, SharedHistory, Sides,
+    TestChanges, Vault,
 };
 use stratavore_journal::Terms;
 use stratavore_settings::remove::force_remove_dir;
@@ -111,9 +112,9 @@ jobs! {
     SHORT_TIMEOUT remove_packs(vault: PathBuf, packs: Vec<Pack>) -> ();
     LONG_TIMEOUT remove(dir: PathBuf) -> ();
     LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
-    LONG_TIMEOUT worktree(source: PathBuf, tree: PathBuf, branch: String) -> ();
-    LONG_TIMEOUT check_out(source: RemoteBranch, tree: PathBuf, branch: String, shared: SharedHistory) -> Vec<String>;
-    LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>) -> Vec<String>;
+    LONG_TIMEOUT worktree(source: PathBuf, tree: Destination, branch: String) -> ();
+    LONG_TIMEOUT check_out(source: RemoteBranch, destination: Destination, branch: String, shared: SharedHistory) -> Vec<String>;
+    LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>, searches: Searches) -> (Vec<String>, Searches);
     LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
     LONG_TIMEOUT setup_differences(tree: PathBuf, read: Fingerprints) -> Vec<String>;
     LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
@@ -128,7 +129,7 @@ jobs! {
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings, by_products: Vec<String>) -> TestChanges;
     LONG_TIMEOUT compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Comparison;
-    LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: PathBuf, shared: SharedHistory) -> ();
+    LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: Destination, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
@@ -151,6 +152,14 @@ impl Owner {
         match &self.0.as_ref()?.confinement {
             Confinement::Account(account) => Some(account),
             Confinement::Sandbox { .. } => None,
+        }
+    }
+
+    /// `None` for the host agent's own user.
+    pub(super) fn uid(&self) -> Option<u32> {
+        match &self.0.as_ref()?.confinement {
+            Confinement::Account(account) => Some(account.uid),
+            Confinement::Sandbox { bubblewrap, .. } => bubblewrap.uid,
         }
     }
 
@@ -199,7 +208,7 @@ pub(super) struct CheckpointSource {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct RestoreTarget {
     pub(super) vault: PathBuf,
-    pub(super) tree: PathBuf,
+    pub(super) destination: Destination,
     /// The session's directory for the coding agent's own files.
     pub(super) agent: PathBuf,
     /// The new git branch on which the restored tree is put, if any.
@@ -326,19 +335,19 @@ fn remove_tree(tree: PathBuf) -> Result<(), Error> {
 }
 
 /// Creates the work tree `tree` as a clone of the repository `source`, on a new branch.
-fn worktree(source: PathBuf, tree: PathBuf, branch: String) -> Result<(), Error> {
-    Ok(stratavore_checkpoint::clone_work_tree(&source, &tree, &branch)?)
+fn worktree(source: PathBuf, tree: Destination, branch: String) -> Result<(), Error> {
+    Ok(stratavore_checkpoint::clone_work_tree(&source, tree, &branch)?)
 }
 
 /// Returns notes for the person.
 fn check_out(
     source: RemoteBranch,
-    tree: PathBuf,
+    destination: Destination,
     branch: String,
     shared: SharedHistory,
 ) -> Result<Vec<String>, Error> {
-    source.check_out(&tree, &branch, &shared)?;
-    Ok(super::repository::unmet_wishes(&tree))
+    source.check_out(destination.clone(), &branch, &shared)?;
+    Ok(super::repository::unmet_wishes(&destination.tree))
 }
 
 fn inputs_hash(tree: PathBuf) -> Result<String, Error> {
@@ -362,8 +371,9 @@ fn hidden_values(
     tree: PathBuf,
     secrets: Vec<String>,
     plain: Vec<String>,
-) -> Result<Vec<String>, Error> {
-    Ok(Vault::open(&vault)?.hidden_values(&tree, &secrets, &plain)?)
+    mut searches: Searches,
+) -> Result<(Vec<String>, Searches), Error> {
+    Ok((Vault::open(&vault)?.hidden_values(&tree, &secrets, &plain, &mut searches)?, searches))
 }
 
 /// Takes a checkpoint, or returns `None` if nothing has changed since the last one. `histories` describes the packs of commit
@@ -397,12 +407,13 @@ fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
 }
 
 fn restore(
-    RestoreTarget { vault, tree, agent: agent_dir, branch, shared }: RestoreTarget,
+    RestoreTarget { vault, destination, agent: agent_dir, branch, shared }: RestoreTarget,
     checkpoint: Checkpoint,
     status_writer: StatusWriter,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;
-    vault.restore_sharing(&checkpoint, &tree, Some(&shared), &|step| {
+    let tree = destination.tree.clone();
+    vault.restore_sharing(&checkpoint, destination, Some(&shared), &|step| {
         status_writer.report_checkpoint_step(step)
     })?;
     vault.restore_agent_files(&checkpoint, &agent_dir)?;

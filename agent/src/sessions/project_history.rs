@@ -9,11 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
 use stratavore_checkpoint::{Check, History, Mirror, Pack, PackDir};
+use stratavore_journal::names;
 use stratavore_journal::trees::Trees;
-use stratavore_journal::{Remote, names, remote};
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::OwnedMutexGuard;
 use tracing::warn;
 
 use super::start_log::Progress;
@@ -65,25 +64,14 @@ impl ProjectHistory {
         run_blocking(move || Ok(work(&this)?)).await
     }
 
-    /// Git verifies and indexes the pack while it is downloaded.
-    async fn download(&self, gateway: &GatewayClient, project: &str, pack: Pack) -> Result<(), Error> {
-        let ((sender, mut receiver), key, total) =
-            (mpsc::channel::<Vec<u8>>(4), names::pack("", project, &pack), pack.bytes);
-        let fetch = async move {
-            let (mut pieces, mut done) = (remote::read_ahead(gateway, &key, 0, total), 0);
-            while let Some(piece) = pieces.next().await.transpose()? {
-                done += piece.len() as u64;
-                gateway.report_progress(done, total);
-                if sender.send(piece).await.is_err() {
-                    break;
-                }
-            }
-            Ok::<_, Error>(())
-        };
-        let index = self
-            .run(move |this| this.packs().receive(&pack, std::iter::from_fn(|| receiver.blocking_recv())));
-        let (fetched, indexed) = tokio::join!(Box::pin(fetch), index);
-        fetched.and(indexed)
+    /// Git verifies and indexes each pack while it is downloaded.
+    async fn download(&self, gateway: &GatewayClient, project: &str, packs: Vec<Pack>) -> Result<(), Error> {
+        let this = self.clone();
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let trees = Trees { scope: "", project };
+        trees
+            .stream_shared(gateway, packs, cores, move |pack, pieces| this.packs().receive(pack, pieces))
+            .await
     }
 }
 
@@ -129,9 +117,7 @@ impl Sessions {
                 .await?;
         }
         if mirror.is_none() {
-            for pack in missing {
-                history.download(gateway, project, pack).await?;
-            }
+            history.download(gateway, project, missing).await?;
         }
         let link = move |_: &ProjectHistory| {
             own.create()?;

@@ -8,6 +8,7 @@ use stratavore_checkpoint::{Error as GitError, Refs, Remote, RemoteBranch};
 use stratavore_proto::v1;
 
 use super::project_history::{DAMAGE_NOTE, ProjectHistory, QUICK_CHECK};
+use super::spare_trees::TreeMaker;
 use super::start_log::{Phase, Progress};
 use super::{Error, SessionDir, Sessions, run_blocking};
 
@@ -99,18 +100,18 @@ impl Sessions {
 
 impl Fetch<'_> {
     /// Creates the session's tree on `new_branch`.
-    pub(super) async fn make_tree(self, new_branch: &str) -> Result<RemoteBranch, Error> {
+    pub(super) async fn make_tree(self, new_branch: &str, maker: TreeMaker) -> Result<RemoteBranch, Error> {
         let (sessions, own) = (self.progress.sessions, self.session_dir.shared_history().packs);
-        match self.try_to_make_tree(new_branch).await {
+        match self.try_to_make_tree(new_branch, maker.clone()).await {
             Err(error) if sessions.set_damage_aside(self.project, own, &error).await => {
                 self.progress.note(DAMAGE_NOTE.into());
-                self.try_to_make_tree(new_branch).await
+                self.try_to_make_tree(new_branch, maker).await
             }
             other => other,
         }
     }
 
-    async fn try_to_make_tree(self, new_branch: &str) -> Result<RemoteBranch, Error> {
+    async fn try_to_make_tree(self, new_branch: &str, maker: TreeMaker) -> Result<RemoteBranch, Error> {
         let fetched = self
             .progress
             .gateway
@@ -118,7 +119,8 @@ impl Fetch<'_> {
             .run_until_cancelled(self.progress.time(Phase::Repository, self.fetch()));
         let found = fetched.await.ok_or(Error::RunnerEnded)??;
         let (dir, source, new_branch) = (self.session_dir.clone(), found.clone(), new_branch.to_owned());
-        let check_out = move || dir.owner.check_out(source, dir.tree_dir(), new_branch, dir.shared_history());
+        let check_out =
+            move || maker.write(|tree| dir.owner.check_out(source, tree, new_branch, dir.shared_history()));
         let notes = self.progress.time(Phase::Files, self.progress.sessions.run_tree_job(check_out)).await?;
         notes.into_iter().for_each(|note| self.progress.note(note));
         Ok(found)

@@ -13,13 +13,22 @@ pub(super) struct SecretValues {
 impl SecretValues {
     /// `plain` are the values of the stored variables that are no secrets. This function blocks.
     pub(super) fn sort(
+        sessions: &super::Sessions,
         dir: &SessionDir,
         plan: &RunPlan,
         mut values: Vec<String>,
         plain: Vec<String>,
     ) -> Self {
         values.retain(|value| value.len() >= SECRET_BYTES_MIN);
-        let sorted = dir.owner.hidden_values(dir.vault_dir(), plan.start.tree.clone(), values.clone(), plain);
+        let searches =
+            sessions.searches.lock().get(&plan.project).map(|all| all.about(&values)).unwrap_or_default();
+        let sorted = dir
+            .owner
+            .hidden_values(dir.vault_dir(), plan.start.tree.clone(), values.clone(), plain, searches)
+            .map(|(hidden, searches)| {
+                sessions.searches.lock().entry(plan.project.clone()).or_default().extend(searches);
+                hidden
+            });
         // Without a readable tree, nothing is known to be public.
         let mut hidden = sorted.unwrap_or_else(|_| values.clone());
         // Replacing a value that is part of another would leave the rest of that one readable.

@@ -29,7 +29,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Mode, Start};
-use stratavore_checkpoint::{PackDir, SharedHistory};
+use stratavore_checkpoint::{PackDir, SharedHistory, SpareDir};
 use stratavore_journal::{Point, names};
 use stratavore_proto::v1;
 use stratavore_settings::remove::force_remove_dir;
@@ -342,6 +342,12 @@ impl SessionDir {
 
     pub(super) fn tree_dir(&self) -> PathBuf {
         self.writable_dir().join("tree")
+    }
+
+    /// Where the owner finds a spare tree. The session cannot change the directories above it.
+    pub(super) fn spare_dir(&self) -> SpareDir {
+        let published = self.owner.account().map(|account| account.published_files_dir(&self.session));
+        SpareDir(published.unwrap_or_else(|| self.writable_dir()).join("spare"))
     }
 
     /// The directory with the data of the checkpoints.

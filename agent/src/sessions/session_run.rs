@@ -108,7 +108,7 @@ impl SessionRun {
         }
         let (sessions, session_dir) = (Arc::clone(sessions), session_dir.for_plan(&plan));
         run_blocking(move || {
-            let secrets = SecretValues::sort(&session_dir, &plan, answer.into_secrets(), plain);
+            let secrets = SecretValues::sort(&sessions, &session_dir, &plan, answer.into_secrets(), plain);
             let (journal, start) = (Journal::open(&session_dir, &plan)?, &plan.start);
             let settings = Settings {
                 name: start.name.clone(),

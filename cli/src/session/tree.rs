@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use futures::StreamExt;
 use stratavore_checkpoint::{Checkpoint, CheckpointRequest, Progress, Vault};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_journal::trees::Trees;
@@ -114,8 +115,10 @@ pub(crate) async fn upload_first_checkpoint(
     // List the Git history that the store already has for this project, so that it is not sent again.
     let histories = trees.histories(&store).await?;
     let action = format!("read {}", tree.display());
+    let (ready, packs) = futures::channel::mpsc::unbounded();
     let take_checkpoint = move |vault: &Vault, progress: Progress<'_>| {
-        vault.take(
+        let early = ready.clone();
+        let taken = vault.take_announcing(
             &CheckpointRequest {
                 tree: &tree,
                 // The coding agent's own files are not included.
@@ -130,13 +133,24 @@ pub(crate) async fn upload_first_checkpoint(
                 secrets: &[],
             },
             progress,
-        )
+            Some(Box::new(move |pack| drop(early.unbounded_send(pack)))),
+        )?;
+        taken
+            .iter()
+            .flat_map(|taken| &taken.new_packs)
+            .for_each(|pack| drop(ready.unbounded_send(pack.clone())));
+        Ok(taken)
     };
-    let new_checkpoint = temp
-        .run_blocking(&action, take_checkpoint)
-        .await?
-        .ok_or_else(|| failed_to(&action)("no checkpoint was produced"))?;
-    trees.send(&store, &temp.vault, &new_checkpoint).await?;
+    let mut seen = std::collections::HashSet::new();
+    let packs = packs.filter(|pack| std::future::ready(seen.insert(pack.clone())));
+    // Git must end before its directory is removed, also if the store refuses a pack.
+    let (taken, sent) = tokio::join!(
+        temp.run_blocking(&action, take_checkpoint),
+        trees.send_packs(&store, &temp.vault, packs)
+    );
+    let new_checkpoint = taken?.ok_or_else(|| failed_to(&action)("no checkpoint was produced"))?;
+    sent?;
+    trees.describe(&store, &new_checkpoint).await?;
     if !trees.has(&store, &new_checkpoint.checkpoint.packs).await? {
         return Err(failed_to("send the files")("stored history that they build on was freed meanwhile")
             .advise("try again in two minutes"));

@@ -124,8 +124,6 @@ pub(crate) struct Api {
     pub(crate) environments: EnvironmentCalls,
     /// The table of sessions and runners that the web page's clients share.
     pub(crate) overview: page::OverviewCache,
-    /// The scratch directory for computing diffs between saved versions of a session's files.
-    pub(crate) diff_dir: page::DiffDir,
     /// Issues certificates.
     pub(crate) issuer: Issuer,
     /// Whether this node is quarantined.

@@ -364,8 +364,6 @@ impl NodeParts {
             environments: self.environment_calls(),
             // The list of sessions and other commands that the web page shows.
             overview: crate::api::page::OverviewCache::default(),
-            // The directory in which the node compares saved versions of a session's files, for the web page.
-            diff_dir: crate::api::page::DiffDir::new(data_dir),
             project_files: self.project_files(),
             sessions: self.sessions.clone(),
             node: self.node,

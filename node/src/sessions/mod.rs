@@ -6,6 +6,7 @@
 
 pub(crate) mod calls;
 mod copy;
+mod diffs;
 mod forge_calls;
 mod found;
 mod handover;
@@ -82,6 +83,7 @@ pub(crate) struct Sessions {
     found: Arc<found::Found>,
     resent: Arc<resend::Resent>,
     repositories: Arc<repositories::Repositories>,
+    diffs: Arc<diffs::Diffs>,
     overlap_problems: Arc<overlaps::Problems>,
     started_at: Instant,
 }
@@ -127,6 +129,7 @@ impl Sessions {
             resent: Arc::default(),
             found: Arc::new(found::Found::open(data_dir)),
             repositories: Arc::new(repositories::Repositories::new(data_dir)),
+            diffs: Arc::new(diffs::Diffs::new(data_dir)),
             overlap_problems: Arc::default(),
         })
     }

@@ -75,8 +75,13 @@ impl Sessions {
                 first.into_iter().map(|item| (item.stream.key, item.stream.length)).collect();
             let has_changed = |item: &&Unneeded| first.get(&item.stream.key) != Some(&item.stream.length);
             let changed: BTreeSet<_> = found.iter().filter(has_changed).map(unit).collect();
+            // The finished parts of a history wait for the others.
+            let growing =
+                found.iter().filter(has_changed).filter(|item| item.stream.key.file.starts_with(names::PACK));
+            let growing = BTreeSet::from_iter(growing.map(|item| item.stream.key.scope.clone()));
             for item in &mut found {
-                if item.kept_because.is_empty() && changed.contains(&unit(item)) {
+                let might_be_part = item.kind == "repository" && growing.contains(&item.stream.key.scope);
+                if item.kept_because.is_empty() && (might_be_part || changed.contains(&unit(item))) {
                     item.kept_because = "it is in use at the moment".into();
                 }
             }

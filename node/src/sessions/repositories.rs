@@ -21,13 +21,13 @@ use crate::error::ApiError;
 const BYTES_MAX: u64 = 4_000_000_000;
 const CHECKPOINT_BYTES_MAX: u64 = BYTES_MAX / 2;
 /// The Raft log is on the same disk.
-const FREE_BYTES_MIN: u64 = 500_000_000;
+pub(super) const FREE_BYTES_MIN: u64 = 500_000_000;
 /// A lasting fault must not make the node fetch everything over and over.
 const REFILL_PAUSE: Duration = Duration::from_mins(10);
 const UNUSED_MAX: Duration = Duration::from_hours(6);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Half the share of other threads. With much less, a machine that also runs sessions takes minutes to publish.
-const NICENESS: i32 = 3;
+pub(super) const NICENESS: i32 = 3;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GitFailure {
@@ -120,8 +120,7 @@ impl Cache {
     }
 
     fn check_room(&self, bytes: u64) -> Result<(), GitFailure> {
-        let disk = self.dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
-        if disk.is_some_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN + bytes) {
+        if free_bytes(&self.dir) < FREE_BYTES_MIN + bytes {
             let needed = format_size(FREE_BYTES_MIN + bytes);
             return Err(GitFailure::Passing(format!(
                 "git needs {needed} free on the leading node's disk; make room there"
@@ -186,6 +185,12 @@ impl Job {
             .await?;
         self.run(move |bench| bench.take_in(&fetched)).await
     }
+}
+
+/// `dir` need not exist yet.
+pub(super) fn free_bytes(dir: &Path) -> u64 {
+    let disk = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+    disk.map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// Runs `work` on a new thread. On Linux a priority belongs to the thread and what it starts, and could not be raised again in a pool.

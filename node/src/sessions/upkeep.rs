@@ -55,6 +55,7 @@ impl Sessions {
             () = Box::pin(self.run_leader_upkeep()) => {}
             () = Box::pin(self.run_sweeps()) => {}
             () = Box::pin(self.sweep_repositories()) => {}
+            () = Box::pin(self.sweep_diffs()) => {}
             () = Box::pin(self.gate.opened().then(|_| self.watch_overlaps())) => {}
             () = Box::pin(self.follow_earlier_runs()) => {}
             () = Box::pin(self.follow_found_names()) => {}

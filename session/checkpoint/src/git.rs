@@ -73,6 +73,9 @@ impl Git {
             ("GIT_NO_REPLACE_OBJECTS", "1"),
             ("GIT_TERMINAL_PROMPT", "0"),
             ("GIT_FLUSH", "0"),
+            // Git allocates zlib's buffers again for each object. These stop glibc from returning that memory to the kernel each time.
+            ("MALLOC_TRIM_THRESHOLD_", "16777216"),
+            ("MALLOC_MMAP_THRESHOLD_", "4194304"),
         ]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let subcommand = arguments.split(' ').next().unwrap_or_default().to_owned();
@@ -340,4 +343,14 @@ pub(crate) fn quote_for_git(value: &[u8]) -> Vec<u8> {
 /// Whether `word` is a full SHA-1 or SHA-256 object id.
 pub(crate) fn is_object_id(word: &str) -> bool {
     matches!(word.len(), 40 | 64) && word.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+pub(crate) fn to_hex(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        for half in [byte >> 4, byte & 0xf] {
+            text.push(b"0123456789abcdef"[usize::from(half)].into());
+        }
+    }
+    text
 }

@@ -1,4 +1,4 @@
-//! Stores the files of a work tree as git blobs and trees while a checkpoint is taken. Files are stored byte for byte: no git
+//! Stores the files of a work tree as git blobs while a checkpoint is taken. Files are stored byte for byte: no git
 //! filter or attribute is applied. The objects go into a [`Store`], a private git directory separate from the user's
 //! repository. Object ids (hashes) are cached between checkpoints. Uncommitted content that contains a secret is left out of
 //! the checkpoint.
@@ -12,23 +12,23 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::beside::on_disk;
 use crate::error::{Result, WithPath};
-use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git, split_once};
-use crate::manifest::{DIRECTORY, LINK};
+use crate::git::{bytes_to_path, join_terminated, lossy_string, path_to_bytes, quote_for_git};
+use crate::manifest::LINK;
+use crate::repository::Repository;
 use crate::secrets::Secrets;
-use crate::store::{Entry, Store, list_tree_files};
-use crate::survey::{DiskEntry, LeftOutReason, Listing, digest};
+use crate::store::{Store, list_tree_files};
+use crate::survey::{DiskEntry, LeftOutReason, Listing};
 use crate::{Progress, ProgressReport};
 
 /// The name of the file, in the store's directory, that caches object ids.
 pub(crate) const HASH_CACHE: &str = "hashes";
 
-/// Computes the object ids of files and directories, and stores the objects that are new.
+/// Computes the object ids of files, and stores the objects that are new.
 pub(crate) struct Hasher<'a> {
     store: &'a Store,
     secrets: &'a Secrets,
     progress: Progress<'a>,
-    /// The object ids from the cache file. For a file, the map's key is its stamp: a digest of its path, times, inode and size.
-    /// For a tree, the key is a digest of the list of its entries.
+    /// The object ids from the cache file. The map's key is a file's stamp: a digest of its path, times, inode and size.
     cached_ids: HashMap<u64, String>,
     /// The new content of the cache file.
     new_cache: Vec<u8>,
@@ -37,6 +37,8 @@ pub(crate) struct Hasher<'a> {
     pub(crate) lfs_blob_ids: HashSet<String>,
     /// The work tree of a checkpoint that the cluster has. Leaving out a file that it has unchanged would hide no secret.
     pub(crate) stored_tree: Option<&'a str>,
+    /// The repositories whose indexes know the tracked files, each with its prefix.
+    pub(crate) repositories: Vec<(Repository, Vec<u8>)>,
 }
 
 /// The result of sending one file to `git fast-import`.
@@ -63,6 +65,7 @@ impl<'a> Hasher<'a> {
             new_cache: Vec::new(),
             lfs_blob_ids: HashSet::new(),
             stored_tree: None,
+            repositories: Vec::new(),
         }
     }
 
@@ -86,6 +89,9 @@ impl<'a> Hasher<'a> {
         // An empty id means that the file's content has not been hashed yet.
         for file in &mut listing.files {
             file.id = file.stamp.and_then(|stamp| self.cached_ids.remove(&stamp)).unwrap_or_default();
+        }
+        for (repository, prefix) in &self.repositories {
+            crate::unchanged::identify(self.store, repository, prefix, &mut listing.files)?;
         }
         let uncached = listing.files.iter_mut().filter(|file| file.id.is_empty() && file.kind != LINK);
         // `committed` holds a tracked file's git mode and object id in HEAD.
@@ -186,10 +192,7 @@ impl<'a> Hasher<'a> {
         // Each blob is sent with a number, its mark. Git writes the object id for each mark to this file.
         let marks_file = self.store.create_temporary_file(b"")?;
         let option = [b"--export-marks=", path_to_bytes(&marks_file)].concat();
-        // Git allocates zlib's buffers again for each blob. The two `MALLOC_` variables stop glibc from returning that memory to
-        // the kernel each time, which would be slow.
-        let git = self.store.git("fast-import --quiet --depth=0").env("MALLOC_TRIM_THRESHOLD_", "16777216");
-        let git = git.env("MALLOC_MMAP_THRESHOLD_", "4194304").with_config("core.fsync", "none");
+        let git = self.store.git("fast-import --quiet --depth=0").with_config("core.fsync", "none");
         let outcomes = git.args([bytes_to_path(&option)]).interact(|input, _| {
             let mut outcomes = Vec::new();
             for (file, mark) in files.iter().zip(1..) {
@@ -245,55 +248,6 @@ impl<'a> Hasher<'a> {
             (_, true) => ImportOutcome::Shrunk,
             _ => ImportOutcome::Stored,
         })
-    }
-
-    /// Writes the git tree of these entries, which must be sorted by path, and returns its id.
-    pub(crate) fn write_tree(&mut self, entries: &[Entry]) -> Result<String> {
-        self.store
-            .git("mktree -z --batch --missing")
-            .interact(|input, output| self.write_subtree(entries, 0, input, output))
-    }
-
-    /// Writes the tree of one directory through `git mktree`, and returns its id. The first `prefix_len` bytes of each entry's
-    /// path are the path of that directory.
-    fn write_subtree(
-        &mut self,
-        mut entries: &[Entry],
-        prefix_len: usize,
-        input: &mut dyn Write,
-        output: &mut dyn BufRead,
-    ) -> io::Result<String> {
-        let mut lines = Vec::new();
-        while let Some(first) = entries.first() {
-            let (name, count) = if let Some((name, _)) = split_once(&first.path[prefix_len..], b'/') {
-                let prefix = &first.path[..=prefix_len + name.len()];
-                let count = entries.partition_point(|entry| entry.path.starts_with(prefix));
-                write!(
-                    lines,
-                    "40000 tree {}\t",
-                    self.write_subtree(&entries[..count], prefix.len(), input, output)?
-                )?;
-                (name, count)
-            } else {
-                let object_type = if first.mode == DIRECTORY { "tree" } else { "blob" };
-                write!(lines, "{:o} {object_type} {}\t", first.mode, first.id)?;
-                (&first.path[prefix_len..], 1)
-            };
-            lines.extend_from_slice(name);
-            lines.push(0);
-            entries = &entries[count..];
-        }
-        let key = digest(&lines);
-        let mut id = self.cached_ids.get(&key).cloned().unwrap_or_default();
-        if id.is_empty() {
-            lines.push(0);
-            input.write_all(&lines)?;
-            input.flush()?;
-            output.read_line(&mut id)?;
-            id.pop().ok_or(ErrorKind::UnexpectedEof)?;
-        }
-        self.add_to_cache(Some(key), &id);
-        Ok(id)
     }
 }
 

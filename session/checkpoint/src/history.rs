@@ -23,6 +23,8 @@ const DEPENDENCIES_MAX: usize = 15;
 #[derive(Default)]
 pub(crate) struct SharedPacks {
     pub(crate) packs: Vec<Pack>,
+    /// Those of them that are new.
+    pub(crate) written: Vec<Pack>,
     pub(crate) reaches: Vec<ReachableObjects>,
     pub(crate) lfs: BTreeSet<String>,
 }
@@ -145,10 +147,14 @@ impl SharedPacks {
             self.reaches.extend(new_reaches);
             return Ok(None);
         }
-        let is_shared = true;
+        self.written = pack::write_shared(store, &listing)?;
+        let (last, parts) = self
+            .written
+            .split_last()
+            .ok_or_else(|| crate::error::damaged_error("git has written no pack"))?;
         let history = History {
-            pack: pack::write(store, &listing, is_shared)?,
-            needs: self.packs.clone(),
+            pack: last.clone(),
+            needs: [&self.packs, parts].concat(),
             holds: new_reaches,
             lfs: lfs.into(),
         };

@@ -7,10 +7,12 @@ use std::io::ErrorKind;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checkout::Written;
 use crate::error::{Result, WithPath};
 use crate::git::{join_terminated, lossy_string, split_at_nul, split_once};
 use crate::manifest::{ByteString, SUBMODULE_MODE};
 use crate::repository::Repository;
+use crate::stat_cache::IndexFile;
 use crate::store::{Entry, Store};
 
 /// Maps every path in the index to the path's git file mode and object id in HEAD, or to `None` if HEAD does not have the path.
@@ -95,11 +97,15 @@ impl Index {
                 .args([intent_to_add_flag, &base, "--"])
                 .run()
         };
-        let output = diff("--ita-visible-in-index")?;
+        let (output, listing) = crate::parallel::both(
+            || diff("--ita-visible-in-index"),
+            || query("ls-files -z --stage -v --resolve-undo").run(),
+        );
+        let output = output?;
         let changed = parse_raw_diff(&output);
         let mut index = Self::default();
         index.staged.extend(changed.keys().map(|path| (ByteString(path.to_vec()), Vec::new())));
-        let listing = query("ls-files -z --stage -v --resolve-undo").run()?;
+        let listing = listing?;
         let mut tracked = TrackedPaths::with_capacity(listing.len() / 64);
         // Each record starts with a tag and a space. The tag `U` marks resolve-undo data, `h` assume-unchanged, `S`
         // skip-worktree, and `s` both flags.
@@ -149,8 +155,15 @@ impl Index {
         self.skipped.remove(path);
     }
 
-    /// Writes the index into a newly created repository whose work tree files are already in place.
-    pub(crate) fn write(&self, repository: &Repository, head: Option<&str>) -> Result<()> {
+    /// Writes the index into a newly created repository whose work tree files are already in place. `prefix` is its
+    /// path among the `written` files.
+    pub(crate) fn write(
+        &self,
+        repository: &Repository,
+        head: Option<&str>,
+        written: &Written<'_>,
+        prefix: &[u8],
+    ) -> Result<()> {
         let git = |arguments| repository.git(arguments).with_config("core.sparseCheckout", "false");
         let run_if_any_input = |arguments, input: Vec<u8>| {
             if input.is_empty() { Ok(()) } else { git(arguments).run_with_input(&input).map(drop) }
@@ -197,9 +210,37 @@ impl Index {
             join_terminated(&self.assumed, b'\0'),
         )?;
         run_if_any_input("update-index -z --skip-worktree --stdin", join_terminated(&self.skipped, b'\0'))?;
-        // Refresh the file timestamps in the index; otherwise `git merge --abort` treats every file as changed. If the refresh
-        // fails, no harm is done, because the next `git status` also refreshes them.
-        git("update-index -q --unmerged --ignore-submodules --refresh").run().ok();
-        Ok(())
+        record_times(repository, written, prefix)
     }
+}
+
+/// Tells git which files are unchanged. Otherwise it would read them all, and `git merge --abort` would treat each as changed.
+fn record_times(repository: &Repository, written: &Written<'_>, prefix: &[u8]) -> Result<()> {
+    /// Git compares each of these paths with each entry.
+    const NAMED_MAX: usize = 20;
+    let Some(index) = IndexFile::read(&repository.git_dir, repository.format) else { return Ok(()) };
+    let start = written.0.partition_point(|(file, _)| file.path[..] < *prefix);
+    let mut files = written.0[start..]
+        .iter()
+        .map_while(|(file, stat)| Some((file.path.strip_prefix(prefix)?, file, stat)))
+        .peekable();
+    let mut different = Vec::new();
+    index.record(|entry| {
+        while files.next_if(|(path, ..)| *path < entry.path).is_some() {}
+        let (path, file, stat) = files.next_if(|(path, ..)| *path == entry.path)?;
+        let is_same = file.mode == entry.mode() && file.id == entry.id();
+        different.extend((!is_same).then(|| [b":(literal)", path].concat()));
+        is_same.then_some(*stat)
+    })?;
+    // These can be unchanged once git has converted them. If the refresh fails, the next `git status` makes up for it.
+    let git = |arguments| repository.git(arguments).with_config("core.sparseCheckout", "false");
+    match different.len() {
+        0 => {}
+        1..=NAMED_MAX => drop(
+            git("add --refresh --pathspec-from-file=- --pathspec-file-nul")
+                .run_with_input(&join_terminated(different, 0)),
+        ),
+        _ => drop(git("update-index -q --unmerged --ignore-submodules --refresh").run()),
+    }
+    Ok(())
 }

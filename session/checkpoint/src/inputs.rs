@@ -43,8 +43,6 @@ fn with_git<T>(tree: &Path, work: impl FnOnce(&dyn Fn(&str) -> Git) -> Result<T>
 pub fn inputs_hash(tree: &Path) -> Result<String> {
     let settings = Settings::read(tree)?;
     let setup = settings.setup.unwrap_or_default();
-    let patterns =
-        settings.inputs.unwrap_or_else(|| USUAL_INPUTS.split(' ').map(|name| format!("**/{name}")).collect());
     let (listed, index) = with_git(tree, |git| {
         let list = |arguments, patterns: &[String]| match patterns {
             [] => Ok(Vec::new()),
@@ -52,10 +50,11 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
                 .args(patterns.iter().map(|glob| format!(":(glob){}", glob.trim_start_matches("./"))))
                 .run(),
         };
-        let listed = [
-            list("ls-files -zco --exclude-standard --", &patterns)?,
-            list("ls-files -zo --", &settings.carry)?,
-        ];
+        let inputs = match &settings.inputs {
+            Some(patterns) => list("ls-files -zco --exclude-standard --", patterns)?,
+            None => usual_inputs(&git("ls-files -zco --exclude-standard").run()?),
+        };
+        let listed = [inputs, list("ls-files -zo --", &settings.carry)?];
         Ok((
             listed.concat(),
             tree.join(".gitmodules").exists().then(|| git("ls-files -zs").run()).transpose()?,
@@ -65,8 +64,9 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
     let words =
         words.chain(settings.services.iter().flat_map(|services| &services.files).map(String::as_str));
     // Git lists nothing inside a submodule, but a pattern can name such a file.
-    let named =
-        words.chain(patterns.iter().map(String::as_str)).map(|word| word.trim_start_matches("./").as_bytes());
+    let named = words
+        .chain(settings.inputs.iter().flatten().map(String::as_str))
+        .map(|word| word.trim_start_matches("./").as_bytes());
     let names: BTreeSet<_> =
         split_at_nul(&listed).chain(named).filter(|name| is_path_allowed(name)).collect();
 
@@ -81,6 +81,25 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
         .filter(|entry| entry.starts_with(b"160000 "))
         .for_each(|entry| hash.update(entry));
     Ok(format!("{:.32x}", hash.finalize()))
+}
+
+/// Selects from names that end in NUL. Git would take seconds to try each pattern on each file of a large tree.
+fn usual_inputs(names: &[u8]) -> Vec<u8> {
+    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+    let patterns = Vec::from_iter(USUAL_INPUTS.split(' ').filter_map(|text| {
+        Some((
+            text.split('*').next()?,
+            text.rsplit('*').next()?,
+            glob::Pattern::new(&format!("**/{text}")).ok()?,
+        ))
+    }));
+    let is_input = |name: &&[u8]| {
+        let name = String::from_utf8_lossy(name);
+        patterns.iter().any(|(start, end, pattern)| {
+            name.ends_with(end) && name.contains(start) && pattern.matches_with(&name, options)
+        })
+    };
+    crate::git::join_terminated(split_at_nul(names).filter(is_input), 0)
 }
 
 pub fn file_hash(file: &Path) -> io::Result<String> {
@@ -110,4 +129,30 @@ pub fn make_mount_points(root: &Path, mut dirs: Vec<String>, is_work_tree: bool)
     }
     dirs.iter().try_for_each(|name| fs::write(root.join(name).join(LAYER_MARKER), "")).with_path(&root)?;
     Ok(dirs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_inputs_are_those_that_git_would_select() {
+        let dir = tempfile::tempdir().unwrap();
+        for (number, star) in ["", "x", ".x", "x/y"].iter().enumerate() {
+            for (before, after) in [("", ""), ("a/.b/", ""), ("my", ""), ("", "x"), ("c/", "/file")] {
+                let top = dir.path().join(if number == 1 { String::new() } else { number.to_string() });
+                for pattern in USUAL_INPUTS.split(' ') {
+                    let file = top.join(format!("{before}{}{after}", pattern.replace('*', star)));
+                    fs::create_dir_all(file.parent().unwrap()).and_then(|()| fs::write(file, "")).ok();
+                }
+            }
+        }
+        let globs = USUAL_INPUTS.split(' ').map(|name| format!(":(glob)**/{name}"));
+        let [ours, gits] = with_git(dir.path(), |git| {
+            Ok([usual_inputs(&git("ls-files -zo").run()?), git("ls-files -zo").args(globs).run()?])
+        })
+        .unwrap();
+        assert!(split_at_nul(&ours).count() > 100);
+        assert_eq!(String::from_utf8(ours), String::from_utf8(gits));
+    }
 }

@@ -19,6 +19,7 @@
 
 mod beside;
 mod changed_texts;
+mod checkout;
 pub mod commit;
 mod comparison;
 mod config;
@@ -36,6 +37,8 @@ mod merge;
 mod mirror;
 mod outer_rules;
 mod pack;
+mod parallel;
+mod patches;
 mod personal;
 mod pull;
 mod repository;
@@ -44,13 +47,19 @@ mod secrets;
 mod services;
 mod settings;
 mod shared;
+mod sources;
+mod spare;
+mod stat_cache;
 mod state;
 mod store;
 mod survey;
 mod take;
 mod test_changes;
 mod test_settings;
+mod tree_objects;
 mod tree_writer;
+mod unchanged;
+mod value_search;
 mod variant;
 mod vault;
 mod workbench;
@@ -62,6 +71,7 @@ use serde::{Deserialize, Serialize};
 
 pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
+pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};
 pub use error::{Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
@@ -70,12 +80,16 @@ pub use merge::{
     CONFLICT_LIST, Conflict, MergePlan, Merged, Side, TaskRun, Tip, record_conflicts, unresolved_conflicts,
 };
 pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
+pub use patches::{FileSummary, Patches};
 pub use pull::{BranchName, PullOptions};
 pub use secrets::Secrets;
 pub use services::Services;
 pub use settings::{CheckSettings, Settings};
 pub use shared::{Check, PackDir, SharedHistory};
+pub use sources::Sources;
+pub use spare::{SpareDir, Template};
 pub use test_changes::TestChanges;
+pub use value_search::Searches;
 pub use variant::{Overlay, REVIEW_GUIDE, REVIEW_PATCH, REVIEW_TASK, Variant};
 pub use vault::{Vault, would_leave_out};
 pub use workbench::{
@@ -88,6 +102,9 @@ pub const FILE_BYTES_MAX: u64 = 50_000_000;
 
 /// A progress callback. It is called on the caller's thread.
 pub type Progress<'a> = &'a dyn Fn(ProgressReport);
+
+/// Is told of a shared pack as soon as its file is complete, on any thread.
+pub type OnPack = Box<dyn Fn(Pack) + Send + Sync>;
 
 /// The progress of a long job. `done` and `total` count files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
@@ -222,8 +239,24 @@ pub struct NewCheckpoint {
     pub checkpoint: Checkpoint,
     /// The packs that were just written, including the pack of `history`. [`Vault::pack_path`] gives the location of each.
     pub new_packs: Vec<Pack>,
-    /// The new shared pack, if one was needed.
+    /// The new shared pack, if one was needed. Of a large history it is the last part, and needs the others.
     pub history: Option<History>,
+}
+
+impl NewCheckpoint {
+    /// The descriptions of the new shared packs, in the order in which to store them. A part of a history promises no commit by itself.
+    #[must_use]
+    pub fn descriptions(&self) -> Vec<History> {
+        let parts = self
+            .history
+            .iter()
+            .flat_map(|history| &history.needs)
+            .filter(|pack| self.new_packs.contains(pack));
+        parts
+            .map(|pack| History { pack: pack.clone(), ..History::default() })
+            .chain(self.history.clone())
+            .collect()
+    }
 }
 
 /// A file that differs between two checkpoints.

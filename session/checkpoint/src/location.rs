@@ -133,12 +133,8 @@ impl Checkout {
     fn read(top: &Repository, dir: &Path) -> Result<Option<Self>> {
         let found = if dir == top.top { Some(top.clone()) } else { Repository::open_work_tree(dir)? };
         let Some(repository) = found else { return Ok(None) };
-        let mut status =
-            repository.query("status --porcelain -z -uall --no-renames --ignore-submodules=dirty");
-        // A checkpoint runs none of the repository's filters.
-        for (key, _) in repository.config.iter().filter(|(key, _)| key.starts_with("filter.")) {
-            status = status.with_config(key, "");
-        }
+        let status = repository
+            .query_without_filters("status --porcelain -z -uall --no-renames --ignore-submodules=dirty");
         let worktrees = linked::worktrees_of(top);
         let is_work = |name: &&[u8]| {
             let path = dir.join(bytes_to_path(name));

@@ -10,14 +10,16 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use crate::checkout::{Checkout, Destination};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, bytes_to_path, is_object_id};
-use crate::manifest::ByteString;
+use crate::manifest::{ByteString, SUBMODULE_MODE, TreeMetadata};
+use crate::repository::Repository;
 use crate::shared::{Check, PackDir, SharedHistory};
 use crate::state::RepositoryState;
-use crate::store::{Format, Store};
+use crate::store::{Format, Store, list_tree_files};
 use crate::survey::Listing;
-use crate::tree_writer::create_directory_atomically;
+use crate::tree_writer::{create_directory_atomically, temporary_sibling};
 use crate::{History, ReachableObjects};
 
 /// Holds the [`Refs`] of the last complete fetch. It is written whenever the remote confirms them.
@@ -302,18 +304,53 @@ impl RemoteBranch {
         state
     }
 
-    /// Makes at `tree` what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
-    pub fn check_out(&self, tree: &Path, new_branch: &str, shared: &SharedHistory) -> Result<()> {
+    /// Makes what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
+    pub fn check_out(
+        &self,
+        destination: impl Into<Destination>,
+        new_branch: &str,
+        shared: &SharedHistory,
+    ) -> Result<()> {
+        let destination = &destination.into();
         let state = self.state(new_branch);
-        create_directory_atomically(tree, |dir| {
-            let repository = state.create_repository(dir, &state.config)?;
+        create_directory_atomically(&destination.tree, |root| {
+            let scratch = temporary_sibling(root)?;
+            let store = Store::open(scratch.path(), state.format)?;
+            store.add_alternate(&shared.packs.0)?;
+            let listed =
+                state.head.as_ref().map(|head| list_tree_files(store.git("ls-tree"), head)).transpose()?;
+            let (submodules, files): (Vec<_>, Vec<_>) =
+                listed.into_iter().flatten().partition(|file| file.mode == SUBMODULE_MODE);
+            let mut metadata = TreeMetadata::with_default_permissions();
+            metadata.empty.extend(submodules.into_iter().map(|submodule| ByteString(submodule.path)));
+            let (writer, written) = Checkout { root, destination, files: &files, metadata: &metadata }
+                .write_from(&store, &|_| ())?;
+            let repository = state.create_repository(root, &state.config)?;
             shared.give_to(&repository.objects_dir())?;
-            let write = |head| {
-                repository.git("read-tree -u --reset").with_config("checkout.workers", "0").args([head]).run()
-            };
-            state.head.as_ref().map(write).transpose().map(drop)
+            state.index.write(&repository, state.head.as_deref(), &written, b"")?;
+            if files.iter().any(|file| file.path.ends_with(b".gitattributes")) {
+                convert_files(&repository)?;
+            }
+            writer.finish(&metadata)
         })
     }
+}
+
+/// Lets git write those files again whose attributes make them differ from their blobs.
+fn convert_files(repository: &Repository) -> Result<()> {
+    let list = |pathspecs: &[&str]| repository.query("ls-files -z --").args(pathspecs).run();
+    let (with_crlf, others) = crate::parallel::both(
+        || list(&[":(attr:eol=crlf)"]),
+        || list(&[".", crate::unchanged::CONVERTED_FILES]),
+    );
+    let names = [with_crlf?, others?].concat();
+    if names.is_empty() {
+        return Ok(());
+    }
+    // Git leaves a file alone that its index knows.
+    crate::git::split_at_nul(&names)
+        .for_each(|name| drop(fs::remove_file(repository.top.join(bytes_to_path(name)))));
+    repository.git("checkout-index -f -u -z --stdin").run_with_input(&names).map(drop)
 }
 
 #[cfg(test)]

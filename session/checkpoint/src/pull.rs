@@ -8,6 +8,7 @@
 mod branch;
 mod other_work;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
@@ -21,6 +22,7 @@ use crate::state::RepositoryState;
 use crate::store::{Entry, Files, Store, list_tree_files};
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed};
 use crate::vault::{Need, find_user_repository};
+use crate::workbench::{Difference, differences};
 use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config};
 
 /// For each pulled branch, a ref under this prefix records the commit that the last pull set it to. A later pull uses the ref to
@@ -145,6 +147,20 @@ impl Pull<'_> {
         commit: &str,
     ) -> Result<u32> {
         let within = root.line.within.as_ref();
+        let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
+        // The usual case needs no list of all files.
+        if within.is_none()
+            && place.is_empty()
+            && let Some(first) = first_commit
+            && let Ok(committed) = differences(self.store, &[first, commit])
+        {
+            let edited = differences(self.store, &[&root.tree, &self.checkpoint.tree])?;
+            let edited = BTreeSet::from_iter(edited.iter().map(|file| &file.new.path));
+            let counts = |file: &&Difference| {
+                [file.old.mode, file.new.mode].contains(&SUBMODULE_MODE) || edited.contains(&file.new.path)
+            };
+            return Ok(committed.iter().filter(counts).count() as u32);
+        }
         let subdirectory = within.map_or(&[][..], |within| &within.prefix.0);
         let below = |files: Vec<Entry>, prefix: &[u8]| {
             Files::from_iter(
@@ -155,7 +171,6 @@ impl Pull<'_> {
             |commit: &str| Result::Ok(below(list_tree_files(local.git("ls-tree"), commit)?, subdirectory));
         let before = self.store.files(&root.tree)?;
         let after = below(self.store.list_folder(&self.checkpoint.commit, "tree")?, place);
-        let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
         let old = first_commit.and_then(|commit| committed(commit).ok()).unwrap_or_else(|| before.clone());
         let new = committed(commit)?;
         let is_changed = |file: &&Entry| {
@@ -210,9 +225,7 @@ impl Pull<'_> {
             .map(|entry| (entry.path.clone(), entry))
             .collect();
         // A file that the session has staged is wanted, even against an ignore rule.
-        let is_staged = |name: &[u8]| {
-            state.is_some_and(|state| state.index.staged.iter().any(|(staged, _)| staged.0 == name))
-        };
+        let is_staged = |name: &[u8]| state.is_some_and(|state| state.index.staged.contains_key(name));
         let added = new_files.keys().filter(|name| !parent_files.contains_key(*name));
         let mut ignored = self.find_ignored(local, subdirectory.is_some(), &new_files, added)?;
         ignored.retain(|name| !is_staged(name));

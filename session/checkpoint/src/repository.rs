@@ -87,6 +87,12 @@ impl Repository {
         self.git(arguments).with_short_timeout()
     }
 
+    /// For a query that looks at files. A checkpoint runs none of the repository's filters.
+    pub(crate) fn query_without_filters(&self, arguments: &str) -> Git {
+        let filters = self.config.iter().filter(|(key, _)| key.starts_with("filter."));
+        filters.fold(self.query(arguments), |git, (key, _)| git.with_config(key, ""))
+    }
+
     /// The object id of `name`, such as `HEAD` or a branch, or `None` if there is no such object.
     pub(crate) fn resolve(&self, name: &str) -> Result<Option<String>> {
         self.query("rev-parse -q --verify").args([name]).run_to_optional_string()

@@ -14,6 +14,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use crate::beside::on_disk;
+use crate::checkout::{Checkout, Destination};
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, lossy_string};
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
@@ -35,10 +36,12 @@ impl Vault {
     pub fn restore_sharing(
         &self,
         checkpoint: &Checkpoint,
-        tree: &Path,
+        destination: impl Into<Destination>,
         shared: Option<&SharedHistory>,
         progress: Progress<'_>,
     ) -> Result<()> {
+        let destination = &destination.into();
+        let tree = &destination.tree;
         let _lock = self.lock()?;
         let parent = || Some(tree.parent()?.canonicalize().ok()?.join(tree.file_name()?));
         let final_tree = tree
@@ -49,13 +52,9 @@ impl Vault {
             .with_path(tree)?;
         create_directory_atomically(tree, |dir| {
             let (store, manifest) = self.load(checkpoint, Need::Everything)?;
-            let mut writer = TreeWriter::for_private_directory(dir);
-            writer.write_entries(
-                &store,
-                &store.list_folder(&checkpoint.commit, "tree")?,
-                &manifest.tree,
-                progress,
-            )?;
+            let files = &store.list_folder(&checkpoint.commit, "tree")?;
+            let (mut writer, written) = Checkout { root: dir, destination, files, metadata: &manifest.tree }
+                .write_from(&store, progress)?;
             let mut states: Vec<_> = manifest.repositories.iter().enumerate().collect();
             states.sort_by_key(|(_, state)| state.link.is_some());
             let mut created: Vec<(&RepositoryState, Repository)> = Vec::new();
@@ -90,7 +89,7 @@ impl Vault {
                 if state.lfs {
                     copy_lfs(&store, checkpoint, repository_number, &repository)?;
                 }
-                state.index.write(&repository, state.head.as_deref())?;
+                state.index.write(&repository, state.head.as_deref(), &written, &state.prefix.0)?;
                 created.push((state, repository));
             }
             writer.finish(&manifest.tree)

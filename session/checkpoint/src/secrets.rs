@@ -16,6 +16,7 @@ use crate::git::lossy_string;
 use crate::repository::Repository;
 use crate::store::{Format, Store};
 use crate::survey::digest;
+use crate::value_search::Searches;
 use crate::{Vault, find_keys};
 
 const KNOWN_FILE: &str = "secrets";
@@ -44,36 +45,41 @@ impl Known {
         store.write(KNOWN_FILE, &serde_json::to_vec(self).map_err(io::Error::from).with_path(&store.dir)?)
     }
 
-    /// Whether `value` is hidden. Decides that if it is new.
-    fn hides(&mut self, value: &str, repository: Option<&Repository>) -> bool {
-        let digest = digest(value);
-        if self.committed.contains(&digest) {
-            return false;
-        }
+    /// Those of the values that are hidden. Decides that for the new ones.
+    fn hidden_among(
+        &mut self,
+        mut values: BTreeSet<String>,
+        repository: Option<&Repository>,
+        searches: &mut Searches,
+    ) -> BTreeSet<String> {
         // What has the form of a key is never an ordinary word, so most starts need no search.
-        if self.private.contains(&digest) || self.in_files.contains(value) || !find_keys(value).is_empty() {
-            return true;
+        let is_decided = |value: &String| {
+            self.committed.contains(&digest(value))
+                || self.private.contains(&digest(value))
+                || self.in_files.contains(value)
+                || !find_keys(value).is_empty()
+        };
+        let new = Vec::from_iter(values.iter().filter(|value| !is_decided(value)).cloned());
+        let found =
+            repository.filter(|_| !new.is_empty()).map(|repository| searches.are_in_head(repository, &new));
+        for (value, is_public) in new.iter().zip(found.unwrap_or_else(|| vec![false; new.len()])) {
+            if is_public { &mut self.committed } else { &mut self.private }.insert(digest(value));
         }
-        let is_public = repository.is_some_and(|repository| is_in_head(repository, value));
-        if is_public { &mut self.committed } else { &mut self.private }.insert(digest);
-        !is_public
+        values.retain(|value| !self.committed.contains(&digest(value)));
+        values
     }
-}
-
-/// Whether the name or the content of a file in HEAD has `value`.
-fn is_in_head(repository: &Repository, value: &str) -> bool {
-    let names = repository.query("ls-tree -r -z --name-only HEAD");
-    let contents = repository.query("grep -q -F --no-textconv -f - HEAD --");
-    // Git would take each line for a pattern of its own.
-    !value.contains('\n')
-        && (names.run().is_ok_and(|names| lossy_string(&names).contains(value))
-            || contents.run_with_input(value.as_bytes()).is_ok())
 }
 
 impl Vault {
     /// The values that the checkpoints of `tree` hide: those of `secrets` that are not public, and earlier ones that its files still
     /// hold. An earlier one is released if it is among the values of the `plain` variables now.
-    pub fn hidden_values(&self, tree: &Path, secrets: &[String], plain: &[String]) -> Result<Vec<String>> {
+    pub fn hidden_values(
+        &self,
+        tree: &Path,
+        secrets: &[String],
+        plain: &[String],
+        searches: &mut Searches,
+    ) -> Result<Vec<String>> {
         let _lock = self.lock()?;
         let repository = Repository::find_enclosing(&tree.canonicalize().with_path(tree)?)?;
         let store = Store::open(&self.dir, repository.as_ref().map_or(Format::Sha1, |found| found.format))?;
@@ -81,9 +87,8 @@ impl Vault {
         known.in_files.retain(|value| plain.iter().all(|plain| plain.trim() != value));
         let mut values = Secrets::with(known.clone(), secrets).values;
         // Everybody in the project is shown the tree's path.
-        values.retain(|value| {
-            !tree.to_string_lossy().contains(value) && known.hides(value, repository.as_ref())
-        });
+        values.retain(|value| !tree.to_string_lossy().contains(value));
+        let values = known.hidden_among(values, repository.as_ref(), searches);
         known.write_if_changed(&store)?;
         Ok(values.into_iter().collect())
     }
@@ -133,7 +138,7 @@ impl Secrets {
     pub(crate) fn remember(&self, store: &Store, repository: Option<&Repository>) -> Result<bool> {
         let mut known = self.known.clone();
         let found = self.found();
-        known.in_files = found.iter().filter(|value| known.hides(value, repository)).cloned().collect();
+        known.in_files = known.hidden_among(found.clone(), repository, &mut Searches::default());
         known.write_if_changed(store)?;
         Ok(known.in_files.len() < found.len())
     }

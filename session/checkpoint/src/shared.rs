@@ -34,7 +34,7 @@ pub struct SharedHistory {
 /// Which files a search for damage reads.
 #[derive(Debug, Clone, Copy)]
 pub enum Check {
-    /// Those that were written since they were last read, up to this size. Git also touches a pack when it needs one of its objects.
+    /// Those that were written since they were last read, up to this size together. Git also touches a pack when it needs one of its objects.
     Touched(u64),
     /// Those that were last read longer ago than this.
     OlderThan(Duration),
@@ -101,13 +101,13 @@ impl PackDir {
         all.filter(|history| history.needs.iter().all(|pack| self.has_objects_of(pack))).collect()
     }
 
-    /// Verifies and indexes a pack while its pieces arrive. Calls for one directory must not overlap.
+    /// Verifies and indexes a pack while its pieces arrive. Calls for one pack must not overlap.
     pub fn receive(&self, pack: &Pack, mut pieces: impl Iterator<Item = impl AsRef<[u8]>>) -> Result<()> {
         if !is_object_id(&pack.name) {
             return Err(damaged_error("one of its ids is not a hash"));
         }
         self.create()?;
-        let incoming = self.0.join("incoming");
+        let incoming = self.0.join("incoming").join(&pack.name);
         fs::remove_dir_all(&incoming).ok();
         fs::create_dir_all(&incoming).with_path(&incoming)?;
         let scratch = tempfile::tempdir_in(&incoming).with_path(&incoming)?;
@@ -137,7 +137,7 @@ impl PackDir {
     }
 
     /// Links all packs and loose objects of a repository.
-    pub(crate) fn link_objects_of(&self, objects: &Path) -> Result<()> {
+    pub fn link_objects_of(&self, objects: &Path) -> Result<()> {
         self.create()?;
         let is_object = |name: &[u8]| match name.strip_prefix(b"pack/pack-") {
             Some(rest) => [&b".pack"[..], b".idx", b".promisor"].iter().any(|end| rest.ends_with(end)),
@@ -159,6 +159,7 @@ impl PackDir {
 
     /// Compares packs and their indexes with the checksums at their ends, and marks those that differ. Returns whether one is marked.
     pub fn find_damage(&self, check: Check) -> bool {
+        let mut bytes_read = 0;
         let modified = |file: &Path| file.metadata().and_then(|found| found.modified()).unwrap_or(UNIX_EPOCH);
         for file in self.pack_files() {
             let (checked_at, both) =
@@ -166,11 +167,12 @@ impl PackDir {
             let is_due = match check {
                 Check::Touched(bytes_max) => {
                     both.iter().any(|file| modified(file) > checked_at)
-                        && file.metadata().is_ok_and(|found| found.len() <= bytes_max)
+                        && file.metadata().is_ok_and(|found| bytes_read + found.len() <= bytes_max)
                 }
                 Check::OlderThan(age) => checked_at.elapsed().unwrap_or(age) >= age,
             };
             if is_due {
+                bytes_read += file.metadata().map_or(0, |found| found.len());
                 self.mark_checked(&file);
                 if !both.iter().all(|file| is_intact(file)) {
                     fs::write(self.note_of(&file, "damaged"), "").ok();

@@ -10,6 +10,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use sha2::Digest;
 use tempfile::{NamedTempFile, TempPath};
 
 use crate::ReachableObjects;
@@ -43,6 +44,13 @@ impl Format {
 
     pub(crate) fn id_hex_digits(self) -> usize {
         if self == Self::Sha1 { 40 } else { 64 }
+    }
+
+    pub(crate) fn hash(self, parts: &[&[u8]]) -> Vec<u8> {
+        match self {
+            Self::Sha1 => parts.iter().fold(sha1::Sha1::new(), Digest::chain_update).finalize().to_vec(),
+            Self::Sha256 => parts.iter().fold(sha2::Sha256::new(), Digest::chain_update).finalize().to_vec(),
+        }
     }
 
     /// The first lines of the configuration of a repository in this format.
@@ -97,6 +105,7 @@ pub(crate) struct Store {
     pub(crate) format: Format,
     /// On a node, git gets one core and less memory and time.
     pub(crate) is_on_node: bool,
+    pub(crate) on_pack: Option<crate::OnPack>,
 }
 
 impl Store {
@@ -106,6 +115,7 @@ impl Store {
             scratch: vault.join("scratch"),
             format,
             is_on_node: false,
+            on_pack: None,
         };
         fs::create_dir_all(&store.scratch).with_path(vault)?;
         if !store.dir.join("HEAD").metadata().is_ok_and(|head| head.len() > 0) {
@@ -202,6 +212,14 @@ impl Store {
             .filter(|line| is_object_id(line))
             .map(str::to_owned)
             .collect())
+    }
+
+    /// The size of each object, or `None` where it is missing.
+    pub(crate) fn sizes<'a>(&self, ids: impl IntoIterator<Item = &'a String>) -> Result<Vec<Option<u64>>> {
+        let output = self
+            .git("cat-file --buffer --batch-check=%(objectsize)")
+            .run_with_input(&join_terminated(ids, b'\n'))?;
+        Ok(lossy_string(&output).lines().map(|line| line.parse().ok()).collect())
     }
 
     /// Runs `git`, a `rev-list` command, over the objects that are reachable from `reach.tips` but not from `known`. The ids in

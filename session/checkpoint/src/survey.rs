@@ -20,6 +20,7 @@ use crate::index::{Index, TrackedPaths};
 use crate::manifest::{ByteString, DIRECTORY, EXECUTABLE, FILE, LINK, SUBMODULE_MODE, SubtreeLocation};
 use crate::repository::Repository;
 use crate::settings::{self, Settings};
+use crate::stat_cache::Stat;
 use crate::state::RepositoryState;
 use crate::store::Store;
 use crate::tree_writer::{ancestors, is_path_allowed};
@@ -79,6 +80,7 @@ pub(crate) struct DiskEntry {
     /// A hash of the path, times, inode and size, which shows whether the file has changed. It is `None` if the file was written
     /// so recently that the next write could get the same timestamp.
     pub(crate) stamp: Option<u64>,
+    pub(crate) stat: Stat,
     /// The git file mode and object id in HEAD.
     pub(crate) committed: Option<(u32, String)>,
     /// The git object id. It is empty until the file's content has been hashed.
@@ -220,6 +222,7 @@ impl Listing {
             mode: metadata.mode() & 0o777,
             size: metadata.len(),
             stamp,
+            stat: Stat::of(metadata),
             committed: None,
             id: String::new(),
         })
@@ -527,7 +530,10 @@ impl Survey {
             if store.dir.parent() == Some(&dir) {
                 return Ok(());
             }
-            match Repository::open_work_tree(&dir) {
+            let prefetched = self.listing.prefetched.get(&entry.prefix());
+            let is_plain = prefetched
+                .is_some_and(|children| children.files.iter().all(|child| !child.path.ends_with(b"/.git")));
+            match if is_plain { Ok(None) } else { Repository::open_work_tree(&dir) } {
                 Ok(Some(nested)) => self.walk_repository(nested, entry.prefix(), store)?,
                 Ok(None) | Err(Error::Git { .. }) => {
                     unvisited.extend(self.listing.read_children(&entry.prefix()))

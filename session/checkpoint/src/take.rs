@@ -42,6 +42,16 @@ impl Vault {
         request: &CheckpointRequest<'_>,
         progress: Progress<'_>,
     ) -> Result<Option<NewCheckpoint>> {
+        self.take_announcing(request, progress, None)
+    }
+
+    /// Like [`Self::take`]. `on_pack` learns of the parts of a large history early, so that they can be stored meanwhile.
+    pub fn take_announcing(
+        &self,
+        request: &CheckpointRequest<'_>,
+        progress: Progress<'_>,
+        on_pack: Option<crate::OnPack>,
+    ) -> Result<Option<NewCheckpoint>> {
         let _lock = self.lock()?;
         let tree = request.tree.canonicalize().with_path(request.tree)?;
         let enclosing_repository = Repository::find_enclosing(&tree)?;
@@ -50,7 +60,7 @@ impl Vault {
             request.base.or(request.last).map(|earlier| Format::of_object_id(&earlier.commit));
         let format =
             earlier_format.or_else(|| enclosing_repository.as_ref().map(|repository| repository.format));
-        let store = Store::open(&self.dir, format.unwrap_or(Format::Sha1))?;
+        let store = Store { on_pack, ..Store::open(&self.dir, format.unwrap_or(Format::Sha1))? };
         let request = CheckpointRequest { tree: &tree, ..*request };
         // A failed attempt can leave half-written files in the store, which `remove_debris` deletes.
         let try_take = || {
@@ -175,7 +185,7 @@ fn take_without(
     let (shared_packs, new_history) = early_shared_packs.unwrap_or_else(prepare_shared_packs)?;
     checkpoint.line =
         crate::Lineage { within: checkpoint.line.within.or(lineage.within), location, ..lineage };
-    let mut new_packs: Vec<_> = new_history.iter().map(|history| history.pack.clone()).collect();
+    let mut new_packs = shared_packs.written.clone();
     checkpoint.packs = base_checkpoint
         .as_ref()
         .map_or(&shared_packs.packs, |base_checkpoint| &base_checkpoint.packs)
@@ -324,7 +334,7 @@ fn record_repositories(
             hasher.store_files(&mut objects, u64::MAX)?;
             hasher.lfs_blob_ids.extend(objects.files.iter().map(|file| file.id.clone()));
             objects.files.iter_mut().for_each(|file| file.kind = FILE);
-            commit_entries.push(write_folder(hasher, &format!("lfs/{number}"), &mut objects)?);
+            commit_entries.push(write_folder(store, &format!("lfs/{number}"), &mut objects)?);
             left_out.extend(
                 objects
                     .left_out
@@ -371,10 +381,10 @@ fn remove_secrets(
 }
 
 /// Writes the files of `listing` as a git tree, and returns an entry called `name` for that tree.
-fn write_folder(hasher: &mut Hasher<'_>, name: &str, listing: &mut Listing) -> Result<Entry> {
+fn write_folder(store: &Store, name: &str, listing: &mut Listing) -> Result<Entry> {
     let files = std::mem::take(&mut listing.files).into_iter();
     let entries: Vec<_> = files.map(|file| Entry { path: file.path, mode: file.kind, id: file.id }).collect();
-    Ok(Entry { path: name.into(), mode: DIRECTORY, id: hasher.write_tree(&entries)? })
+    Ok(Entry { path: name.into(), mode: DIRECTORY, id: store.write_tree(&entries)? })
 }
 
 /// Creates the commit. Returns a checkpoint without packs, and the states of the repositories whose objects must go into the
@@ -387,6 +397,9 @@ fn create_commit(
     mut hasher: Hasher<'_>,
 ) -> Result<(Checkpoint, Vec<RepositoryState>)> {
     let mut work_listing = survey.listing;
+    hasher.repositories.extend(
+        survey.repositories.iter().map(|(repository, state)| (repository.clone(), state.prefix.0.clone())),
+    );
     let agent_paths =
         request.agent_files.iter().filter(|_| request.agent_dir.is_some()).map(PathBuf::as_path);
     let mut agent_listing = Listing::scan(request.agent_dir.unwrap_or(request.tree), agent_paths);
@@ -414,15 +427,15 @@ fn create_commit(
             .map(|id| lossy_string(id.trim_ascii_end()))
     };
     let json = serde_json::to_vec(&manifest).map_err(io::Error::from).with_path(&store.dir)?;
-    let tree = write_folder(&mut hasher, "tree", &mut work_listing)?;
-    commit_entries.extend([tree.clone(), write_folder(&mut hasher, "agent", &mut agent_listing)?]);
+    let tree = write_folder(store, "tree", &mut work_listing)?;
+    commit_entries.extend([tree.clone(), write_folder(store, "agent", &mut agent_listing)?]);
     commit_entries.push(Entry { path: "manifest".into(), mode: FILE, id: write_object("blob", &json)? });
     commit_entries.sort_by(|a, b| a.path.cmp(&b.path));
     // The commit has a fixed date, so that the same state always gives the same commit id.
     let signature = "Stratavore <> 0 +0000";
     let commit = format!(
         "tree {}\nauthor {signature}\ncommitter {signature}\n\nCheckpoint\n",
-        hasher.write_tree(&commit_entries)?
+        store.write_tree(&commit_entries)?
     );
     hasher.save_cache()?;
     work_listing.left_out.extend(

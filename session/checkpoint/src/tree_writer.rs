@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,8 @@ use crate::git::{bytes_to_path, lossy_string, printable_tail};
 use crate::hash::report_progress;
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
 use crate::store::{Entry, Store};
+
+const WRITE_BYTES_MAX: u64 = 256 << 10;
 
 /// Whether `name` is safe to write: none of its components is empty, `.`, `..` or `.git`.
 pub(crate) fn is_path_allowed(name: &[u8]) -> bool {
@@ -53,6 +55,7 @@ pub(crate) struct TreeWriter {
     created_directories: Vec<Vec<u8>>,
     /// Whether an existing file is replaced. If not, an existing file is an error.
     replaces_files: bool,
+    buffer: Vec<u8>,
 }
 
 impl TreeWriter {
@@ -63,6 +66,7 @@ impl TreeWriter {
             checked_directories: BTreeSet::new(),
             created_directories: Vec::new(),
             replaces_files: false,
+            buffer: Vec::new(),
         }
     }
 
@@ -74,6 +78,9 @@ impl TreeWriter {
 
     /// Creates the directory `name` and its missing ancestors.
     pub(crate) fn create_directory(&mut self, name: &[u8]) -> Result<()> {
+        if self.checked_directories.contains(name) {
+            return Ok(());
+        }
         check_path_allowed(name)?;
         for directory in ancestors(name).rev().chain([name]) {
             if self.checked_directories.contains(directory) {
@@ -92,6 +99,12 @@ impl TreeWriter {
             self.checked_directories.insert(directory.into());
         }
         Ok(())
+    }
+
+    /// Treats a directory as if this writer had created it. The caller has checked that it is no symlink, and adds parents first.
+    pub(crate) fn adopt_directory(&mut self, name: &[u8]) {
+        self.checked_directories.insert(name.into());
+        self.created_directories.push(name.into());
     }
 
     /// Creates the root directory of a git repository and returns its full path. `prefix` is its path relative to `self.root`,
@@ -127,7 +140,11 @@ impl TreeWriter {
         };
         let mut write_content = |file: Option<&File>| {
             let Some(mut file) = file else { return Ok(()) };
-            io::copy(content, &mut file)?;
+            self.buffer.clear();
+            while content.take(WRITE_BYTES_MAX).read_to_end(&mut self.buffer)? > 0 {
+                file.write_all(&self.buffer)?;
+                self.buffer.clear();
+            }
             file.set_permissions(Permissions::from_mode(permissions))
         };
         if !self.replaces_files {
@@ -138,6 +155,17 @@ impl TreeWriter {
             .with_path(&full_path)?;
         write_content(temporary.as_file().as_ref()).with_path(&full_path)?;
         temporary.persist(&full_path).map(drop).map_err(io::Error::from).with_path(&full_path)
+    }
+
+    pub(crate) fn write_files(
+        &mut self,
+        store: &Store,
+        files: &[Entry],
+        metadata: &TreeMetadata,
+    ) -> Result<()> {
+        store.read_contents(files, |file, content| {
+            self.write_file(&file.path, file.mode, metadata.permissions_of(&file.path, file.mode), content)
+        })
     }
 
     /// Writes the files in `entries`, whose contents are read from `store`, and creates the empty directories in `metadata`.
@@ -184,8 +212,7 @@ pub(crate) fn create_directory_atomically(
         return Err(Error::DirectoryNotEmpty { path: dest });
     };
     fs::create_dir_all(parent).with_path(parent)?;
-    let mut temporary =
-        tempfile::Builder::new().prefix(".stratavore-").tempdir_in(parent).with_path(parent)?;
+    let mut temporary = temporary_sibling(&dest)?;
     if let Ok(existing) = dest.metadata() {
         fs::set_permissions(temporary.path(), existing.permissions()).with_path(&dest)?;
     }
@@ -193,4 +220,9 @@ pub(crate) fn create_directory_atomically(
     fs::rename(temporary.path(), &dest).with_path(&dest)?;
     temporary.disable_cleanup(true);
     Ok(())
+}
+
+pub(crate) fn temporary_sibling(path: &Path) -> Result<tempfile::TempDir> {
+    let parent = path.parent().unwrap_or(path);
+    tempfile::Builder::new().prefix(".stratavore-").tempdir_in(parent).with_path(parent)
 }

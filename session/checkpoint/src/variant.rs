@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+use crate::checkout::Destination;
 use crate::comparison::{Diff, Sides};
 use crate::error::Result;
 use crate::git::{bytes_to_path, is_object_id, join_terminated};
@@ -73,10 +74,11 @@ impl Vault {
         &self,
         checkpoint: &Checkpoint,
         overlay: &Overlay,
-        tree: &Path,
+        destination: &Destination,
         shared: Option<&SharedHistory>,
     ) -> Result<()> {
-        self.restore_sharing(checkpoint, tree, shared, &|_| ())?;
+        let tree = &destination.tree;
+        self.restore_sharing(checkpoint, destination.clone(), shared, &|_| ())?;
         if overlay.0.is_empty() {
             return Ok(());
         }
@@ -101,10 +103,11 @@ impl Vault {
         &self,
         checkpoint: &Checkpoint,
         overlay: &Overlay,
-        tree: &Path,
+        destination: &Destination,
         shared: Option<&SharedHistory>,
     ) -> Result<()> {
-        self.restore_with(checkpoint, overlay, tree, shared)?;
+        let tree = &destination.tree;
+        self.restore_with(checkpoint, overlay, destination, shared)?;
         if !overlay.0.is_empty()
             && let Some(repository) = Repository::open_work_tree(tree)?
         {
@@ -122,9 +125,10 @@ impl Vault {
         task: String,
         trusted: Option<&str>,
         is_setting: &dyn Fn(&Path) -> bool,
-        tree: &Path,
+        destination: &Destination,
         shared: Option<&SharedHistory>,
     ) -> Result<()> {
+        let tree = &destination.tree;
         let lock = self.lock()?;
         let Diff { store, old, new, files, unpublished } = self.read_diff(sides)?;
         let is_guide = |path: &[u8]| path.eq_ignore_ascii_case(REVIEW_GUIDE.as_bytes());
@@ -146,7 +150,7 @@ impl Vault {
         overlay.put_text(REVIEW_TASK.as_bytes(), task);
         overlay.put_text(REVIEW_PATCH.as_bytes(), String::new());
         drop(lock);
-        self.restore_with(&sides.last, &overlay, tree, shared)?;
+        self.restore_with(&sides.last, &overlay, destination, shared)?;
         let patch = store.git("diff-tree -r -M --no-ext-diff --no-textconv --patch").args([old, new]);
         patch.append_stdout_to(&tree.join(REVIEW_PATCH))?.run().map(drop)
     }
@@ -167,7 +171,7 @@ fn remove(tree: &Path, path: &[u8]) -> Result<()> {
 fn commit(repository: &Repository, overlay: &Overlay) -> Result<()> {
     let paths = join_terminated(overlay.0.iter().map(|(path, _)| path), 0);
     repository.git("update-index --add --remove --replace -z --stdin").run_with_input(&paths)?;
-    let commit = repository.git("commit -q --no-verify --no-gpg-sign --reuse-message=HEAD");
+    let commit = repository.git("commit -q -uno --no-verify --no-gpg-sign --reuse-message=HEAD");
     commit
         .with_config("user.name", "Stratavore")
         .with_config("user.email", "stratavore@localhost")

@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -223,7 +222,9 @@ impl Vault {
 
     /// Loads two checkpoints, and returns the trees to compare.
     pub(crate) fn load_pair(&self, from: &Checkpoint, to: &Checkpoint) -> Result<(Store, [String; 2])> {
-        let ((_, earlier), (store, later)) = (self.load(from, Need::Files)?, self.load(to, Need::Files)?);
+        // After a restore, only the packs of the later checkpoint may have the earlier.
+        let (store, later) = self.load(to, Need::Files)?;
+        let (_, earlier) = self.load(from, Need::Files)?;
         let trees = [(from, &later), (to, &earlier)]
             .map(|(one, other)| crate::linked::with_fresh_worktrees(&store, &one.tree, &other.repositories));
         // The files of the worktree with the work get the paths that they are pulled under, unless that would hide other changes.
@@ -245,36 +246,9 @@ impl Vault {
         Ok((store, trees))
     }
 
-    /// Returns the patch between the work trees of two checkpoints or, with `stat_only`, its `--stat` summary.
-    pub fn diff(&self, from: &Checkpoint, to: &Checkpoint, stat_only: bool) -> Result<Vec<u8>> {
-        let _lock = self.lock()?;
-        let (store, trees) = self.load_pair(from, to)?;
-        let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv");
-        git.args([if stat_only { "--stat" } else { "--patch" }]).args(trees).args(only_work()).run()
-    }
-
-    /// Returns the first `max_bytes` bytes of the patch, and whether the patch is longer than that.
-    pub fn diff_up_to(
-        &self,
-        from: &Checkpoint,
-        to: &Checkpoint,
-        max_bytes: usize,
-    ) -> Result<(Vec<u8>, bool)> {
-        let _lock = self.lock()?;
-        let (store, trees) = self.load_pair(from, to)?;
-        let git = store.git("diff-tree -r -M --no-ext-diff --no-textconv --patch");
-        git.args(trees).args(only_work()).run_streaming(b"", |output| {
-            let mut patch = Vec::new();
-            Read::take(&mut *output, max_bytes as u64).read_to_end(&mut patch).with_path(&self.dir)?;
-            Ok((patch, io::copy(output, &mut io::sink()).with_path(&self.dir)? > 0))
-        })
-    }
-
     /// The files that differ between the work trees of two checkpoints.
     pub fn changed_files(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<Change>> {
-        let _lock = self.lock()?;
-        let (store, [from, to]) = self.load_pair(from, to)?;
-        changed_files(&store, &from, &to)
+        self.patches(from, to)?.changed_files()
     }
 }
 
@@ -307,11 +281,13 @@ pub(crate) fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pac
     let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING_MARKER).exists());
     let has_anchors = anchors
         .is_some_and(|tips| store.has_commits(&ReachableObjects { tips, ..ReachableObjects::default() }));
-    let is_here = |pack: &Pack| {
-        (pack.shared && (has_anchors || store.shared().has_objects_of(pack)))
-            || store.dir.join("fetched").join(&pack.name).exists()
-    };
+    let is_here = |pack: &Pack| (pack.shared && has_anchors) || has_pack(store, pack);
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
+}
+
+fn has_pack(store: &Store, pack: &Pack) -> bool {
+    (pack.shared && store.shared().has_objects_of(pack))
+        || store.dir.join("fetched").join(&pack.name).exists()
 }
 
 /// Returns the manifest if the store has the needed objects. The result is not cached, since borrowed objects can disappear
@@ -330,7 +306,10 @@ fn read_manifest_if_complete(store: &Store, checkpoint: &Checkpoint, need: Need)
                 Need::Everything => store.has_commits(&repository.reach),
             },
         );
-    if has_commits && store.has_with_all_files(&checkpoint.commit) {
+    // Looking for each file takes long in a large tree.
+    let has_all_packs =
+        !checkpoint.packs.is_empty() && checkpoint.packs.iter().all(|pack| has_pack(store, pack));
+    if has_commits && (has_all_packs || store.has_with_all_files(&checkpoint.commit)) {
         Ok(manifest)
     } else {
         Err(damaged_error("its packs lack objects"))
@@ -338,7 +317,7 @@ fn read_manifest_if_complete(store: &Store, checkpoint: &Checkpoint, need: Need)
 }
 
 /// The arguments that keep the notes about a merge's conflicts out of a comparison.
-fn only_work() -> [String; 2] {
+pub(crate) fn only_work() -> [String; 2] {
     ["--".into(), format!(":(exclude){}", crate::merge::conflicts::DIRECTORY)]
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use crate::checkout::{Checkout, Destination, Written};
 use crate::config;
 use crate::error::{Error, Result, WithPath};
 use crate::git::{bytes_to_path, join_terminated, path_to_bytes};
@@ -14,20 +15,25 @@ use crate::manifest::TreeMetadata;
 use crate::repository::{Repository, read_regular_file};
 use crate::shared::SharedHistory;
 use crate::state::{RepositoryState, STASH_REF};
-use crate::store::Store;
-use crate::survey::{Listing, Survey};
+use crate::store::{Entry, Store};
+use crate::survey::{DiskEntry, Listing, Survey};
 use crate::tree_writer::{TreeWriter, create_directory_atomically};
 
 /// Makes `dest` a clone of `source` on a new branch. The clone includes uncommitted work. Of the files that git ignores, it
 /// includes only those that match the `carry` setting in `.stratavore.yaml`. If git is not installed or `source` is not in a
 /// repository, `dest` is a plain copy.
-pub fn clone_work_tree(source: &Path, dest: &Path, branch: &str) -> Result<()> {
-    clone_as(source, dest, branch, Sharing::WithSource)
+pub fn clone_work_tree(source: &Path, dest: impl Into<Destination>, branch: &str) -> Result<()> {
+    clone_as(source, &dest.into(), branch, Sharing::WithSource)
 }
 
 /// Like [`clone_work_tree`], but the clone has none of the source's credentials. It shares no file with the source either, since
 /// a write through a hard link would change both. The links go into `shared`, which the sandbox can only read.
-pub fn clone_for_sandbox(source: &Path, dest: &Path, branch: &str, shared: &SharedHistory) -> Result<()> {
+pub fn clone_for_sandbox(
+    source: &Path,
+    dest: &Destination,
+    branch: &str,
+    shared: &SharedHistory,
+) -> Result<()> {
     clone_as(source, dest, branch, Sharing::ReadOnly(shared))
 }
 
@@ -51,7 +57,8 @@ enum Sharing<'a> {
     ReadOnly(&'a SharedHistory),
 }
 
-fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> Result<()> {
+fn clone_as(source: &Path, destination: &Destination, branch: &str, sharing: Sharing<'_>) -> Result<()> {
+    let dest = &destination.tree;
     let source = source.canonicalize().with_path(source)?;
     let enclosing = match Repository::find_enclosing(&source) {
         Err(Error::NoGit) => None,
@@ -65,7 +72,7 @@ fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> R
     let branch_ref = repository.branch_ref(branch)?;
     create_directory_atomically(dest, |dir| {
         // Reading a repository's state needs a `Store`, a private git directory for objects. A temporary one is enough here.
-        let scratch = tempfile::tempdir_in(dir).with_path(dir)?;
+        let scratch = crate::tree_writer::temporary_sibling(dir)?;
         let scratch_store = Store::open(&scratch.path().canonicalize().with_path(dir)?, repository.format)?;
         // The source is a bare repository, so it has no work tree to copy.
         if repository.git_dir == source {
@@ -73,7 +80,7 @@ fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> R
                 index: Index::default(),
                 ..RepositoryState::read(&repository, b"", &scratch_store)?.0
             };
-            let clone = clone_repository(&repository, state, dir, &branch_ref, sharing)?;
+            let clone = clone_repository(&repository, state, dir, &branch_ref, sharing, &Written::default())?;
             if config::get(&repository.config, "remote.origin.url").is_none() {
                 clone.git("remote add origin").args([&source]).run()?;
             }
@@ -85,24 +92,44 @@ fn clone_as(source: &Path, dest: &Path, branch: &str, sharing: Sharing<'_>) -> R
         // The destination might lie inside the source, and must not be copied into itself.
         let canonical_dir = dir.canonicalize().with_path(dir)?;
         listing.directories.retain(|directory| source.join(bytes_to_path(&directory.path)) != canonical_dir);
-        let mut writer = TreeWriter::for_private_directory(dir);
-        listing.directories.iter().try_for_each(|directory| writer.create_directory(&directory.path))?;
-        for file in &listing.files {
-            match open_content(&source, file) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                opened => {
-                    let (_size, mut content) = opened.with_path(&source.join(bytes_to_path(&file.path)))?;
-                    writer.write_file(&file.path, file.kind, file.mode, &mut content)?;
-                }
-            }
+        for (repository, state) in &repositories {
+            crate::unchanged::identify(&scratch_store, repository, &state.prefix.0, &mut listing.files)?;
         }
+        let metadata = &TreeMetadata::from_entries(&listing.files, &listing.directories);
+        let entry =
+            |file: &DiskEntry| Entry { path: file.path.clone(), mode: file.kind, id: file.id.clone() };
+        let files = &Vec::from_iter(listing.files.iter().map(entry));
+        let (mut writer, written) = Checkout { root: dir, destination, files, metadata }.write_with(
+            &|_| (),
+            |writer, positions| {
+                // A file with an id comes from git, since the one in the source can change meanwhile.
+                let (edited, committed): (Vec<_>, Vec<_>) =
+                    positions.iter().map(|at| &listing.files[*at]).partition(|file| file.id.is_empty());
+                writer.write_files(
+                    &scratch_store,
+                    &Vec::from_iter(committed.into_iter().map(entry)),
+                    metadata,
+                )?;
+                edited.into_iter().try_for_each(|file| copy_file(&source, file, writer))
+            },
+        )?;
         for (repository, state) in repositories {
             let root = writer.create_repository_root(&state.prefix.0)?;
-            clone_repository(&repository, state, &root, &branch_ref, sharing)?;
+            clone_repository(&repository, state, &root, &branch_ref, sharing, &written)?;
         }
         // Set the directories' permissions last, because they might forbid writing.
-        writer.finish(&TreeMetadata::from_entries(&[], &listing.directories))
+        writer.finish(metadata)
     })
+}
+
+fn copy_file(source: &Path, file: &DiskEntry, writer: &mut TreeWriter) -> Result<()> {
+    match open_content(source, file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        opened => {
+            let (_size, mut content) = opened.with_path(&source.join(bytes_to_path(&file.path)))?;
+            writer.write_file(&file.path, file.kind, file.mode, &mut content)
+        }
+    }
 }
 
 /// Creates a repository in `root` with the objects of `source`, and with the refs and git index from `state`. Only the outer
@@ -113,6 +140,7 @@ fn clone_repository(
     root: &Path,
     branch_ref: &str,
     sharing: Sharing<'_>,
+    written: &Written<'_>,
 ) -> Result<Repository> {
     // `state.files` holds files from `.git`, including those that record an unfinished operation. A merge is kept, since it can
     // be completed on any branch. A rebase is dropped, since completing it would switch back to the source's branch.
@@ -148,7 +176,7 @@ fn clone_repository(
         // This process is outside, where the directory has another path.
         SharedHistory { seen_at: Some(shared.packs.0.clone()), ..shared.clone() }
             .give_to(&clone.objects_dir())?;
-        state.index.write(&clone, state.head.as_deref())?;
+        state.index.write(&clone, state.head.as_deref(), written, &state.prefix.0)?;
         return shared.give_to(&clone.objects_dir()).map(|()| clone);
     }
     // `info/alternates` lists other directories from which git reads objects. Make its relative paths absolute, so that they work
@@ -162,7 +190,7 @@ fn clone_repository(
         fs::write(clone.objects_dir().join("info/alternates"), join_terminated(absolute, b'\n'))
             .with_path(root)?;
     }
-    state.index.write(&clone, state.head.as_deref())?;
+    state.index.write(&clone, state.head.as_deref(), written, &state.prefix.0)?;
     // Those directories do not exist inside a sandbox.
     let alternates = clone.objects_dir().join("info/alternates");
     if sharing != Sharing::WithSource && alternates.exists() {

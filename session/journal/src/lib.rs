@@ -3,7 +3,6 @@
 //! [`Remote`]. `docs/internals/formats.md` describes the format.
 
 pub mod assessment;
-pub mod compare;
 pub mod conversation;
 pub mod memory;
 pub mod names;
@@ -11,6 +10,7 @@ pub mod progress;
 pub mod publishing;
 mod record;
 pub mod remote;
+mod transfer;
 pub mod trees;
 
 pub use record::{

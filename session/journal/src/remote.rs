@@ -27,6 +27,12 @@ const LISTINGS_MAX: usize = 16;
 #[error("{0}")]
 pub struct RemoteError(pub String);
 
+impl RemoteError {
+    pub fn of(error: impl std::fmt::Display) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// A connection to the store. Nodes, hosts and the command line each have their own implementation.
 pub trait Remote {
     type Error: From<RemoteError>;

@@ -1,10 +1,14 @@
 //! Transfers checkpoints as git packs between a `Vault`, the local git repository that holds them, and the session store on the
 //! nodes.
 
+use futures::{Stream, StreamExt, TryStreamExt, stream};
 use stratavore_checkpoint::{History, NewCheckpoint, Pack, Vault};
 
 use crate::names;
 use crate::remote::{self, Remote, RemoteError};
+use crate::transfer::Transfer;
+
+const UPLOADS_AT_ONCE: usize = 3;
 
 /// Where the checkpoints are in the store: under the session's `scope`, except for the packs that a project's sessions share.
 #[derive(Debug, Clone, Copy)]
@@ -28,23 +32,67 @@ impl Trees<'_> {
         vault: &Vault,
         checkpoint: &NewCheckpoint,
     ) -> Result<(), R::Error> {
-        let mut sent = Ok(());
+        let sent = self.send_packs(remote, vault, stream::iter(checkpoint.new_packs.clone())).await;
         for pack in &checkpoint.new_packs {
-            let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));
-            if sent.is_ok() {
-                sent = remote::upload(remote, &key, &path, 0, pack.bytes).await;
-            }
-            tokio::fs::remove_file(path).await.ok();
+            tokio::fs::remove_file(vault.pack_path(pack)).await.ok();
         }
         sent?;
-        let Some(history) = &checkpoint.history else { return Ok(()) };
-        let content = serde_json::to_vec(history).map_err(|error| RemoteError(error.to_string()))?;
-        remote::put(
-            remote,
-            &names::project_object(self.project, &names::with_content_hash(names::HISTORY, &content)),
-            &content,
-        )
-        .await
+        self.describe(remote, checkpoint).await
+    }
+
+    /// Stores packs as they come, several at once, since each piece waits for the nodes' disks.
+    pub async fn send_packs<R: Remote>(
+        self,
+        remote: &R,
+        vault: &Vault,
+        packs: impl Stream<Item = Pack>,
+    ) -> Result<(), R::Error> {
+        let transfer = &Transfer::new(remote);
+        let turns = &tokio::sync::Semaphore::new(UPLOADS_AT_ONCE);
+        let upload = |pack: Pack| async move {
+            let part = transfer.part(pack.bytes);
+            let _turn = turns.acquire().await;
+            remote::upload(
+                &part,
+                &names::pack(self.scope, self.project, &pack),
+                &vault.pack_path(&pack),
+                0,
+                pack.bytes,
+            )
+            .await
+        };
+        packs.map(Ok).try_for_each_concurrent(None, upload).await
+    }
+
+    /// Offers a checkpoint's new history to later ones. Its packs must be stored.
+    pub async fn describe<R: Remote>(self, remote: &R, checkpoint: &NewCheckpoint) -> Result<(), R::Error> {
+        for history in checkpoint.descriptions() {
+            let content = serde_json::to_vec(&history).map_err(|error| RemoteError(error.to_string()))?;
+            let key =
+                names::project_object(self.project, &names::with_content_hash(names::HISTORY, &content));
+            remote::put(remote, &key, &content).await?;
+        }
+        Ok(())
+    }
+
+    /// Downloads shared packs, `at_once` of them side by side. `receive` runs on a thread of its own, and takes a pack's pieces as they
+    /// arrive.
+    pub async fn stream_shared<R: Remote>(
+        self,
+        remote: &R,
+        packs: Vec<Pack>,
+        at_once: usize,
+        receive: impl Fn(&Pack, &mut dyn Iterator<Item = Vec<u8>>) -> stratavore_checkpoint::Result<()>
+        + Clone
+        + Send
+        + 'static,
+    ) -> Result<(), R::Error> {
+        let transfer = &Transfer::new(remote);
+        let mut downloads = Vec::new();
+        for pack in packs {
+            downloads.push(stream_pack(transfer.part(pack.bytes), self.project, pack, receive.clone()));
+        }
+        stream::iter(downloads).buffer_unordered(at_once).try_collect().await
     }
 
     /// Downloads packs into the vault.
@@ -70,4 +118,31 @@ impl Trees<'_> {
                 .any(|stream| stream.file == names::pack("", "", pack).file && stream.length >= pack.bytes)
         }))
     }
+}
+
+async fn stream_pack<R: Remote>(
+    remote: R,
+    project: &str,
+    pack: Pack,
+    receive: impl FnOnce(&Pack, &mut dyn Iterator<Item = Vec<u8>>) -> stratavore_checkpoint::Result<()>
+    + Send
+    + 'static,
+) -> Result<(), R::Error> {
+    let key = names::pack("", project, &pack);
+    let total = pack.bytes;
+    let (sender, mut receiver) = tokio::sync::mpsc::channel(4);
+    let (finish, finished) = tokio::sync::oneshot::channel();
+    let run = move || drop(finish.send(receive(&pack, &mut std::iter::from_fn(|| receiver.blocking_recv()))));
+    std::thread::Builder::new().name("git".into()).spawn(run).map_err(RemoteError::of)?;
+    let mut pieces = remote::read_ahead(&remote, &key, 0, total);
+    let mut done = 0;
+    while let Some(piece) = pieces.next().await.transpose()? {
+        done += piece.len() as u64;
+        remote.report_progress(done, total);
+        if sender.send(piece).await.is_err() {
+            break;
+        }
+    }
+    drop(sender);
+    Ok(finished.await.map_err(RemoteError::of)?.map_err(RemoteError::of)?)
 }

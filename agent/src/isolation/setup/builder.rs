@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Secrets, file_hash};
+use stratavore_checkpoint::{Secrets, Sources, file_hash};
 
 use super::Usage;
 use super::delivery::{Copier, walk};
@@ -23,6 +23,8 @@ use crate::isolation::{docker, workspace_dir};
 pub(super) const ORDER_FILE: &str = "build.json";
 /// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, String>`.
 pub(super) const RESULT_FILE: &str = "result.json";
+/// Beside it, from [`Sources::times`].
+pub(super) const TIMES_FILE: &str = "times";
 /// A smaller directory is copied, which spares the session a mount point.
 const LAYER_FILES_MIN: u64 = 200;
 const LAYER_BYTES_MIN: u64 = 8 << 20;
@@ -107,7 +109,8 @@ fn build() -> io::Result<Result<Contents, String>> {
     if order.has_docker && Path::new(docker::LOG).exists() {
         std::process::Command::new("/bin/sh").args(["-c", "docker stop $(docker ps -q)"]).output()?;
     }
-    let read = watcher.finish(&tree, &source);
+    let sources = Sources::read(&source, &[]).map_err(io::Error::other)?;
+    let read = watcher.finish(&tree, &source, &sources);
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
     let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
@@ -121,6 +124,7 @@ fn build() -> io::Result<Result<Contents, String>> {
         }
     }
     Path::new(AGENT_HOME).read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
+    fs::write(Path::new(AGENT_HOME).join(TIMES_FILE), sources.times())?;
     harvest.contents.layers.sort_by(|one, other| other.cmp(one));
     Ok(Ok(harvest.contents))
 }

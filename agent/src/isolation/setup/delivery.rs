@@ -9,11 +9,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
-use std::time::SystemTime;
 
-use stratavore_checkpoint::{LAYER_MARKER, file_hash};
+use stratavore_checkpoint::{LAYER_MARKER, Sources, file_hash};
 
-use super::builder::{Contents, RESULT_FILE};
+use super::builder::{Contents, RESULT_FILE, TIMES_FILE};
 use super::{ENVIRONMENT, some_of, spare};
 use crate::isolation::sandbox::{AGENT_HOME, HOME, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
@@ -25,9 +24,7 @@ pub(crate) const SETUP_MARKER: &str = "setup-unfinished";
 /// The entry point. It starts in the tree, its arguments are the mounted layers, and it prints a `Result<Option<String>, String>`.
 #[must_use]
 pub fn main() -> ExitCode {
-    let made_at = Path::new(AGENT_HOME).join(SETUP_MARKER).metadata().and_then(|found| found.modified()).ok();
-    let result =
-        std::env::current_dir().and_then(|tree| deliver(&tree, std::env::args().skip(2).collect(), made_at));
+    let result = std::env::current_dir().and_then(|tree| deliver(&tree, std::env::args().skip(2).collect()));
     let printed = serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()));
     ExitCode::from(u8::from(printed.is_err()))
 }
@@ -47,26 +44,20 @@ fn take_spare(tree: &Path, layers: &[(u64, String)]) -> Vec<String> {
     moved
 }
 
-/// Copies all but the `layers`, which are mounted. `made_at` is when the tree was written. Returns what the session must be told.
-fn deliver(tree: &Path, mut layers: Vec<String>, made_at: Option<SystemTime>) -> io::Result<Option<String>> {
+/// Copies all but the `layers`, which are mounted. Returns what the session must be told.
+fn deliver(tree: &Path, mut layers: Vec<String>) -> io::Result<Option<String>> {
     let (environment, result_file) =
         (Path::new(ENVIRONMENT), Path::new(ENVIRONMENT).join("agent").join(RESULT_FILE));
     let result: Result<Contents, String> = serde_json::from_slice(&fs::read(&result_file)?)?;
     let Contents { changed, mut removed, git_settings, layers: large, .. } =
         result.map_err(io::Error::other)?;
     let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
-    // A build tool would take what was compiled from another session's sources for up to date.
-    if made_at
-        .zip(result_file.metadata()?.modified().ok())
-        .is_some_and(|(made_at, built_at)| made_at < built_at)
-    {
-        let mounted = Vec::from_iter(layers.iter().filter_map(in_tree));
-        walk(tree, &mut |path, found| {
-            if found.is_file() {
-                File::open(path).and_then(|file| file.set_modified(SystemTime::now())).ok();
-            }
-            !path.ends_with(".git") && !mounted.iter().any(|dir| dir == path)
-        });
+    if Path::new(AGENT_HOME).join(SETUP_MARKER).exists() {
+        // An environment of an earlier release has no times, so all files count as changed.
+        let times = fs::read(result_file.with_file_name(TIMES_FILE)).unwrap_or_default();
+        Sources::read(tree, &Vec::from_iter(layers.iter().filter_map(in_tree)))
+            .and_then(|sources| sources.align_times(&times, &environment.join("tree")))
+            .map_err(io::Error::other)?;
     }
     // What the setup has changed of the skeleton, as with `rustup default`, is no conflict.
     let skeleton = Skeleton::load();

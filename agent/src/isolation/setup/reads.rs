@@ -17,7 +17,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
-use stratavore_checkpoint::{LAYER_MARKER, file_hash};
+use stratavore_checkpoint::{LAYER_MARKER, Sources, file_hash};
 use stratavore_journal::names;
 
 use super::delivery::walk;
@@ -27,6 +27,9 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 pub(super) const FILTERED_FILES: &str = ":(exclude,attr:!filter)";
 /// Among the paths, this stands for the names of those files.
 const GIT_DIR: &str = ".git";
+/// From this number on, files are compared through git's index, and not read at each start. Their fingerprints have the prefix.
+const INDEXED_FILES_MIN: usize = 500;
+const INDEXED_PREFIX: &str = "blob ";
 
 /// The state of each path in the tree. Paths are percent-encoded, since not every name is UTF-8.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
@@ -60,7 +63,7 @@ impl Watcher {
     }
 
     /// `source` is the tree as it was before the setup.
-    pub(super) fn finish(self, tree: &Path, source: &Path) -> Fingerprints {
+    pub(super) fn finish(self, tree: &Path, source: &Path, sources: &Sources) -> Fingerprints {
         let seen = self.running.ok().and_then(|(stop, thread)| {
             drop(stop);
             thread.join().ok()?.ok()
@@ -74,13 +77,17 @@ impl Watcher {
         };
         let counts =
             |path: &&PathBuf| seen.as_ref().is_none_or(|seen| seen.contains(*path)) || is_unwatched(path);
+        let counted = Vec::from_iter(self.paths.iter().filter(counts));
+        let sources = Some(sources).filter(|_| counted.len() >= INDEXED_FILES_MIN);
         let describe = |path: &PathBuf| {
             (
                 percent_encode(path.as_os_str().as_bytes(), ESCAPED).to_string(),
-                fingerprint(&source.join(path)),
+                sources
+                    .and_then(|sources| indexed_fingerprint(sources, path))
+                    .or_else(|| fingerprint(&source.join(path))),
             )
         };
-        let mut read = Fingerprints::from_iter(self.paths.iter().filter(counts).map(describe));
+        let mut read = Fingerprints::from_iter(counted.into_iter().map(describe));
         // `git lfs pull` learns from git, and not from the directories, which files there are.
         if read.keys().any(|path| path.ends_with(".gitattributes")) {
             read.extend([describe(&GIT_DIR.into())]);
@@ -120,6 +127,10 @@ fn collect(
     }
 }
 
+fn indexed_fingerprint(sources: &Sources, path: &Path) -> Option<String> {
+    Some(format!("{INDEXED_PREFIX}{}", sources.fingerprint(path)?))
+}
+
 /// Of a file's content, a directory's names or a link's target.
 fn fingerprint(path: &Path) -> Option<String> {
     let found = path.symlink_metadata().ok()?;
@@ -142,9 +153,16 @@ fn fingerprint(path: &Path) -> Option<String> {
 
 /// What is different in `tree`, in words for a person. Call it only with the session's rights.
 pub(crate) fn differences(tree: &Path, read: &Fingerprints) -> Vec<String> {
+    let sources = std::cell::LazyCell::new(|| Sources::read(tree, &[]).ok());
     let describe = |(name, before): (&String, &Option<String>)| {
         let path = PathBuf::from(OsStr::from_bytes(&Vec::from_iter(percent_decode_str(name))));
-        (fingerprint(&tree.join(&path)) != *before).then(|| match tree.join(&path).is_dir() {
+        let now = match before {
+            Some(before) if before.starts_with(INDEXED_PREFIX) => {
+                sources.as_ref().and_then(|sources| indexed_fingerprint(sources, &path))
+            }
+            _ => fingerprint(&tree.join(&path)),
+        };
+        (now != *before).then(|| match tree.join(&path).is_dir() {
             _ if name == GIT_DIR => "the list of files with a git filter".into(),
             true => format!("the list of files in {}", Path::new(".").join(path).display()),
             false => path.display().to_string(),
@@ -188,7 +206,7 @@ mod tests {
             let [tree, source] = ["tree", "source"].map(|name| dir.path().join(name));
             let watcher = Watcher::start(&tree);
             run(&format!("cd tree; {setup}"));
-            let read = watcher.finish(&tree, &source);
+            let read = watcher.finish(&tree, &source, &Sources::read(&source, &[]).unwrap());
             run(&format!("cd source; {change}"));
             assert_eq!(differences(&source, &read).join(", "), expected, "{setup}, then {change}");
         }

@@ -56,7 +56,7 @@ pub(super) fn compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Re
 pub(super) fn write_trial_tree(
     vault: PathBuf,
     source: TreeSource,
-    tree: PathBuf,
+    tree: stratavore_checkpoint::Destination,
     shared: SharedHistory,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use stratavore_adapter::Start;
-use stratavore_checkpoint::{Checkpoint, PackDir, Settings, SharedHistory, Variant};
+use stratavore_checkpoint::{Checkpoint, PackDir, Settings, SharedHistory, SpareDir, Variant};
 use stratavore_journal::assessment::Evidence;
 use stratavore_settings::remove::force_remove_dir;
 use stratavore_settings::write::replace_private;
@@ -25,6 +25,7 @@ use crate::machine::memory::MemoryGauge;
 use crate::sessions::core::evidence::{self, Attempt, Subject, Trial, Trials};
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::sandboxes::SessionFiles;
+use crate::sessions::spare_trees::{self, FileTime, SpareTrees};
 use crate::sessions::work::{Purpose, Work};
 use crate::sessions::{Error, Owner, RunPlan};
 
@@ -192,13 +193,20 @@ impl Executor<'_> {
         let name = uuid::Uuid::new_v4().simple().to_string();
         let staging = session.files.join(format!("{STAGING_PREFIX}{name}"));
         let dir = session.run.trials().join(name);
+        let spare = SpareDir(staging.with_added_extension("spare"));
+        let spares = SpareTrees::of(&session.data_dir, &session.project, self.owner.uid());
+        let used_trees = session.run.trials().join("used");
+        // In a container all files get new times, after which a used tree would have to be written again.
+        let time = if session.sandbox.runtime.is_none() { FileTime::OfSpares } else { FileTime::Now };
         let Work { checks, terms, .. } = self.plan.work.clone();
         let mut plan =
             RunPlan { start, work: Work { checks, terms, purpose, ..Work::default() }, ..self.plan.clone() };
         let attempt = || -> Result<T, Error> {
             let shared =
                 SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };
-            self.owner.write_trial_tree(session.files.join("vault"), source, staging.clone(), shared)?;
+            spare_trees::claim_from(&used_trees, &spare);
+            let destination = spares.destination(&staging, &spare, time)?;
+            self.owner.write_trial_tree(session.files.join("vault"), source, destination, shared)?;
             plan.recipe = self.recipe_for(&staging, purpose);
             let context = self.sandboxes.create(&dir, &staging, plan.recipe.clone())?;
 
@@ -211,7 +219,16 @@ impl Executor<'_> {
                 .map_err(|error| Error::Failed(error.to_string()))
         };
         let result = attempt();
+        if result.is_ok() && time == FileTime::OfSpares && spare.file_list().exists() {
+            // The next trial keeps only the files that this one has not touched.
+            self.sandboxes
+                .take_tree(&dir, &spare.tree())
+                .and_then(|()| fs::create_dir_all(&used_trees))
+                .and_then(|()| fs::rename(&spare.0, used_trees.join(spare_trees::new_name())))
+                .ok();
+        }
         // What is left goes at the end of the run.
+        spares.release(&spare);
         [staging, dir].iter().for_each(|dir| drop(force_remove_dir(dir)));
         result.map_err(|error| error.to_string())
     }

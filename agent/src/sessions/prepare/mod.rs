@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::Mode;
-use stratavore_checkpoint::{Checkpoint, Remote};
+use stratavore_checkpoint::{Checkpoint, Destination, Remote};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
@@ -27,6 +27,7 @@ use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 use super::journal::{self, Journal};
 use super::owner::{Access, RestoreTarget};
 use super::repository::{Fetch, Repository};
+use super::spare_trees::{FileTime, TreeMaker};
 use super::start_log::{Phase, Progress};
 use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking, terms};
 
@@ -246,6 +247,7 @@ impl Preparation<'_> {
         // `owner` performs file operations as the Unix user that owns the session's files.
         let (project_dir, session_tree, owner) =
             (self.plan.workdir.clone(), self.session_dir.tree_dir(), self.session_dir.owner.clone());
+        let maker = self.tree_maker();
         let branch = format!("stratavore/{}", self.plan.start.name);
         self.plan.start.tree.clone_from(&session_tree);
         // Use the newest checkpoint if there is one. Otherwise the tree comes from the project's directory, or starts empty.
@@ -266,7 +268,7 @@ impl Preparation<'_> {
                 let Self { progress, session_dir, .. } = *self;
                 let remote = &self.remote(repository).await?;
                 let fetch = Fetch { progress, session_dir, project: &self.plan.project, repository, remote };
-                if repository.is_base(&Box::pin(fetch.make_tree(&branch)).await?) {
+                if repository.is_base(&Box::pin(fetch.make_tree(&branch, maker)).await?) {
                     self.plan.recipe.person.clear();
                 }
             }
@@ -291,8 +293,16 @@ impl Preparation<'_> {
                 self.sessions.check_may_copy_into_sandbox(&project_dir)?;
                 let shared = self.session_dir.shared_history();
                 let clone = move || {
-                    stratavore_checkpoint::clone_for_sandbox(&project_dir, &session_tree, &branch, &shared)?;
-                    Ok(sandbox.hand_over(&session_tree)?)
+                    maker.write(|destination| {
+                        let destination = Destination { owner: owner.uid(), ..destination };
+                        stratavore_checkpoint::clone_for_sandbox(
+                            &project_dir,
+                            &destination,
+                            &branch,
+                            &shared,
+                        )?;
+                        Ok(sandbox.hand_over(&session_tree)?)
+                    })
                 };
                 self.progress.time(Phase::Files, self.sessions.run_tree_job(clone)).await?;
             }
@@ -301,8 +311,9 @@ impl Preparation<'_> {
                 self.plan.start.tree = project_dir;
             }
             None => {
-                let clone =
-                    self.sessions.run_tree_job(move || owner.worktree(project_dir, session_tree, branch));
+                let clone = self
+                    .sessions
+                    .run_tree_job(move || maker.write(|tree| owner.worktree(project_dir, tree, branch)));
                 let clone_result = self.progress.time(Phase::Files, clone).await;
                 clone_result.map_err(|error| match &self.plan.account {
                     Some(account) => Error::Failed(format!(
@@ -314,6 +325,14 @@ impl Preparation<'_> {
             }
         }
         Ok(())
+    }
+
+    fn tree_maker(&self) -> TreeMaker {
+        // An image can have a cache, and so can the home that an earlier run has left.
+        let is_new_sandbox = self.plan.sandbox.as_ref().is_some_and(|sandbox| sandbox.runtime.is_none())
+            && self.session_dir.read_plans().iter().all(|plan| !plan.ready);
+        let time = if is_new_sandbox { FileTime::OfSpares } else { FileTime::Now };
+        self.sessions.tree_maker(self.session_dir, &self.plan.project, time)
     }
 
     async fn remote(&self, repository: &Repository) -> Result<Remote, Error> {
@@ -433,9 +452,10 @@ impl Preparation<'_> {
         };
         let docker_store =
             self.session_dir.owner.sandbox_dir().map(|files| crate::isolation::docker::store_dir(files));
+        let maker = self.tree_maker();
         let remove = move || {
             docker_store.map_or(Ok(()), |store| owner.remove(store))?;
-            owner.remove_tree(session_tree)
+            maker.remove_old(owner)
         };
         self.sessions.run_tree_job(remove).await
     }
@@ -451,15 +471,18 @@ impl Preparation<'_> {
         let (session_dir, status_writer) =
             (self.session_dir.clone(), Arc::clone(&self.gateway.status_writer));
         // The vault is the local repository that holds the checkpoints' git objects. They are downloaded as git packs.
-        let target = RestoreTarget {
-            vault: session_dir.vault_dir(),
-            tree: session_dir.tree_dir(),
-            agent: session_dir.coding_agent_home(),
-            branch,
-            shared: session_dir.shared_history(),
-        };
+        let maker = self.tree_maker();
         let restore = move |checkpoint| {
-            session_dir.owner.restore(target, checkpoint, status_writer.clone_for_file_operation())
+            maker.write(|destination| {
+                let target = RestoreTarget {
+                    vault: session_dir.vault_dir(),
+                    destination,
+                    agent: session_dir.coding_agent_home(),
+                    branch,
+                    shared: session_dir.shared_history(),
+                };
+                session_dir.owner.restore(target, checkpoint, status_writer.clone_for_file_operation())
+            })
         };
         self.sessions
             .with_downloaded_packs(self.progress, (self.session_dir, &self.plan), checkpoint, restore)

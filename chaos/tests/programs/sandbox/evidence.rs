@@ -47,7 +47,7 @@ pub(super) fn result(farm: &SessionFarm, name: &str) -> Value {
 }
 
 #[track_caller]
-fn expect(farm: &SessionFarm, name: &str, answers: &str, part: &str) -> Value {
+pub(super) fn expect(farm: &SessionFarm, name: &str, answers: &str, part: &str) -> Value {
     let result = result(farm, name);
     let letter =
         |key| result["evidence"][key]["holds"].as_bool().map_or('?', |holds| if holds { 'y' } else { 'n' });

@@ -15,6 +15,7 @@ mod git_https;
 mod history;
 mod images;
 mod inside;
+mod large_trees;
 mod nginx;
 mod pause;
 mod plain;

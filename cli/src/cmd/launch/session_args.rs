@@ -291,7 +291,13 @@ pub(super) async fn prepare_session(
 
 /// The hash by which the scheduler finds hosts that have the tree's environment. A launch can do without it.
 async fn inputs_of(tree: Option<PathBuf>) -> Option<String> {
-    let tree = tree?;
+    // The hash takes a look at every file.
+    let may_have_setup = |tree: &PathBuf| {
+        [stratavore_settings::project::NAME, ".devcontainer", ".devcontainer.json"]
+            .iter()
+            .any(|name| tree.join(name).exists())
+    };
+    let tree = tree.filter(may_have_setup)?;
     tokio::task::spawn_blocking(move || stratavore_checkpoint::inputs_hash(&tree).ok()).await.ok()?
 }
 

@@ -369,7 +369,8 @@ impl<'a> Tools<'a> {
         temp.fetch_pair(self.app, session, &first, &newest).await?;
         let comparison = temp.run_blocking("compare the checkpoints", move |vault, _| {
             let stat_only = false;
-            Ok((vault.diff(&first, &newest, stat_only)?, vault.changed_files(&first, &newest)?))
+            let patches = vault.patches(&first, &newest)?;
+            Ok((patches.whole(stat_only)?, patches.changed_files()?))
         });
         let (patch, mut files) = comparison.await?;
         let whole = patch.len() <= TEXT_BYTES_MAX;

@@ -52,7 +52,8 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     temp.vault.borrow_from(&std::env::current_dir().unwrap_or_default()).ok();
     temp.fetch_pair(app, &session, &from, &to).await?;
     let comparison = temp.run_blocking("compare the checkpoints", move |vault, _| {
-        Ok((vault.diff(&from, &to, args.stat)?, vault.changed_files(&from, &to)?))
+        let patches = vault.patches(&from, &to)?;
+        Ok((patches.whole(args.stat)?, patches.changed_files()?))
     });
     let (patch, changed_files) = comparison.await?;
     match app.output() {

@@ -1,21 +1,17 @@
 //! The `GetDiff` call, with which the web UI shows how a coding agent's session has changed its files. The node compares two
 //! checkpoints, which are in git format. Hosts upload checkpoints to the session store on the nodes.
 
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use stratavore_journal::compare::Comparison;
+use stratavore_checkpoint::{FileSummary, Patches};
 use stratavore_journal::conversation::{self, Records, covers_turn};
-use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointRecord, Record, progress};
-use stratavore_model::{Code, Millis, Rejected};
+use stratavore_model::Millis;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
-    self, ChangedFile, GetDiffRequest, GetDiffResponse, Session, attach_response, tunnel_open, tunnel_request,
+    self, ChangedFile, GetDiffRequest, GetDiffResponse, attach_response, tunnel_open, tunnel_request,
 };
-use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
@@ -26,48 +22,16 @@ use crate::error::ApiError;
 const PATCH_BYTES_MAX: usize = 1 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
-/// The limit on the total size of the git packs that hold the two checkpoints and their history. For a larger session, the user
-/// must run the diff in a clone of the repository.
-const PACK_BYTES_MAX: u64 = 512_000_000;
+/// A list by file comes with this much of the patch, which saves the requests for most changes.
+const PREVIEW_BYTES_MAX: usize = 200_000;
+/// Of the paths in one list by file.
+const LIST_BYTES_MAX: usize = 1 << 20;
+const CONTEXT_LINES_DEFAULT: u32 = 3;
+const CONTEXT_LINES_MAX: u32 = 1_000_000;
+/// How long a list by file waits for a project's history.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the session's host to take a checkpoint.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long to wait for other comparisons to release the [`DiffDir`].
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// The directory in which a node compares checkpoints. It is locked for one comparison at a time, so that git does not starve
-/// Raft of CPU and disk.
-#[derive(Debug)]
-pub(crate) struct DiffDir(Arc<Mutex<PathBuf>>);
-
-impl DiffDir {
-    pub(crate) fn new(data_dir: &Path) -> Self {
-        let dir = data_dir.join("diff");
-        // A node that was killed might have left files here. Remove them, since they could belong to a session that has been
-        // deleted.
-        std::fs::remove_dir_all(&dir).ok();
-        Self(Arc::new(Mutex::new(dir)))
-    }
-
-    async fn lock(&self) -> Result<DiffDirGuard, ApiError> {
-        let guard = tokio::time::timeout(QUEUE_TIMEOUT, Arc::clone(&self.0).lock_owned()).await;
-        guard.map(DiffDirGuard).map_err(|_| ApiError::Deadline("this node is busy with other diffs".into()))
-    }
-}
-
-/// Exclusive use of the [`DiffDir`]. Dropping it deletes the directory.
-struct DiffDirGuard(OwnedMutexGuard<PathBuf>);
-
-impl AsRef<Path> for DiffDirGuard {
-    fn as_ref(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for DiffDirGuard {
-    fn drop(&mut self) {
-        std::fs::remove_dir_all(&*self.0).ok();
-    }
-}
 
 /// Whether the host's last message in answer to a checkpoint request reports success.
 fn is_success(end: &v1::AttachExit) -> bool {
@@ -80,7 +44,7 @@ impl Api {
         caller: Authorized<Operate>,
         request: GetDiffRequest,
     ) -> Result<GetDiffResponse, ApiError> {
-        let session = self.get_session_checked(&caller, request.session).await?;
+        let session = self.get_session_checked(&caller, request.session.clone()).await?;
         let summary = session.summary.clone().unwrap_or_default();
         let mut response = GetDiffResponse::default();
         // The host of a running (`live`) session might have files that are newer than the last checkpoint. So might the host of an
@@ -102,11 +66,10 @@ impl Api {
         }
         // `problem` says why the session cannot be stored at the moment.
         response.notes.extend([summary.problem, summary.missing].into_iter().filter(|text| !text.is_empty()));
-        let Some(comparison) = Box::pin(self.find_checkpoints(&session.id, request.turn)).await? else {
+        let Some([from, to]) = Box::pin(self.find_checkpoints(&session.id, request.turn)).await? else {
             response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);
         };
-        let Comparison(_, to) = &comparison;
         if request.turn > 0 && to.turn > request.turn {
             let note =
                 format!("This turn has no checkpoint of its own, so the diff extends to turn {}.", to.turn);
@@ -117,10 +80,25 @@ impl Api {
             response.notes.push(format!("Paths left out of the checkpoint: {paths}"));
         }
         response.stored_at_unix_ms = id::millis_to_proto(Millis(to.at_ms));
-        if !comparison.is_empty() {
-            Box::pin(self.compare(&session, comparison, &mut response)).await?;
+        if from.checkpoint.tree == to.checkpoint.tree {
+            return Ok(response);
         }
-        Ok(response)
+        if request.by_file {
+            let fetch = Box::pin(self.sessions.fetch_history(&session, &to.checkpoint));
+            if tokio::time::timeout(HISTORY_TIMEOUT, fetch).await.ok().transpose()?.is_none() {
+                let left = self
+                    .sessions
+                    .missing_history(&session, &to.checkpoint)
+                    .iter()
+                    .map(|pack| pack.bytes)
+                    .sum();
+                response.notes.push(format!("This node is verifying the project's history, of which {} are left. It keeps that for later diffs.", progress::format_size(left)));
+                return Ok(GetDiffResponse { is_pending: true, ..response });
+            }
+        }
+        let pair = [from.checkpoint, to.checkpoint];
+        Box::pin(self.sessions.diff(&session, pair, move |patches| describe(patches, &request, response)))
+            .await
     }
 
     /// Asks the session's host to take a checkpoint now. The request goes through a tunnel, a stream that the node relays
@@ -141,7 +119,11 @@ impl Api {
 
     /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. For turn 0, and for a turn that has not
     /// ended, the second checkpoint is the session's newest checkpoint.
-    async fn find_checkpoints(&self, session: &str, turn: u32) -> Result<Option<Comparison>, ApiError> {
+    async fn find_checkpoints(
+        &self,
+        session: &str,
+        turn: u32,
+    ) -> Result<Option<[CheckpointRecord; 2]>, ApiError> {
         // Each time a session is started or resumed, it writes a new journal. Read the session's records up to the end of the
         // newest journal.
         let end = conversation::journal_ends(&self.sessions, session).await?.pop();
@@ -159,39 +141,77 @@ impl Api {
                 break;
             }
         }
-        Ok(from.zip(to).map(|(from, to)| Comparison(from, to)))
+        Ok(from.zip(to).map(Into::into))
     }
+}
 
-    /// Fetches both checkpoints, compares them, and puts the result into `response`.
-    async fn compare(
-        &self,
-        session: &Session,
-        comparison: Comparison,
-        response: &mut GetDiffResponse,
-    ) -> Result<(), ApiError> {
-        if comparison.download_size() > PACK_BYTES_MAX {
-            let (size, limit) =
-                (progress::format_size(comparison.download_size()), progress::format_size(PACK_BYTES_MAX));
-            let message = format!(
-                "the session's files and their history take {size}, and a node compares at most {limit}"
+/// Adds to `response` the part of the comparison that was asked for.
+fn describe(
+    patches: &Patches,
+    request: &GetDiffRequest,
+    mut response: GetDiffResponse,
+) -> stratavore_checkpoint::Result<GetDiffResponse> {
+    let context_lines = request.context_lines.unwrap_or(CONTEXT_LINES_DEFAULT).min(CONTEXT_LINES_MAX);
+    let mut patch = Vec::new();
+    if let Some(path) = &request.path {
+        if let Some(file) =
+            patches.summaries()?.iter().find(|file| String::from_utf8_lossy(&file.path) == *path)
+        {
+            (patch, response.truncated) = patches.beginning(Some(file), context_lines, PATCH_BYTES_MAX)?;
+            response.files.push(file_to_proto(file));
+            response.files_changed = 1;
+        } else {
+            response.notes.push("This file is not among the changes.".into());
+        }
+    } else if request.by_file {
+        list_files(&patches.summaries()?, request.skip_files as usize, &mut response);
+        (patch, response.truncated) = patches.beginning(None, context_lines, PREVIEW_BYTES_MAX)?;
+        if response.truncated {
+            const HEADER: &[u8] = b"\ndiff --git ";
+            patch.truncate(
+                patch.windows(HEADER.len()).rposition(|bytes| bytes == HEADER).map_or(0, |at| at + 1),
             );
-            let advice =
-                format!("run `stratavore sessions diff {}` in a clone of the repository", session.name);
-            return Err(Rejected::new(Code::TooMany, message, advice).into());
         }
-        // `Trees` says where the checkpoints' git packs are in the session store. Packs that the project's sessions share are
-        // stored under `project`. The other packs are stored under `scope`, which is the session's id.
-        let (trees, dir) =
-            (Trees { scope: &session.id, project: &session.project }, self.diff_dir.lock().await?);
-        let difference = Box::pin(comparison.run(&self.sessions, trees, dir, PATCH_BYTES_MAX)).await?;
-        response.patch = String::from_utf8_lossy(&difference.patch).into_owned();
-        response.truncated = difference.is_truncated;
-        response.files_changed = u32::try_from(difference.files.len()).unwrap_or(u32::MAX);
-        for mut change in difference.files.into_iter().take(FILES_MAX) {
+    } else {
+        (patch, response.truncated) = patches.beginning(None, context_lines, PATCH_BYTES_MAX)?;
+        let files = patches.changed_files()?;
+        response.files_changed = u32::try_from(files.len()).unwrap_or(u32::MAX);
+        for mut change in files.into_iter().take(FILES_MAX) {
             change.path.truncate(change.path.floor_char_boundary(PATH_BYTES_MAX));
-            response.files.push(ChangedFile { path: change.path, kind: change.kind });
+            response.files.push(ChangedFile {
+                path: change.path,
+                kind: change.kind,
+                ..ChangedFile::default()
+            });
         }
-        Ok(())
+    }
+    Ok(GetDiffResponse { patch: String::from_utf8_lossy(&patch).into_owned(), ..response })
+}
+
+fn list_files(all: &[FileSummary], skipped: usize, response: &mut GetDiffResponse) {
+    let sum = |side: usize| {
+        all.iter().filter_map(|file| file.lines).fold(0, |sum, lines| lines[side].saturating_add(sum))
+    };
+    response.lines_added = sum(0);
+    response.lines_removed = sum(1);
+    response.files_changed = u32::try_from(all.len()).unwrap_or(u32::MAX);
+    let mut bytes = 0;
+    let fits = |file: &ChangedFile| {
+        bytes += file.path.len() + file.renamed_from.as_ref().map_or(0, String::len);
+        bytes <= LIST_BYTES_MAX
+    };
+    response.files = all.iter().skip(skipped).take(FILES_MAX).map(file_to_proto).take_while(fits).collect();
+}
+
+fn file_to_proto(file: &FileSummary) -> ChangedFile {
+    let text = |path: &Vec<u8>| String::from_utf8_lossy(path).into_owned();
+    ChangedFile {
+        path: text(&file.path),
+        kind: file.kind.into(),
+        renamed_from: file.renamed_from.as_ref().map(text),
+        lines_added: file.lines.map(|[added, _]| added),
+        lines_removed: file.lines.map(|[_, removed]| removed),
+        contents: format!("{:.12}..{:.12}", file.ids[0], file.ids[1]),
     }
 }
 

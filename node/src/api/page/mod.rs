@@ -20,7 +20,6 @@ use crate::api::caller::{Authorized, Operate};
 use crate::convert;
 use crate::error::ApiError;
 
-pub(crate) use diff::DiffDir;
 pub(crate) use overview::OverviewCache;
 
 /// The sums for one line of a session's bill. A `Usage` holds model tokens and their cost.

@@ -116,7 +116,7 @@ fn the_users_global_ignore_file_applies_but_their_git_variables_do_not() {
     assert_eq!(first(&home).unwrap().unwrap().checkpoint.left_out, ["key (ignored)"]);
 }
 
-struct Disk(PathBuf);
+pub(crate) struct Disk(pub(crate) PathBuf);
 
 impl Drop for Disk {
     fn drop(&mut self) {

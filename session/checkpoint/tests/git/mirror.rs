@@ -54,3 +54,15 @@ fn a_shallow_repository_gives_what_a_clone_of_it_has() {
     }
     world.round_trip("two", "moved");
 }
+
+#[test]
+fn a_tree_has_the_conversions_and_modes_of_a_clone() {
+    let world = World::new(
+        "git init -q; mkdir d; printf 'bat eol=crlf\\nid ident\\nwide working-tree-encoding=UTF-16LE\\nrun filter=absent\\n' >d/.gitattributes
+        echo 1 >d/bat; echo '$Id$' >d/id; printf 'a\\0' >d/wide; echo 1 >d/run; chmod +x d/run; ln -s d link; save first
+        git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub/module; git commit -qm second; umask 22; git clone -q . ../clone",
+    );
+    start(&world, "a", "tree");
+    assert_eq!(world.files("tree"), world.files("clone"));
+    assert_eq!(world.sh("tree", "git diff-files; git status -s"), "");
+}

@@ -138,7 +138,8 @@ fn rewind_keeps_commits_and_what_was_left_out() {
     let changes: Vec<_> = changes.iter().map(|change| format!("{} {}", change.kind, change.path)).collect();
     assert_eq!(changes, ["added d", "deleted d/g", "deleted f", "added f/deep/x"]);
     assert_eq!(second.files_changed, 4);
-    let diff = |stat| String::from_utf8(world.vault.diff(&first, &second, stat).unwrap()).unwrap();
+    let diff =
+        |stat| String::from_utf8(world.vault.patches(&first, &second).unwrap().whole(stat).unwrap()).unwrap();
     assert!(diff(true).contains("4 files changed") && diff(false).contains("+++ b/f/deep/x"));
     assert_eq!(world.vault.missing_packs(&first), []);
     world.vault.rewind(&first, &second, &world.at("a")).unwrap();

@@ -15,7 +15,9 @@ fn compare(base: &str, work: &str, is_published: bool) -> (World, Comparison) {
     let checks = CheckSettings { commands: vec!["npm test".into()], ..CheckSettings::default() };
     let comparison = vault.compare(&sides, &checks).unwrap();
     for (variant, overlay) in &comparison.overlays {
-        vault.restore_variant(&sides.last, overlay, &world.at(&format!("{variant:?}")), None).unwrap();
+        vault
+            .restore_variant(&sides.last, overlay, &(&world.at(&format!("{variant:?}"))).into(), None)
+            .unwrap();
     }
     (world, comparison)
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::inotify;
 use stratavore_checkpoint::{
     Baseline, BranchName, Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PullOptions,
     PulledBranch, Result, SharedHistory, Vault, Workbench,
@@ -85,7 +86,7 @@ impl World {
             let (from, to) = (self.vault.pack_path(pack), self.at("store").join(&pack.name));
             fs::rename(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
         }
-        self.histories.extend(taken.history.clone());
+        self.histories.extend(taken.descriptions());
         self.base = serde_json::from_str(&serde_json::to_string(&taken.checkpoint).unwrap()).unwrap();
         taken
     }
@@ -128,9 +129,9 @@ impl World {
         self.vault.restore(self.last(), &self.at(tree), &|_| ()).unwrap();
     }
 
-    /// Restores the last checkpoint with links to the shared packs.
+    /// A vault with the last checkpoint, and with links to the shared packs.
     #[track_caller]
-    fn restore_as_host(&self, tree: &str) {
+    pub(crate) fn as_host(&self, tree: &str) -> (Vault, SharedHistory) {
         let (vault, packs) = (self.new_vault(), PackDir(self.at(&format!("{tree}-packs"))));
         packs.create().unwrap();
         for history in self.histories.iter().filter(|history| self.last().packs.contains(&history.pack)) {
@@ -141,8 +142,7 @@ impl World {
         }
         vault.share_from(&packs, self.last()).unwrap();
         assert!(vault.missing_packs(self.last()).iter().all(|pack| !pack.shared));
-        let shared = SharedHistory { packs, seen_at: None };
-        self.fetch(vault).restore_sharing(self.last(), &self.at(tree), Some(&shared), &|_| ()).unwrap();
+        (self.fetch(vault), SharedHistory { packs, seen_at: None })
     }
 
     /// Takes a checkpoint of `from`, restores it in `to`, and asserts that files and git state are equal.
@@ -151,7 +151,8 @@ impl World {
         let taken = self.take(from);
         self.restore(to);
         let on_host = format!("{to}-on-host");
-        self.restore_as_host(&on_host);
+        let (vault, shared) = self.as_host(&on_host);
+        vault.restore_sharing(self.last(), &self.at(&on_host), Some(&shared), &|_| ()).unwrap();
         for to in [to, &on_host] {
             assert_eq!(self.files(from), self.files(to));
             if self.at(from).join(".git").exists() {
@@ -174,6 +175,27 @@ impl World {
         }
         let options = PullOptions { root: self.root.clone(), ..options };
         self.fetch(vault).pull(self.last(), &self.at(repository), &options, &|_| ())
+    }
+
+    /// The files in the directories `d*` of `tree` that `work` opens.
+    pub(crate) fn opened_by(&mut self, tree: &str, work: impl FnOnce(&mut Self)) -> Vec<String> {
+        let events = inotify::init(inotify::CreateFlags::NONBLOCK).unwrap();
+        for dir in self.sh(tree, "ls -d d*/").lines() {
+            inotify::add_watch(&events, self.at(tree).join(dir), inotify::WatchFlags::OPEN).unwrap();
+        }
+        work(self);
+        let mut buffer = [std::mem::MaybeUninit::uninit(); 4096];
+        let mut reader = inotify::Reader::new(events, &mut buffer);
+        let mut names = std::collections::BTreeSet::new();
+        while let Ok(event) = reader.next() {
+            names.extend(
+                event
+                    .file_name()
+                    .filter(|_| !event.events().contains(inotify::ReadFlags::ISDIR))
+                    .map(|name| name.to_string_lossy().into_owned()),
+            );
+        }
+        Vec::from_iter(names)
     }
 
     pub(crate) fn files(&self, tree: &str) -> String {
