@@ -122,6 +122,8 @@ fn a_telephone_starts_a_shell_and_reads_awkward_diffs_until_it_is_removed() {
 
     std::fs::write(farm.work().join("list"), "apples\npears\n").unwrap();
     std::fs::write(farm.work().join("gone"), "soon\n").unwrap();
+    std::fs::write(farm.work().join("long[1]"), String::from_iter((1..=200).map(|line| format!("{line}\n"))))
+        .unwrap();
     farm.project("web");
     drive(&farm, &farm.endpoints(), "telephone", &[]);
 }

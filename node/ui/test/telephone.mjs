@@ -17,6 +17,35 @@ import {
   visit,
 } from "./browser.mjs";
 
+/** These files come after one that fills the first answer. */
+async function readByFile(page) {
+  await press(page, "huge new");
+  await cli("exec web-1 -- sh -c", "sed -i s/^100$/changed/ 'long[1]'");
+  await press(page, "Refresh");
+  await press(page, "long[1]");
+  const unchanged = (count) =>
+    until(`${count} lines of context`, async () => (await page.locator(".diff .same").count()) === count);
+  for (const [count, button] of [
+    [6, "More context"],
+    [50, "Whole file"],
+    [199, "Only the changes"],
+  ]) {
+    await unchanged(count);
+    await press(page, button);
+  }
+  await unchanged(6);
+  await inspect(page, "diff-by-file");
+
+  await cli("exec web-1 -- sh -c", "mkdir z; for n in $(seq 1000 2999); do echo $n >z/$n; done");
+  await press(page, "Refresh");
+  await sees(page, "Files 1 to 2,000 of 2,006");
+  await page.getByText("Next files").first().click();
+  await sees(page, "Files 2,001 to 2,006");
+  await press(page, "z/2999 new");
+  await page.locator(".added code", { hasText: "2999" }).waitFor();
+  await inspect(page, "diff-further-files");
+}
+
 await scenario(async () => {
   const { url } = JSON.parse(await cli("ui --phone -o json"));
   const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
@@ -43,9 +72,11 @@ await scenario(async () => {
 
   await cli("exec web-1 -- sh -c", "seq 1 300000 >huge");
   await press(page, "Refresh");
-  await sees(page, "This diff is too long for the page");
-  await sees(page, "6 files");
+  await sees(page, "5 files");
+  await press(page, "huge new");
+  await sees(page, "The page shows the first 1 MiB");
   assert.ok((await page.locator(".diff div").count()) < 2000);
+  await readByFile(page);
 
   const make =
     "git init -qb next ~/r; cd ~/r; git -c user.name=T -c user.email=t@example.invalid commit -qm its-tip --allow-empty; pwd";

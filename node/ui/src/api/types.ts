@@ -139,8 +139,12 @@ export interface BudgetUser {
 }
 
 export interface ChangedFile {
+  contents: string;
   kind: string;
+  lines_added?: number;
+  lines_removed?: number;
   path: string;
+  renamed_from?: string;
 }
 
 export interface CheckReport {
@@ -354,14 +358,21 @@ export interface GetConversationResponse {
 }
 
 export interface GetDiffRequest {
+  by_file: boolean;
+  context_lines?: number;
   fresh: boolean;
+  path?: string;
   session: string;
+  skip_files: number;
   turn: number;
 }
 
 export interface GetDiffResponse {
   files: ChangedFile[];
   files_changed: number;
+  is_pending: boolean;
+  lines_added: number;
+  lines_removed: number;
   notes: string[];
   patch: string;
   stored_at_unix_ms: number;

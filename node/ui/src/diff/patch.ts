@@ -11,8 +11,6 @@ export interface File {
   path: string;
   /** Such as "new" or "renamed from a.txt". */
   notes: string[];
-  /** Git's ids of the old and the new content. */
-  contents: string;
   added: number;
   removed: number;
   lines: Line[];
@@ -35,7 +33,6 @@ function unquote(name: string): string {
 function header(file: File, line: string): void {
   if (line.startsWith("new file")) file.notes.push("new");
   else if (line.startsWith("deleted file")) file.notes.push("deleted");
-  else if (line.startsWith("index ")) file.contents = line.slice(6).replace(/([0-9a-f]{12})[0-9a-f]+/g, "$1");
   else if (line.startsWith("Binary files")) file.notes.push("binary");
   else if (line.startsWith("new mode ")) file.notes.push(`mode ${line.slice(-3)}`);
   else if (line.startsWith("rename from ")) file.notes.push(`renamed from ${unquote(line.slice(12))}`);
@@ -61,7 +58,6 @@ export function parse(patch: string): File[] {
       files.push({
         path: unquote(names.slice(0, names.length >> 1)).slice(2),
         notes: [],
-        contents: "",
         added: 0,
         removed: 0,
         lines: [],

@@ -13,9 +13,9 @@ import { parameter, setParameter } from "../../../state/route";
 import { EvidenceMarks } from "../Assessment";
 import { Mark } from "../Work";
 import { FileDiff } from "./FileDiff";
-import { useFiles } from "./files";
+import { useDiff, useFiles } from "./files";
 import { isSplit, Layouts } from "./Layouts";
-import { DiffNotes, Truncation } from "./notes";
+import { DiffNotes, FilePages } from "./notes";
 import "../../../style/review.css";
 
 const RULES: Record<string, string> = {
@@ -131,12 +131,8 @@ function cellsOf({
 }
 
 function AttemptDiff({ row }: { row: Item }) {
-  const query = useQuery(
-    "GetDiff",
-    { session: row.id, fresh: true },
-    { after: `${row.turns} ${row.files_changed} ${row.live}` },
-  );
-  const files = useFiles(row.id, query.data?.patch ?? "", []);
+  const query = useDiff(row.id, 0, true, `${row.turns} ${row.files_changed} ${row.live}`);
+  const files = useFiles(row.id, 0, query, []);
   return (
     <>
       <div class="toolbar">
@@ -148,11 +144,12 @@ function AttemptDiff({ row }: { row: Item }) {
         {(diff) => (
           <>
             <DiffNotes diff={diff} />
-            {files.length === 0 && <p class="quiet">It has changed no file.</p>}
+            <FilePages diff={diff} />
+            {diff.files_changed === 0 && !diff.is_pending && <p class="quiet">It has changed no file.</p>}
             {files.map((it) => (
-              <FileDiff key={`${it.file.path} ${it.file.notes}`} {...it} turn={0} split={isSplit.value} />
+              <FileDiff key={it.file.path} {...it} turn={0} split={isSplit.value} />
             ))}
-            <Truncation diff={diff} name={row.name} turn={0} />
+            {files.length > 0 && <FilePages diff={diff} />}
           </>
         )}
       </Loaded>

@@ -7,7 +7,6 @@ import { count } from "../../../format";
 import { Icon } from "../../../parts/Icon";
 import { Age, Choice, Empty, Loaded } from "../../../parts/small";
 import type { Item } from "../../../state/live";
-import { useQuery } from "../../../state/query";
 import { parameter, setParameter } from "../../../state/route";
 import { TurnActions } from "../TurnActions";
 import { Unkept } from "../Writing";
@@ -15,9 +14,9 @@ import { CommentBox } from "./CommentBox";
 import { commentsOf, inOrder } from "./comments";
 import { FileDiff } from "./FileDiff";
 import { FileList } from "./FileList";
-import { useFiles } from "./files";
+import { useDiff, useFiles } from "./files";
 import { isSplit, Layouts } from "./Layouts";
-import { DiffNotes, Truncation } from "./notes";
+import { DiffNotes, FilePages } from "./notes";
 import { Checks, PullRequest } from "./Outcome";
 import { SendReview } from "./SendReview";
 import "../../../style/review.css";
@@ -28,22 +27,17 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
   const turn = Math.max(0, Number.parseInt(parameter("turn")) || 0);
   const isPast = turn > 0 && turn < row.turns;
   const rewound = parameter("rewound");
-  const query = useQuery(
-    "GetDiff",
-    { session: row.id, turn, fresh: !isPast },
-    { after: isPast || `${row.turns} ${row.files_changed} ${row.live} ${rewound}` },
-  );
+  const query = useDiff(row.id, turn, !isPast, isPast || `${row.turns} ${row.files_changed} ${row.live} ${rewound}`);
   const comments = commentsOf(row.id);
   const all = comments.read();
   const unsent = all.filter(({ text }) => text.trim()).length;
-  const files = useFiles(row.id, query.data?.patch ?? "", all);
+  const files = useFiles(row.id, turn, query, all);
   const unplaced = all.filter((comment) => !files.some(({ placed }) => placed.some(([it]) => it === comment)));
   const talks = session && session.spec?.session?.agent !== "command";
   const [hasAside, setAside] = useState(true);
   const [sending, setSending] = useState(false);
   // The number of turns that had ended when a review was sent.
   const [sentAfter, setSentAfter] = useState<number | undefined>(undefined);
-  const sum = (key: "added" | "removed") => files.reduce((sum, { file }) => sum + file[key], 0);
   const sent = () => {
     setSending(false);
     setSentAfter(row.turns);
@@ -56,8 +50,8 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
         <TurnChoice row={row} />
         {files.length > 0 && (
           <span class="totals">
-            <span>{count(query.data!.truncated ? query.data!.files_changed : files.length, "file")}</span>{" "}
-            <Sums added={sum("added")} removed={sum("removed")} />
+            <span>{count(query.data!.files_changed, "file")}</span>{" "}
+            <Sums added={query.data!.lines_added} removed={query.data!.lines_removed} />
           </span>
         )}
         <span class="quiet stored wide-only">
@@ -117,6 +111,7 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
             {(diff) => (
               <>
                 <DiffNotes diff={diff} />
+                <FilePages diff={diff} />
                 {unplaced.length > 0 && (
                   <section class="comments">
                     <h2>Comments not sent yet, on lines that are not in this diff</h2>
@@ -125,21 +120,21 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                     ))}
                   </section>
                 )}
-                {files.length === 0 && (
+                {diff.files_changed === 0 && !diff.is_pending && (
                   <Empty icon="check" title={turn ? "This turn has changed no file" : "No file has changed"}>
                     <p>What the session adds, edits or deletes appears here, turn by turn.</p>
                   </Empty>
                 )}
                 {files.map((it) => (
                   <FileDiff
-                    key={`${it.file.path} ${it.file.notes}`}
+                    key={it.file.path}
                     {...it}
                     turn={turn}
                     split={isSplit.value}
                     comments={talks ? comments : undefined}
                   />
                 ))}
-                <Truncation diff={diff} name={row.name} turn={turn} />
+                {files.length > 0 && <FilePages diff={diff} />}
               </>
             )}
           </Loaded>

@@ -1,10 +1,11 @@
 import type { ComponentChildren } from "preact";
-import { useMemo, useState } from "preact/hooks";
-import { uuid } from "../../../api/http";
+import { useEffect, useMemo, useState } from "preact/hooks";
+import { uuid, type Failure } from "../../../api/http";
 import { Lines, Sums, type Commenting } from "../../../diff/Lines";
 import type { File } from "../../../diff/patch";
 import { count, fileName } from "../../../format";
 import { Icon } from "../../../parts/Icon";
+import { Problem } from "../../../parts/small";
 import { CommentBox, newest } from "./CommentBox";
 import { placeOf, update, type Comment, type Comments } from "./comments";
 
@@ -14,6 +15,8 @@ export const LINES_STEP = 1500;
 /** A file with what the reader has done to it. */
 export interface Reviewed {
   file: File;
+  /** Changes with its contents. */
+  mark: string;
   /** The id of its element. */
   anchor: string;
   isOpen: boolean;
@@ -22,6 +25,12 @@ export interface Reviewed {
   placed: [Comment, number][];
   setOpen(isOpen: boolean): void;
   setViewed(isViewed: boolean): void;
+  /** Absent once its lines are here. */
+  load?(): void;
+  context?: { label: string; change(): void };
+  isBusy?: boolean;
+  isCut?: boolean;
+  failure?: Failure;
 }
 
 interface Props extends Reviewed {
@@ -44,7 +53,8 @@ function begin({ file, turn }: Props, comments: Comments, at: number, extend: bo
 }
 
 export function FileDiff(props: Props) {
-  const { file, anchor, isOpen, isViewed, placed, turn, split, comments } = props;
+  const { file, anchor, isOpen, isViewed, placed, turn, split, comments, load, context, isBusy } = props;
+  useEffect(() => void (isOpen && !isBusy && load?.()), [isOpen, props.mark, !load]);
   const [steps, setSteps] = useState(1);
   const limit = Math.max(steps * LINES_STEP, ...placed.map(([, at]) => at + 1));
   const lines = useMemo(() => file.lines.slice(0, limit), [file, limit]);
@@ -97,6 +107,22 @@ export function FileDiff(props: Props) {
         <button class="more" onClick={() => setSteps(Math.floor(limit / LINES_STEP) + 1)}>
           Show more ({count(file.lines.length - limit, "line")})
         </button>
+      )}
+      {isOpen && (
+        <>
+          <Problem failure={props.failure} />
+          {props.isCut && (
+            <p class="note waiting">
+              The page shows the first 1 MiB of this file's diff. <code>stratavore sessions diff</code> prints all of
+              it.
+            </p>
+          )}
+          {(load || context) && (
+            <button class="more" aria-disabled={isBusy} onClick={() => isBusy || (load ?? context!.change)()}>
+              {isBusy ? "Loading…" : (context?.label ?? "Load the changes")}
+            </button>
+          )}
+        </>
       )}
     </section>
   );

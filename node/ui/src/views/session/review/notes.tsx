@@ -1,8 +1,10 @@
 // What a reader must know about a diff: why it may be old, and what it leaves out.
 
 import type { GetDiffResponse } from "../../../api/types";
-import { fileName, revealed, sentence } from "../../../format";
+import { number, revealed, sentence } from "../../../format";
 import { Prose } from "../../../parts/small";
+import { setParameter } from "../../../state/route";
+import { skippedFiles } from "./files";
 
 export function DiffNotes({ diff }: { diff: GetDiffResponse }) {
   return (
@@ -16,20 +18,19 @@ export function DiffNotes({ diff }: { diff: GetDiffResponse }) {
   );
 }
 
-export function Truncation({ diff, name, turn }: { diff: GetDiffResponse; name: string; turn: number }) {
-  if (!diff.truncated) return null;
+export function FilePages({ diff }: { diff: GetDiffResponse }) {
+  const skipped = skippedFiles();
+  const end = skipped + diff.files.length;
+  if (diff.files.length === diff.files_changed) return null;
   return (
-    <div class="note waiting">
-      <p>
-        This diff is too long for the page. All of it:{" "}
-        <code>
-          stratavore sessions diff {name} {turn || ""}
-        </code>
-      </p>
-      <details>
-        <summary>Changed files</summary>
-        <pre class="words">{diff.files.map(({ kind, path }) => `${kind}: ${fileName(path)}`).join("\n")}</pre>
-      </details>
+    <div class="note buttons">
+      <span>
+        {end > skipped
+          ? `Files ${number(skipped + 1)} to ${number(end)} of ${number(diff.files_changed)}`
+          : "There are no further files."}
+      </span>
+      {skipped > 0 && <button onClick={() => setParameter("skip", "")}>First files</button>}
+      {end < diff.files_changed && <button onClick={() => setParameter("skip", String(end))}>Next files</button>}
     </div>
   );
 }
