@@ -196,6 +196,7 @@ sandbox:
   gate:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
+    - "programs/sandbox::large_trees::make_"
     - "programs/sandbox::evidence::g8_"
     - "programs/sandbox::second_opinion::a_change_that"
     - "programs/sandbox::redirection::x3"
@@ -208,6 +209,7 @@ sandbox:
 scheduling:
   gate:
     - "scheduler/"
+    - "programs/burst::"
     - "programs/placement::groups_are_spread"
     - "programs/queue::a_higher_priority"
     - "programs/pools::a_session_outlives"
@@ -237,6 +239,7 @@ sessions:
     - "store/backups::what_"
     - "checkpoint/states::a_database_that_is_being_written"
     - "checkpoint/states::every_kind_of_repository"
+    - "checkpoint/spares::a_"
     - "checkpoint/publish::g2_many_checkpoints"
     - "stub/"
     - "programs/overlaps::"

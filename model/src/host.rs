@@ -221,9 +221,18 @@ pub struct HostRecord {
     /// Whether the agent reports that the host is short of memory.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub memory_pressure: bool,
+    /// The tasks that the agent has last found *quiet*, sorted: they wait, as for a model. Any other task here is *busy*.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub quiet_tasks: Vec<RunnerId>,
 }
 
 impl HostRecord {
+    /// With this many busy tasks, the host gets no further one. Agents of earlier releases name no limit.
+    #[must_use]
+    pub fn busy_tasks_max(&self) -> Option<u32> {
+        self.features.iter().find_map(|feature| feature.strip_prefix("busy-tasks:")?.parse().ok())
+    }
+
     /// Whether the host has said that it has no git, without which it can neither fetch nor store a session's files.
     #[must_use]
     pub fn lacks_git(&self) -> bool {
@@ -263,6 +272,7 @@ impl HostRecord {
             resources: Amounts::new(),
             taints: Vec::new(),
             memory_pressure: false,
+            quiet_tasks: Vec::new(),
         }
     }
 }

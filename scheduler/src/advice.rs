@@ -96,6 +96,9 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
             return step.collect();
         }
         Misfit::Pressure => "wait until its runners use less memory".into(),
+        Misfit::Busy => {
+            "wait until one of its tasks ends or turns quiet, or raise agent.busy_tasks there".into()
+        }
         Misfit::AntiAffinity => "wait until the runners that it must be apart from have ended".into(),
         Misfit::Affinity => {
             let absent = need.constraints.unmet(host, load).filter(|(_, wanted)| *wanted);

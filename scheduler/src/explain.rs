@@ -366,6 +366,12 @@ fn pending_summary(
             short.name
         );
     }
+    if let Some(index) = Planner::new(view, now).busy_session_host(runner) {
+        return format!(
+            "no_capacity: {} has its tree or was asked for, and is busy with other tasks",
+            view.hosts[index].0.name
+        );
+    }
     let feasible = hosts.iter().filter(|host| host.feasible).count();
     if feasible > 0 {
         let is_behind_batch = || {
@@ -385,10 +391,31 @@ fn pending_summary(
             format!("{feasible} of {} hosts will do{caveat}{}", hosts.len(), recovery_note(view, runner))
         });
     }
+    capacity_summary(view, runner, nowhere, reservations)
+}
+
+/// For a runner that no host can take now. `nowhere` says that it would fit no empty host either.
+fn capacity_summary(
+    view: &View<'_>,
+    runner: &RunnerRecord,
+    nowhere: bool,
+    reservations: &Reservations,
+) -> String {
+    let need = Need::of(runner);
+    let hosts = &view.hosts;
     let fails_only_by_load = |(host, load): &(&HostRecord, HostLoad)| {
         all_misfit_reasons(host, load, &need).into_iter().all(stratavore_model::Misfit::is_caused_by_load)
     };
     let full = view.hosts.iter().filter(|host| fails_only_by_load(host)).count();
+    let is_busy = |(host, load): &&(&HostRecord, HostLoad)| {
+        first_misfit_reason(host, load, &need) == Some(stratavore_model::Misfit::Busy)
+    };
+    if let busy @ 1.. = view.hosts.iter().filter(is_busy).count() {
+        return format!(
+            "no_capacity: {busy} of {} hosts would do, and are busy with other tasks",
+            hosts.len()
+        );
+    }
     // A runner that requires the presence of a group fits no empty host, so for it `nowhere` says nothing about the hosts' size.
     if full > 0 && nowhere && need.constraints.require.iter().all(|condition| condition.group().is_none()) {
         "no_capacity: no host is large enough, even when empty; request fewer resources, or add a larger host"

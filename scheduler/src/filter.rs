@@ -91,6 +91,11 @@ pub fn describe(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<
             let [free, all, needed] = [free, host.memory_bytes, need.memory_bytes].map(format_bytes);
             format!("has {free} of {all} of memory free, {needed} needed")
         }
+        Misfit::Busy => format!(
+            "has {} of {} tasks that are starting or computing",
+            load.busy_tasks,
+            host.busy_tasks_max().unwrap_or_default()
+        ),
         Misfit::Pressure => "is short of memory, and takes nothing new until that has passed".into(),
     }
 }

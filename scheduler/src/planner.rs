@@ -91,6 +91,9 @@ impl<'v, 'a> Planner<'v, 'a> {
     pub(crate) fn place_admitted(&mut self, runner: &'a RunnerRecord) -> Result<HostId, Arc<[Reason]>> {
         let (need, failed) = (Need::of(runner), failed_on(runner));
         self.check_shared(&need)?;
+        if self.busy_session_host(runner).is_some() {
+            return Err(Arc::from([]));
+        }
         let index = match self
             .session_host(runner, &failed)
             .filter(|index| self.hosts.passes(*index, &need, |_| true))
@@ -135,6 +138,16 @@ impl<'v, 'a> Planner<'v, 'a> {
     fn session_host(&self, runner: &RunnerRecord, failed: &[HostId]) -> Option<usize> {
         let host = session::session_of_runner(self.view.state, runner)?.preferred_host()?;
         self.view.index_of(host).filter(|_| !failed.contains(&host))
+    }
+
+    /// The host that the runner's session prefers, if it would do but is busy. A task waits for it, since it would lose its home and
+    /// its ignored files elsewhere.
+    pub(crate) fn busy_session_host(&self, runner: &RunnerRecord) -> Option<usize> {
+        let need = Some(Need::of(runner)).filter(|need| need.is_busy_task)?;
+        let index = self.session_host(runner, &failed_on(runner))?;
+        (stratavore_model::first_misfit_reason(self.view.hosts[index].0, &self.hosts.loads[index], &need)
+            == Some(Misfit::Busy))
+        .then_some(index)
     }
 
     /// How many more runners of this need the shared resources allow.

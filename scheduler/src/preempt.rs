@@ -202,8 +202,12 @@ fn is_stopping(runner: &RunnerRecord) -> bool {
     runner.shown_state() == ShownState::Stopping
 }
 
-fn load_with<'a>(load: &HostLoad, runners: impl IntoIterator<Item = &'a RunnerRecord>) -> HostLoad {
-    runners.into_iter().fold(load.clone(), |load, runner| load.with_runner(&Need::of(runner)))
+fn load_with<'a>(
+    host: &HostRecord,
+    load: &HostLoad,
+    runners: impl IntoIterator<Item = &'a RunnerRecord>,
+) -> HostLoad {
+    runners.into_iter().fold(load.clone(), |load, runner| load.with_runner(&Need::on(host, runner)))
 }
 
 /// A host as it will be once its stopping runners have left.
@@ -225,7 +229,7 @@ fn projected_hosts<'a>(
         let candidates = candidates.remove(&host.id).unwrap_or_default();
         let ids: BTreeSet<_> = candidates.iter().map(|(runner, _)| runner.id).collect();
         let stays = view.state.runners_on(host.id).filter(|it| !is_stopping(it) && !ids.contains(&it.id));
-        let fixed = load_with(&HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
+        let fixed = load_with(host, &HostLoad::default(), stays.chain(view.nominees.on(view.state, host.id)));
         hosts.insert(host.id, ProjectedHost { host, fixed, candidates, reserved_for: Vec::new() });
     }
     hosts
@@ -251,13 +255,17 @@ fn best<'r, 'a: 'r>(
 
 impl<'a> ProjectedHost<'a> {
     fn add_runner(&mut self, runner: &RunnerRecord) {
-        self.fixed = load_with(&self.fixed, [runner]);
+        self.fixed = load_with(self.host, &self.fixed, [runner]);
     }
 
     /// Whether the need fits without parking any session.
     fn will_fit(&self, need: &Need<'_>) -> bool {
-        first_misfit_reason(self.host, &load_with(&self.fixed, self.candidates.iter().map(|it| it.0)), need)
-            .is_none()
+        first_misfit_reason(
+            self.host,
+            &load_with(self.host, &self.fixed, self.candidates.iter().map(|it| it.0)),
+            need,
+        )
+        .is_none()
     }
 
     /// The sessions to park on this host. If several that are not blocked would be needed, this looks for a single one that is enough.
@@ -283,14 +291,17 @@ impl<'a> ProjectedHost<'a> {
         need: &Need<'_>,
         is_eligible: impl Fn(&Candidate<'a>) -> bool,
     ) -> Option<Vec<Candidate<'a>>> {
-        let mut load =
-            load_with(&self.fixed, self.candidates.iter().filter(|it| !is_eligible(it)).map(|it| it.0));
+        let mut load = load_with(
+            self.host,
+            &self.fixed,
+            self.candidates.iter().filter(|it| !is_eligible(it)).map(|it| it.0),
+        );
         if first_misfit_reason(self.host, &load, need).is_some() {
             return None;
         }
         let mut victims = Vec::new();
         for candidate in self.candidates.iter().rev().filter(|it| is_eligible(it)) {
-            let spared = load_with(&load, [candidate.0]);
+            let spared = load_with(self.host, &load, [candidate.0]);
             if first_misfit_reason(self.host, &spared, need).is_none() {
                 load = spared;
             } else {
@@ -320,7 +331,7 @@ impl Nominees {
         for runner in nominated {
             let Some(host) = runner.run_details.nominated.and_then(|id| state.host(id)) else { continue };
             let stays = state.runners_on(host.id).filter(|other| !is_stopping(other));
-            let load = load_with(&HostLoad::default(), stays.chain(nominees.on(state, host.id)));
+            let load = load_with(host, &HostLoad::default(), stays.chain(nominees.on(state, host.id)));
             if limits.allow(runner) && first_misfit_reason(host, &load, &Need::of(runner)).is_none() {
                 limits.take(runner);
                 nominees.0.entry(host.id).or_default().push(runner.id);
@@ -351,7 +362,7 @@ impl Nominees {
                 if first_misfit_reason(host, &load, &Need::of(runner)).is_none() {
                     placements.push((runner.id, host.id));
                 }
-                load = load_with(&load, [runner]);
+                load = load_with(host, &load, [runner]);
             }
         }
         placements.truncate(PLACEMENTS_MAX);

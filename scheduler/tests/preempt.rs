@@ -8,8 +8,8 @@ mod lab;
 
 use lab::Lab;
 use stratavore_model::command::{
-    Assign, ChargeUsage, JoinSession, Placement, RecordMemoryPressure, RecordPrograms,
-    RecordSessionSummaries, SessionNote, SetBudget, SetResourceQuotas, UseTerminal,
+    Assign, ChargeUsage, JoinSession, Launch, Placement, RecordMemoryPressure, RecordPrograms,
+    RecordQuietTasks, RecordSessionSummaries, SessionNote, SetBudget, SetResourceQuotas, UseTerminal,
 };
 use stratavore_model::session::parking::{PROTECTED_MS, QUIET_MS};
 use stratavore_model::session::{self, Summary};
@@ -286,4 +286,51 @@ fn no_session_is_parked_for_a_runner_that_a_quota_blocks() {
         farm.lab.apply_as_admin(Command::SetResourceQuotas(quotas)).unwrap();
         assert_eq!(farm.preempt(), expected);
     }
+}
+
+#[test]
+fn tasks_wait_for_a_busy_host_and_nothing_else_does() {
+    let mut farm = Farm::new(100);
+    let host = farm.host;
+    let mut hello =
+        farm.lab.connect_command(host, &farm.lab.state.host(host).unwrap().boot_id, 2, None, Vec::new());
+    hello.facts.features = vec![REQUIRED_FEATURE.into(), "busy-tasks:2".into()];
+    farm.lab.as_host(host, Command::HostConnect(hello)).unwrap();
+    let task = |farm: &mut Farm, change: fn(&mut Launch)| {
+        let mut launch = farm.lab.launch_command("web", 1);
+        let session = SessionSpec {
+            needs: REQUIRED_FEATURE.into(),
+            mode: Some(session::Mode::Task),
+            ..Default::default()
+        };
+        launch.spec.session = Some(session.into());
+        change(&mut launch);
+        let id = launch.ids[0];
+        farm.lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        id
+    };
+    let [a, b, c, d] = [(); 4].map(|()| task(&mut farm, |launch| launch.no_queue = true));
+    assert_eq!(farm.place(), [a, b]);
+    assert_eq!(farm.explanation(c), "no_capacity: 1 of 1 hosts would do, and are busy with other tasks");
+    assert!(farm.lab.assign(c, host).unwrap_err().contains("busy"));
+
+    let chat = farm.launch(-1, 1, true);
+    let others = [
+        farm.launch(0, 1, false),
+        task(&mut farm, |it| it.spec.cpu_milli = 1),
+        task(&mut farm, |it| it.spec.together = true),
+        chat,
+    ];
+    assert_eq!(farm.place(), others);
+    [a, b].iter().for_each(|id| farm.update_summary(*id, |summary| summary.activity = "working".into()));
+    assert_eq!(farm.preempt(), NOBODY);
+
+    farm.lab
+        .as_host(host, Command::RecordQuietTasks(RecordQuietTasks { host, runners: vec![a, chat, a, d] }))
+        .unwrap();
+    assert_eq!(farm.place(), [c]);
+    farm.end(a, "exited");
+    assert_eq!(farm.place(), NOBODY, "the quiet task has made room already");
+    farm.end(b, "exited");
+    assert_eq!(farm.place(), [d]);
 }

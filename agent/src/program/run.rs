@@ -194,6 +194,7 @@ async fn build_event_loop_parts(
     let containment = launcher.host_capabilities();
     // Features are names for what this host supports, such as the coding agents that are installed.
     let session_features = sessions::basic_features();
+    let pacing = vec![format!("busy-tasks:{}", sessions::pacing::busy_tasks_max(&config.agent))];
     // The gauge measures the memory use of the machine, of the agent's cgroup and of the runners' cgroup.
     let gauge = MemoryGauge::new(
         HostCapabilities::own_memory_group().as_deref().into_iter().chain(containment.memory_group()),
@@ -202,8 +203,14 @@ async fn build_event_loop_parts(
     let facts = facts::collect_facts(
         membership.slots,
         gauge.total(),
-        [containment.features(), unix_accounts.host_features(), offer.features(), session_features.clone()]
-            .concat(),
+        [
+            containment.features(),
+            unix_accounts.host_features(),
+            offer.features(),
+            pacing,
+            session_features.clone(),
+        ]
+        .concat(),
         containment.default_kill_mechanism(),
     );
     // The registry holds the agent's connections to the running runners.

@@ -27,6 +27,7 @@ mod memory;
 mod meter;
 mod notes;
 mod owner;
+pub(crate) mod pacing;
 mod prepare;
 mod pressure;
 mod programs;
@@ -187,6 +188,7 @@ impl Sessions {
         }
         tokio::spawn(meter::run(Arc::clone(&sessions)));
         tokio::spawn(pressure::run(Arc::clone(&sessions), memory_gauge));
+        tokio::spawn(pacing::run(Arc::clone(&sessions)));
         tokio::spawn(disk_use::run(Arc::clone(&sessions)));
         if !sessions.config.environment_overlays {
             tokio::spawn(Arc::clone(&sessions).keep_spares());

@@ -10,6 +10,7 @@ mod backups;
 mod bad_input;
 mod budgets;
 mod bundle;
+mod burst;
 mod changed_ca;
 mod cli_contract;
 mod clock_steps;

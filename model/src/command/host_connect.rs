@@ -200,6 +200,7 @@ impl HostConnect {
             features: self.facts.features.clone(),
             kill_mechanism: self.facts.kill_mechanism,
             memory_pressure: false,
+            quiet_tasks: Vec::new(),
             previous_boot_id: if rebooted && !is_delayed { host.boot_id } else { host.previous_boot_id },
             boot_id: self.boot_id.clone(),
             connection: self.connection,

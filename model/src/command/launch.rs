@@ -293,7 +293,9 @@ impl Launch {
         pinned: Option<HostId>,
         count: usize,
     ) -> Result<Option<Code>, Rejected> {
-        let need = Need::of_spec(spec, pinned);
+        let mut need = Need::of_spec(spec, pinned);
+        // Earlier releases accepted such a launch on a busy host.
+        need.is_busy_task &= !self.no_queue;
         let wait_reason = match estimate_capacity(tx.state(), &need, count) {
             Capacity::Enough => None,
             Capacity::Full => Some(Code::NoCapacity),

@@ -62,6 +62,7 @@ mod record_node_presence;
 mod record_overlaps;
 mod record_poll;
 mod record_programs;
+mod record_quiet_tasks;
 mod record_session_summaries;
 mod redeem_token;
 mod register_key;
@@ -378,6 +379,7 @@ commands! {
     join_session::JoinSession,
     record_session_summaries::RecordSessionSummaries,
     record_programs::RecordPrograms,
+    record_quiet_tasks::RecordQuietTasks,
     move_session::MoveSession,
     preempt::Preempt,
     record_memory_pressure::RecordMemoryPressure,

@@ -36,6 +36,8 @@ pub struct Need<'a> {
     pub has_repository: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
+    /// Whether it counts towards [`HostRecord::busy_tasks_max`].
+    pub is_busy_task: bool,
 }
 
 impl<'a> Need<'a> {
@@ -43,6 +45,22 @@ impl<'a> Need<'a> {
     #[must_use]
     pub fn of(runner: &'a RunnerRecord) -> Self {
         Self::of_spec(&runner.spec, runner.pinned)
+    }
+
+    /// For deciding whether to refuse or give up, for which a busy host is no reason.
+    #[must_use]
+    pub const fn ignoring_busy(self) -> Self {
+        Self { is_busy_task: false, ..self }
+    }
+
+    /// What `runner` takes of the host that it is on.
+    #[must_use]
+    pub fn on(host: &HostRecord, runner: &'a RunnerRecord) -> Self {
+        let need = Self::of(runner);
+        Self {
+            is_busy_task: need.is_busy_task && host.quiet_tasks.binary_search(&runner.id).is_err(),
+            ..need
+        }
     }
 
     /// What a runner with this specification would need. `pinned` is the id of the host that `spec` names, if any.
@@ -59,6 +77,7 @@ impl<'a> Need<'a> {
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
+            is_busy_task: is_paced(spec),
             has_repository: spec.session.as_ref().is_some_and(|session| {
                 session.repository.is_some()
                     || session.publishing.is_some()
@@ -82,6 +101,16 @@ impl<'a> Need<'a> {
         Self { environments: &[], ..*self }.hash(&mut hasher);
         hasher.finish()
     }
+}
+
+/// Whether a runner waits for a host that is not busy. Nobody sits in front of a task. One that reserves cores has said what it needs, and a
+/// batch must start at once. No spec has a mode before cluster version 8.
+pub(crate) fn is_paced(spec: &RunnerSpec) -> bool {
+    spec.session
+        .as_ref()
+        .is_some_and(|session| session.mode == Some(crate::session::Mode::Task) && !session.chat)
+        && spec.cpu_milli == 0
+        && !spec.together
 }
 
 /// A reason why a runner does not fit a host. The variants are in the order of checking: reasons that are cheap to check and
@@ -121,11 +150,13 @@ pub enum Misfit {
     Affinity,
     /// The host is under memory pressure.
     Pressure,
+    /// The runner is a task, and the host has as many busy ones as it can carry.
+    Busy,
 }
 
 impl Misfit {
     /// Every reason, in the order of checking.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Removed,
         Self::NotReady,
         Self::Cordoned,
@@ -143,6 +174,7 @@ impl Misfit {
         Self::AntiAffinity,
         Self::Affinity,
         Self::Pressure,
+        Self::Busy,
     ];
 
     /// The stable name that messages and JSON use.
@@ -166,6 +198,7 @@ impl Misfit {
             Self::AntiAffinity => "anti_affinity",
             Self::Affinity => "affinity",
             Self::Pressure => "memory_pressure",
+            Self::Busy => "busy",
         }
     }
 
@@ -174,7 +207,13 @@ impl Misfit {
     pub const fn is_caused_by_load(self) -> bool {
         matches!(
             self,
-            Self::Slots | Self::Cpu | Self::Memory | Self::Resource | Self::AntiAffinity | Self::Pressure
+            Self::Slots
+                | Self::Cpu
+                | Self::Memory
+                | Self::Resource
+                | Self::AntiAffinity
+                | Self::Pressure
+                | Self::Busy
         )
     }
 
@@ -220,6 +259,11 @@ impl Misfit {
                     && need.memory_bytes > host.memory_bytes.saturating_sub(load.memory_bytes)
             }
             Self::Pressure => host.memory_pressure,
+            Self::Busy => {
+                need.is_busy_task
+                    && load.busy_tasks > 0
+                    && host.busy_tasks_max().is_some_and(|max| load.busy_tasks >= max)
+            }
         }
     }
 }

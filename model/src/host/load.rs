@@ -14,6 +14,8 @@ use crate::host::fit::Need;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLoad {
     pub runners: u32,
+    /// In the state's index this counts the quiet tasks too; [`crate::State::host_load`] subtracts them.
+    pub busy_tasks: u32,
     /// How many slots are reserved. A host's capacity for runners is counted in slots.
     pub slots: u32,
     /// In thousandths of a CPU.
@@ -51,6 +53,7 @@ impl HostLoad {
     /// Adds one runner to the load.
     pub fn add_runner(&mut self, need: &Need<'_>) {
         self.runners = self.runners.saturating_add(1);
+        self.busy_tasks = self.busy_tasks.saturating_add(need.is_busy_task.into());
         self.slots = self.slots.saturating_add(need.slots);
         self.cpu_milli = self.cpu_milli.saturating_add(need.cpu_milli);
         self.memory_bytes = self.memory_bytes.saturating_add(need.memory_bytes);

@@ -54,7 +54,7 @@ pub(crate) fn count_fitting_after_queue(state: &State, need: &Need<'_>, count: u
         if crate::session::parking::waits_for_budget(state, queued) || queued.run_details.is_paused {
             continue;
         }
-        let queued_need = Need::of(queued);
+        let queued_need = Need::of(queued).ignoring_busy();
         let candidates =
             hosts.iter_mut().filter(|(host, load)| first_misfit_reason(host, load, &queued_need).is_none());
         if let Some((_, load)) = candidates.max_by_key(|(host, load)| (host.slots - load.slots, host.id)) {

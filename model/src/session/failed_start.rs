@@ -24,7 +24,8 @@ fn has_another_host(state: &State, runner: &RunnerRecord) -> bool {
         && runner.spec.on_disconnect == OnDisconnect::Stop
         && tried.len() < HOSTS_TRIED_MAX
         && state.hosts().any(|host| {
-            !tried.contains(&host.id) && first_misfit_reason(host, &state.host_load(host.id), &need).is_none()
+            !tried.contains(&host.id)
+                && first_misfit_reason(host, &state.host_load(host.id), &need.ignoring_busy()).is_none()
         })
 }
 

@@ -133,7 +133,8 @@ pub(crate) fn check_fits_on_host(
     spec: &RunnerSpec,
     host: &HostRecord,
 ) -> Result<(), Rejected> {
-    let Some(misfit) = first_misfit_reason(host, &state.host_load(host.id), &Need::of_spec(spec, None))
+    let Some(misfit) =
+        first_misfit_reason(host, &state.host_load(host.id), &Need::of_spec(spec, None).ignoring_busy())
     else {
         return Ok(());
     };

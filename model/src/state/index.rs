@@ -17,6 +17,7 @@ use super::sessions::SessionIndex;
 use crate::apply::dedup::DedupRecord;
 use crate::constraints::{Amounts, adjust_amounts};
 use crate::event::SegmentRecord;
+use crate::host::fit::is_paced;
 use crate::host::load::HostLoad;
 use crate::host::{HostRecord, HostState};
 use crate::id::{HostId, HostName, ProjectName, RunnerId};
@@ -140,6 +141,7 @@ impl Index {
         if let Some(host) = runner.occupied_host() {
             let load = self.loads.entry(host).or_default();
             load.runners = load.runners.saturating_add(1);
+            load.busy_tasks = load.busy_tasks.saturating_add(is_paced(&runner.spec).into());
             load.slots = load.slots.saturating_add(runner.spec.slots);
             load.cpu_milli = load.cpu_milli.saturating_add(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_add(runner.spec.memory_bytes);
@@ -165,6 +167,7 @@ impl Index {
             && let Some(load) = self.loads.get_mut(&host)
         {
             load.runners = load.runners.saturating_sub(1);
+            load.busy_tasks = load.busy_tasks.saturating_sub(is_paced(&runner.spec).into());
             load.slots = load.slots.saturating_sub(runner.spec.slots);
             load.cpu_milli = load.cpu_milli.saturating_sub(runner.spec.cpu_milli.into());
             load.memory_bytes = load.memory_bytes.saturating_sub(runner.spec.memory_bytes);

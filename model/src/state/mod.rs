@@ -243,7 +243,18 @@ impl State {
     /// How much of a host's capacity its runners use; empty for an unknown host.
     #[must_use]
     pub fn host_load(&self, id: HostId) -> HostLoad {
-        self.index.loads.get(&id).cloned().unwrap_or_default()
+        let mut load = self.index.loads.get(&id).cloned().unwrap_or_default();
+        if load.busy_tasks > 0
+            && let Some(host) = self.host(id)
+        {
+            let quiet = host
+                .quiet_tasks
+                .iter()
+                .filter_map(|task| self.runner(*task))
+                .filter(|task| task.occupied_host() == Some(id));
+            load.busy_tasks = load.busy_tasks.saturating_sub(quiet.count() as u32);
+        }
+        load
     }
 
     /// The hosts that accept new runners, sorted by free slots, most first. A host accepts new runners if it is ready and not

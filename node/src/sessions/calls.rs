@@ -13,7 +13,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use stratavore_journal::{Remote, conversation, names};
-use stratavore_model::command::{RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote};
+use stratavore_model::command::{
+    RecordMemoryPressure, RecordPrograms, RecordQuietTasks, RecordSessionSummaries, SessionNote,
+};
 use stratavore_model::identity::secret;
 use stratavore_model::session::SessionState;
 use stratavore_model::{Actor, Command, Epoch, HostId, State};
@@ -186,15 +188,9 @@ impl Sessions {
                 let command = RecordPrograms { host, features: words };
                 self.propose(Actor::Host(host), Command::RecordPrograms(command)).await?;
             }
-            Some(Call::MemoryPressure(is_low_on_memory)) => {
-                self.raft.linearize().await?;
-                if self
-                    .raft
-                    .read(|state| state.host(host).is_some_and(|row| row.memory_pressure != is_low_on_memory))
-                {
-                    let command = RecordMemoryPressure { host, memory_pressure: is_low_on_memory };
-                    self.propose(Actor::Host(host), Command::RecordMemoryPressure(command)).await?;
-                }
+            Some(Call::MemoryPressure(is_low)) => Box::pin(self.record_memory_pressure(host, is_low)).await?,
+            Some(Call::QuietTasks(runners)) => {
+                Box::pin(self.record_quiet_tasks(host, &runners.words)).await?
             }
             // A coding agent asks its user a question.
             Some(Call::Question(asked)) => {
@@ -240,6 +236,26 @@ impl Sessions {
     fn git_login(&self, session_run: SessionRun) -> Result<v1::GitLogin, ApiError> {
         let (session, launcher) = self.current_run(session_run)?;
         Ok(self.raft.read(|state| crate::convert::repository::git_login(state, &launcher, &session.project)))
+    }
+
+    async fn record_memory_pressure(&self, host: HostId, is_low_on_memory: bool) -> Result<(), ApiError> {
+        self.raft.linearize().await?;
+        if self.raft.read(|state| state.host(host).is_some_and(|row| row.memory_pressure != is_low_on_memory))
+        {
+            let command = RecordMemoryPressure { host, memory_pressure: is_low_on_memory };
+            self.propose(Actor::Host(host), Command::RecordMemoryPressure(command)).await?;
+        }
+        Ok(())
+    }
+
+    async fn record_quiet_tasks(&self, host: HostId, runners: &[String]) -> Result<(), ApiError> {
+        let command =
+            RecordQuietTasks { host, runners: runners.iter().filter_map(|id| id.parse().ok()).collect() };
+        self.raft.linearize().await?;
+        if self.raft.read(|state| command.changed_host(state).is_some()) {
+            self.propose(Actor::Host(host), Command::RecordQuietTasks(command)).await?;
+        }
+        Ok(())
     }
 
     async fn authorize_store_request(

@@ -121,6 +121,7 @@ commands! {
     AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks, measures }
     RecordOverlaps { session, overlaps }
     Preempt { runner, host, victims }
+    RecordQuietTasks { host, runners }
     DeleteSession { session }
     DropSessions { deleted, long_unused: rested }
     AdoptSession { session };

@@ -102,7 +102,8 @@ impl Bin<'_> {
                 .all(|(condition, _)| !matches!(condition, Condition::Label(..) | Condition::Host(_))),
             _ => false,
         };
-        Misfit::ALL.into_iter().all(|misfit| {
+        // A host is busy for seconds, which is no reason to pay for a machine.
+        Misfit::ALL.into_iter().filter(|misfit| *misfit != Misfit::Busy).all(|misfit| {
             !misfit.applies(self.host, &self.load, need) || (!self.is_seen && is_unknown(misfit))
         })
     }

@@ -40,5 +40,6 @@ pub(super) fn full_row() -> model::HostRecord {
         resources: [("gpu".into(), 4)].into(),
         taints: vec!["gpu".into()],
         memory_pressure: true,
+        quiet_tasks: vec![runner_id()],
     }
 }
