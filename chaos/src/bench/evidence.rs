@@ -35,10 +35,7 @@ pub fn run(effort: Effort) -> Vec<Figure> {
         farm.cli(&["wait", &name, "--propagate-exit"]).ok();
         let took = began.elapsed();
         let log = farm.cli(&["logs", &name]).ok().stdout;
-        let seconds = log
-            .lines()
-            .filter_map(|line| line.trim().strip_suffix(" s)")?.rsplit_once('(')?.1.parse::<f64>().ok());
-        trials.borrow_mut().extend((project == PROJECT).then(|| seconds.collect()));
+        trials.borrow_mut().extend((project == PROJECT).then(|| trial_seconds(&log).collect()));
         took
     };
     let (without, with) = in_turns(effort.seconds(ROUNDS), || time("without"), || time(PROJECT));
@@ -54,4 +51,9 @@ pub fn run(effort: Effort) -> Vec<Figure> {
         Figure::new("task_without_evidence_p50", without, "ms", ""),
         Figure::new("evidence_added_p50", with - without, "ms", ""),
     ]
+}
+
+/// How long each trial has taken, from a task's output.
+pub(super) fn trial_seconds(log: &str) -> impl Iterator<Item = f64> {
+    log.lines().filter_map(|line| line.trim().strip_suffix(" s)")?.rsplit_once('(')?.1.parse().ok())
 }

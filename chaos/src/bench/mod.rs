@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 pub mod batched;
+pub mod burst;
 pub mod control_rss;
 pub mod crowd;
 pub mod docker;
@@ -16,6 +17,7 @@ pub mod handover;
 pub mod history;
 pub mod idle_agents;
 pub mod inbox;
+pub mod large_tree;
 pub mod launch;
 pub mod memory;
 pub mod open_pages;
@@ -97,7 +99,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 43] = [
+pub const ALL: [Benchmark; 45] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -120,6 +122,8 @@ pub const ALL: [Benchmark; 43] = [
     Benchmark { name: "docker", run: docker::start },
     Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "start", run: |_| start::history() },
+    Benchmark { name: "large-tree", run: |_| large_tree::run() },
+    Benchmark { name: "burst", run: |_| burst::run() },
     Benchmark { name: "environment", run: |_| start::environment() },
     Benchmark { name: "label", run: |_| forge::label() },
     Benchmark { name: "quiet-pulls", run: forge::quiet },

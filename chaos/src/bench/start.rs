@@ -2,12 +2,11 @@
 
 use std::io::{BufWriter, Write};
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{ChildStdin, Stdio};
 use std::time::{Duration, SystemTime};
 
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::ran::run;
 use stratavore_chaos::samples::median;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
@@ -21,14 +20,49 @@ const ROUNDS: usize = 5;
 const SETUP: &str = r#"echo deps/ >.gitignore; echo 'workspace: {setup: sh install.sh}' >.stratavore.yaml
 echo 'sleep 60 & for n in $(seq 300); do mkdir -p deps/$n; head -c 800000 /dev/urandom | split -b 8000 - deps/$n/; done; wait' >install.sh"#;
 
-struct Bench {
-    farm: SessionFarm,
+pub(super) struct Bench {
+    pub(super) farm: SessionFarm,
 }
 
 impl Bench {
     /// Three nodes, one host, and a repository with about this much history.
     fn start(megabytes: u64) -> Self {
         let farm = SessionFarm::with_real_agents(Plan::default().nodes(3), 1);
+        let bench = Self { farm };
+        bench.import(|to| write_history(to, megabytes * COMMITS_PER_MB));
+        bench.farm.project("web");
+        bench
+    }
+
+    /// Three nodes, and hosts that run as this user, as those of `up` do. The project has no quota to speak of.
+    pub(super) fn local(hosts: usize) -> Self {
+        let mut farm = SessionFarm::around(Plan::default().nodes(3).slots(1000).agents(0).start());
+        let path = format!(
+            "{}:{}",
+            stratavore_stub::programs().display(),
+            std::env::var("PATH").unwrap_or_default()
+        );
+        farm.environment
+            .extend([("PATH".into(), path.into()), ("STRATAVORE_AGENT__PROGRAMS".into(), "git".into())]);
+        farm.login()
+            .iter()
+            .filter(|(name, _)| !name.ends_with("TMPDIR"))
+            .for_each(|(name, value)| farm.secret(name, value));
+        farm.laptop(
+            "git config --global user.name Bench; git config --global user.email bench@example.invalid",
+        );
+        for at in 0..hosts {
+            let data = farm.path(&format!("a{at}"));
+            farm.join_agent(&format!("host-{at}"), &data);
+            farm.start_agent(at);
+        }
+        farm.cli(&["new", "web", "--max-runners", "1000"]).ok();
+        Self { farm }
+    }
+
+    /// Makes the laptop's repository from input for `git fast-import`.
+    pub(super) fn import(&self, write: impl FnOnce(&mut BufWriter<ChildStdin>) -> std::io::Result<()>) {
+        let farm = &self.farm;
         farm.laptop("git init -qb main");
         let mut import = farm.command("git".as_ref());
         let mut import = import
@@ -36,12 +70,9 @@ impl Bench {
             .stdin(Stdio::piped())
             .spawn()
             .expect("start git");
-        write_history(&mut BufWriter::new(import.stdin.take().expect("a pipe")), megabytes * COMMITS_PER_MB)
-            .expect("write the history");
+        write(&mut BufWriter::new(import.stdin.take().expect("a pipe"))).expect("write the history");
         assert!(import.wait().expect("wait for git").success());
         farm.laptop("git reset -q --hard; sync");
-        farm.project("web");
-        Self { farm }
     }
 
     /// Seconds from the call of `start` to the first request with the prompt that it is given.
@@ -56,23 +87,22 @@ impl Bench {
     }
 
     /// Runs Claude Code on the laptop, after the shell command `before`.
-    fn by_hand(&self, before: &str) -> f64 {
+    pub(super) fn by_hand(&self, before: &str) -> f64 {
         self.time(|prompt| {
-            let mut command = self.farm.command(Path::new("sh"));
-            command
-                .args(["-ec", &format!("{before}; exec \"$0\" -p {prompt}")])
-                .arg(stratavore_stub::programs().join("claude"));
-            run(command.envs(self.farm.login())).ok();
+            self.seconds(&format!(
+                "{before}; exec '{}' -p {prompt}",
+                stratavore_stub::programs().join("claude").display()
+            ));
         })
     }
 
-    fn in_place(&self) -> f64 {
+    pub(super) fn in_place(&self) -> f64 {
         self.by_hand("true");
         median_of(|| self.by_hand("true"))
     }
 
     /// Runs `line` with the prompt at its end, which is also the session's name. Returns that too, once the session has ended.
-    fn session(&self, line: &str, before_prompt: &str) -> (f64, String) {
+    pub(super) fn session(&self, line: &str, before_prompt: &str) -> (f64, String) {
         let mut name = String::new();
         let seconds = self.time(|prompt| {
             name = prompt[..12].into();
@@ -98,12 +128,27 @@ impl Bench {
         self.session(&format!("launch web --from . {flags}"), "-- claude -p")
     }
 
-    fn kilobytes(&self, paths: &str) -> f64 {
+    /// Times a shell script on the laptop, in which `sv` is the command line.
+    pub(super) fn seconds(&self, script: &str) -> f64 {
+        let cli = self.farm.cli_command(&[]);
+        let mut shell = self.farm.command(Path::new("bash"));
+        shell
+            .args(["-ec", &format!("cli=(\"$0\" \"$@\"); sv() {{ \"${{cli[@]}}\" \"$@\"; }}; {script}")])
+            .arg(cli.get_program())
+            .args(cli.get_args());
+        shell.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?)))).envs(self.farm.login());
+        let began = std::time::Instant::now();
+        let output = shell.output().expect("start a shell");
+        assert!(output.status.success(), "{script}: {output:?}");
+        began.elapsed().as_secs_f64()
+    }
+
+    pub(super) fn kilobytes(&self, paths: &str) -> f64 {
         self.farm.laptop(&format!("du -sck {paths} | tail -n 1 | cut -f1")).trim().parse().expect("a size")
     }
 }
 
-fn median_of(measure: impl FnMut() -> f64) -> f64 {
+pub(super) fn median_of(measure: impl FnMut() -> f64) -> f64 {
     median(std::iter::repeat_with(measure).take(ROUNDS))
 }
 
