@@ -22,12 +22,13 @@ mod workflows;
 use stratavore_model::command::{
     AdoptRunner, CreateProject, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention,
     Finalize, Joiner, LabelHost, NodeNote, RaiseIncarnation, RecordExportProgress, RecordNodeEvent,
-    RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeKeys, RevokeToken, SetNodeAddress,
-    StopWaitingForHost, Trim,
+    RecordQuietTasks, RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeKeys, RevokeToken,
+    SetNodeAddress, StopWaitingForHost, Trim,
 };
+use stratavore_model::session::Mode;
 use stratavore_model::{
     Actor, Command, Entry, Epoch, EventId, Exit, Held, HostId, NodeAddresses, NodeId, OnDisconnect,
-    RelayCursor, RestartPolicy, Role, RunnerState,
+    RelayCursor, RestartPolicy, Role, RunnerState, SessionSpec,
 };
 
 use super::lab::{HOLD_EXPIRED_MS, Lab, WAIT_FOR_LEASE_MS, admin, founded_by};
@@ -81,7 +82,27 @@ pub(crate) fn version_8() -> Lab {
     upgrade(&mut lab, 8);
     workflows::results(&mut lab);
     pulls::outcome(&mut lab);
+    busy_host(&mut lab);
     lab
+}
+
+fn busy_host(lab: &mut Lab) {
+    let host = time::joined(lab, "busy");
+    lab.connect_with_features(host, &["sessions", "busy-tasks:1"]);
+    lab.create_project("burst", 10).unwrap();
+    let [first, second] = [(); 2].map(|()| {
+        let mut launch = lab.launch_command("burst", 1);
+        launch.spec.session = Some(
+            SessionSpec { needs: "sessions".into(), mode: Some(Mode::Task), ..Default::default() }.into(),
+        );
+        let id = launch.ids[0];
+        lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        id
+    });
+    lab.assign(first, host).unwrap();
+    assert!(lab.assign(second, host).unwrap_err().contains("busy"));
+    lab.as_host(host, Command::RecordQuietTasks(RecordQuietTasks { host, runners: vec![first] })).unwrap();
+    lab.assign(second, host).unwrap();
 }
 
 /// Upgrades every node, and then raises (finalizes) the cluster version to `to`.
