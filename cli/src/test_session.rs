@@ -139,8 +139,6 @@ async fn launch(app: &App, project: &str, host: &Host) -> Result<Runner> {
         host: host.name.clone(),
         slots: 1,
         no_stdin: true,
-        // A batch does not wait for a busy host.
-        together: true,
         max_runtime_ms: RUN_TIMEOUT.as_secs() * 1000,
         constraints: Some(v1::Constraints { tolerations: host.taints.clone(), ..Default::default() }),
         ..Default::default()

@@ -116,6 +116,9 @@ pub struct SessionSpec {
     /// A chat with a first message runs as a task if its files name checks, which only its host can see.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub task_if_checked: bool,
+    /// A task that was launched with `no_queue`, and so does not wait for a busy host. Only apply sets this.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub no_queue: bool,
 }
 
 impl SessionSpec {

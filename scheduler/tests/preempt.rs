@@ -309,7 +309,7 @@ fn tasks_wait_for_a_busy_host_and_nothing_else_does() {
         farm.lab.apply_as_admin(Command::Launch(launch)).unwrap();
         id
     };
-    let [a, b, c, d] = [(); 4].map(|()| task(&mut farm, |launch| launch.no_queue = true));
+    let [a, b, c, d] = [(); 4].map(|()| task(&mut farm, |_| ()));
     assert_eq!(farm.place(), [a, b]);
     assert_eq!(farm.explanation(c), "no_capacity: 1 of 1 hosts would do, and are busy with other tasks");
     assert!(farm.lab.assign(c, host).unwrap_err().contains("busy"));
@@ -319,6 +319,7 @@ fn tasks_wait_for_a_busy_host_and_nothing_else_does() {
         farm.launch(0, 1, false),
         task(&mut farm, |it| it.spec.cpu_milli = 1),
         task(&mut farm, |it| it.spec.together = true),
+        task(&mut farm, |it| it.no_queue = true),
         chat,
     ];
     assert_eq!(farm.place(), others);

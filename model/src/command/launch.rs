@@ -214,6 +214,9 @@ impl Launch {
         crate::runner::queue::check_batch(project, &spec, self.ids.len())?;
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
+        if let Some(session) = &mut spec.session {
+            session.no_queue = self.no_queue && session.mode == Some(session::Mode::Task);
+        }
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;
         }
@@ -293,9 +296,7 @@ impl Launch {
         pinned: Option<HostId>,
         count: usize,
     ) -> Result<Option<Code>, Rejected> {
-        let mut need = Need::of_spec(spec, pinned);
-        // Earlier releases accepted such a launch on a busy host.
-        need.is_busy_task &= !self.no_queue;
+        let need = Need::of_spec(spec, pinned);
         let wait_reason = match estimate_capacity(tx.state(), &need, count) {
             Capacity::Enough => None,
             Capacity::Full => Some(Code::NoCapacity),

@@ -106,10 +106,9 @@ impl<'a> Need<'a> {
 /// Whether a runner waits for a host that is not busy. Nobody sits in front of a task. One that reserves cores has said what it needs, and a
 /// batch must start at once. No spec has a mode before cluster version 8.
 pub(crate) fn is_paced(spec: &RunnerSpec) -> bool {
-    spec.session
-        .as_ref()
-        .is_some_and(|session| session.mode == Some(crate::session::Mode::Task) && !session.chat)
-        && spec.cpu_milli == 0
+    spec.session.as_ref().is_some_and(|session| {
+        session.mode == Some(crate::session::Mode::Task) && !session.chat && !session.no_queue
+    }) && spec.cpu_milli == 0
         && !spec.together
 }
 

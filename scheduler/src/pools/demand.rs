@@ -103,7 +103,8 @@ impl Bin<'_> {
             _ => false,
         };
         // A host is busy for seconds, which is no reason to pay for a machine.
-        Misfit::ALL.into_iter().filter(|misfit| *misfit != Misfit::Busy).all(|misfit| {
+        let need = &need.ignoring_busy();
+        Misfit::ALL.into_iter().all(|misfit| {
             !misfit.applies(self.host, &self.load, need) || (!self.is_seen && is_unknown(misfit))
         })
     }

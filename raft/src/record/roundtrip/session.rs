@@ -51,6 +51,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         mode: Some(model::session::Mode::Task),
         prompt: Some("p".into()),
         task_if_checked: true,
+        no_queue: true,
     })
 }
 
