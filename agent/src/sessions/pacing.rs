@@ -13,8 +13,10 @@ use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{RunnerState, Words};
 use stratavore_settings::agent::AgentSection;
 
+use super::session_run::SessionRun;
 use super::{Sessions, run_blocking};
 use crate::epoch::RunnerKey;
+use crate::isolation::setup::AWAITING_BUILD_FILE;
 use crate::shim::fence::descendants::descendants;
 use crate::shim::identity::Identity;
 
@@ -98,22 +100,24 @@ pub(super) async fn run(sessions: Arc<Sessions>) {
 /// The tasks whose files are in place, each with whether it is running at this moment.
 fn sample(sessions: &Sessions) -> Vec<(RunnerKey, bool)> {
     let runs = Vec::from_iter(sessions.active_runs.lock().values().cloned());
-    let tasks = runs.iter().map(|run| &run.plan).filter(|plan| {
-        plan.work.is_task || plan.start.mode == Mode::Task || plan.start.kind == Kind::Command
+    let tasks = runs.iter().filter(|run| {
+        run.plan.work.is_task || run.plan.start.mode == Mode::Task || run.plan.start.kind == Kind::Command
     });
-    let look_at = |key: RunnerKey| {
+    let look_at = |run: &Arc<SessionRun>| {
+        let key: RunnerKey = run.plan.runner.parse().ok()?;
         let shim = Identity::read(&sessions.registry.data_dir().epoch_dir(&key)).ok().flatten();
         // Frozen threads can look as if they waited for the disk.
         let is_paused = sessions
             .registry
             .client(&key)
             .is_some_and(|client| client.observation().state() == RunnerState::Paused);
-        (
-            key,
-            !is_paused && shim.is_some_and(|shim| descendants(shim.pid).into_iter().any(has_running_thread)),
-        )
+        // Otherwise a whole burst would gather behind one build, and start at its end.
+        let awaits_build = run.run_dir().is_some_and(|dir| dir.0.join(AWAITING_BUILD_FILE).exists());
+        let is_running = awaits_build
+            || shim.is_some_and(|shim| descendants(shim.pid).into_iter().any(has_running_thread));
+        Some((key, is_running && !is_paused))
     };
-    tasks.filter_map(|plan| plan.runner.parse().ok()).map(look_at).collect()
+    tasks.filter_map(look_at).collect()
 }
 
 fn has_running_thread(pid: i32) -> bool {

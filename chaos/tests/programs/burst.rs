@@ -1,7 +1,8 @@
 //! A host gets only as many tasks as it can carry.
 
+use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
-use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 #[test]
 fn a_task_waits_while_another_computes_and_starts_when_that_waits_or_is_paused() {
@@ -34,4 +35,36 @@ fn a_task_waits_while_another_computes_and_starts_when_that_waits_or_is_paused()
     assert!(why.contains("host-0 has its tree or was asked for, and is busy"), "{why}");
     farm.beside("c", "touch enough");
     assert_eq!(farm.await_session("a", "running", |session| session["state"] == "running")["host"], "host-0");
+}
+
+#[test]
+fn a_burst_does_not_gather_behind_the_build_of_its_environment() {
+    let mut farm = SessionFarm::start(Plan::default(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__BUSY_TASKS".into(), "1".into()));
+    farm.add_host();
+    farm.laptop("echo 'workspace: {setup: sleep 3000}' >.stratavore.yaml");
+    farm.repository();
+    farm.project("web");
+    farm.cli(&[
+        "launch",
+        "web",
+        "--from",
+        ".",
+        "--isolation",
+        "sandbox",
+        "--count",
+        "3",
+        "--detach",
+        "--",
+        "true",
+    ])
+    .ok();
+    eventually_true("one to wait for the other", TIMEOUT, || {
+        ["web-1", "web-2"]
+            .iter()
+            .any(|name| farm.cli(&["logs", name]).stdout.contains("another session's build"))
+    });
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let why = farm.cli(&["explain", "web-3"]).ok().stdout;
+    assert!(why.contains("are busy with other tasks"), "{why}");
 }

@@ -37,6 +37,8 @@ const ENVIRONMENT: &str = "/run/environment";
 const SOURCE: &str = "/run/source";
 /// In a run's directory, while the run builds an environment. It has the directory of that.
 pub(crate) const BUILD_DIR_FILE: &str = "building.json";
+/// In a run's directory, while the run waits for another's build.
+pub(crate) const AWAITING_BUILD_FILE: &str = "awaiting-build";
 /// These concern the terminal, the model or the proxies. No build gets them.
 const UNRELATED_VARIABLES: [&str; 8] =
     ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];

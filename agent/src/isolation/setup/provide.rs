@@ -306,6 +306,8 @@ impl Warden<'_> {
         if let Some(about) = self.search(&key).map_err(Error::Cache)?.accept(log) {
             return Ok(about);
         }
+        let marker = self.context.run.0.join(super::AWAITING_BUILD_FILE);
+        let await_turn = |file: File| await_turn(file, &marker);
         if !person.is_empty() {
             // A build from the base branch will serve this person too.
             cache.turn_file(&key, "").and_then(await_turn).map_err(Error::Cache)?;
@@ -339,12 +341,14 @@ impl Warden<'_> {
     }
 }
 
-/// Locks the file. Also returns the failure of the build that this has waited for, if any.
-fn await_turn(mut file: File) -> io::Result<(File, String)> {
+/// Locks the file. Also returns the failure of the build that this has waited for, if any. `marker` exists meanwhile.
+fn await_turn(mut file: File, marker: &Path) -> io::Result<(File, String)> {
     let mut failure = String::new();
     if file.try_lock().is_err() {
         say("waiting for another session's build of the same environment");
+        File::create(marker)?;
         file.lock()?;
+        fs::remove_file(marker)?;
         file.read_to_string(&mut failure)?;
     }
     Ok((file, failure))
