@@ -67,7 +67,7 @@ impl LocalFarm {
     #[must_use]
     pub fn agent_command(&self, at: usize) -> Command {
         let agent = &self.agents[at];
-        let mut command = self.command_at(self.place_of(&agent.name), &self.binaries.agent());
+        let mut command = self.member_command(self.place_of(&agent.name), &self.binaries.agent());
         command.arg("run").arg("--data-dir").arg(&agent.data);
         command
     }

@@ -206,6 +206,15 @@ impl LocalFarm {
         command
     }
 
+    fn member_command(&self, place: Option<&str>, program: &Path) -> Command {
+        let Some((wrapper, arguments)) = self.plan.wrapper.split_first() else {
+            return self.command_at(place, program);
+        };
+        let mut command = self.command_at(place, wrapper.as_ref());
+        command.args(arguments).arg(program);
+        command
+    }
+
     /// Every live process of this farm, runners and shims included.
     #[must_use]
     pub fn processes(&self) -> Vec<processes::Seen> {

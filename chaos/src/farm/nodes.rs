@@ -112,7 +112,7 @@ impl LocalFarm {
         // A release build cannot be told to die at a step.
         let program =
             if node.dies_at_step.is_some() { Binaries::of_this_build().node() } else { self.binaries.node() };
-        let mut command = self.command_at(node.place.as_deref(), &program);
+        let mut command = self.member_command(node.place.as_deref(), &program);
         command.arg(what).arg("--data-dir").arg(&node.data);
         if node.clock_ahead_s != 0 {
             command.envs(wall_clock::ahead_by(node.clock_ahead_s, self.root()));

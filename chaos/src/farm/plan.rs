@@ -23,6 +23,8 @@ pub struct Plan {
     kept_log_entries: Option<u64>,
     networked: bool,
     ipv6_only: bool,
+    /// The command that nodes and agents are started through.
+    pub(super) wrapper: &'static [&'static str],
     more: String,
     programs: Option<Binaries>,
     timers: Vec<(Timer, Duration)>,
@@ -54,6 +56,7 @@ impl Default for Plan {
             kept_log_entries: None,
             networked: false,
             ipv6_only: false,
+            wrapper: &[],
             more: String::new(),
             programs: None,
             timers: Vec::new(),
@@ -66,6 +69,13 @@ impl Plan {
     #[must_use]
     pub fn slots(mut self, slots: u32) -> Self {
         self.slots = slots;
+        self
+    }
+
+    /// Gives each node and agent a Unix session, as `up` and systemd do. Ctrl-C then misses them, so they end with the calling thread.
+    #[must_use]
+    pub fn own_sessions(mut self) -> Self {
+        self.wrapper = &["setpriv", "--pdeathsig=KILL", "setsid"];
         self
     }
 

@@ -2,6 +2,7 @@
 //! agent. Each member gets its own process group, so that Ctrl-C in a terminal does not reach it.
 
 use std::io;
+use std::path::Path;
 use std::process::Stdio;
 
 use tokio::process::{Child, Command};
@@ -21,10 +22,23 @@ pub(crate) enum LogFormat {
     Human,
 }
 
+/// Linux can share the processor equally among Unix sessions ("autogroup" in sched(7)), and each runner is one. In a common session the
+/// nodes would have to split one share with all that the host agents start.
+fn in_own_session(program: &Path) -> Command {
+    let setsid = super::programs::find("setsid").ok();
+    let mut command = Command::new(setsid.as_deref().unwrap_or(program));
+    // `setsid` keeps its process id, unless it leads a group.
+    match setsid {
+        Some(_) => command.arg(program),
+        None => command.process_group(0),
+    };
+    command
+}
+
 /// Builds the command that runs a member. A member with ports is a node, and a member without ports is a host agent.
 pub(crate) fn member_command(programs: &Programs, member: &Member) -> Command {
     let program = if member.ports.is_some() { &programs.node } else { &programs.host_agent };
-    let mut command = Command::new(program);
+    let mut command = in_own_session(program);
     command.arg("run").arg("--data-dir").arg(&member.data_dir);
     if let Some(ports) = member.ports {
         // The ports are passed as flags, so that they override the ports in the user's configuration files.
@@ -54,5 +68,5 @@ pub(crate) fn start(
     }
     let log = open_log(&member.log)?;
     command.stdout(log.try_clone()?).stderr(log);
-    command.stdin(Stdio::null()).current_dir(layout.root()).process_group(0).spawn()
+    command.stdin(Stdio::null()).current_dir(layout.root()).spawn()
 }

@@ -67,6 +67,9 @@ fn up_twice_down_and_nothing_is_left() {
     };
     let before = pids(&farm);
     assert_eq!(before.len(), 2, "one node and one agent");
+    for pid in before.iter().map(|pid| rustix::process::Pid::from_raw(*pid)) {
+        assert_eq!(rustix::process::getsid(pid).ok(), pid, "a member shares its part of the processor");
+    }
     farm.up(&[]).ok();
     assert_eq!(pids(&farm), before, "a second `up` restarted running processes");
     farm.bare(&["up", "--agents", "2"]).refused(5, &["a different size", "down"]);
