@@ -158,6 +158,16 @@ impl SpareTrees {
             .unwrap_or_default()
     }
 
+    /// A removal goes on in a directory that is renamed meanwhile, so nothing may be claimed from it or released into it.
+    fn remove(&self) -> io::Result<()> {
+        let unfinished = self.dir.join("unfinished");
+        force_remove_dir(&unfinished)?;
+        match fs::rename(self.dir.join("ready"), unfinished) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => force_remove_dir(&self.dir),
+        }
+    }
+
     /// Removes what is not needed for `count` spares.
     fn trim(&self, count: usize, limits: Limits) -> io::Result<()> {
         let unfinished = self.dir.join("unfinished");
@@ -193,7 +203,7 @@ impl SpareTrees {
             let size = [template.bytes, template.file_count()];
             fs::write(self.dir.join("size"), serde_json::to_vec(&size)?)?;
             if fitting(size, room) <= self.ready().len() {
-                return Err(Error::Failed("spares take at most a quarter of the free disk".into()));
+                return Err(Error::Failed("spares are written only up to a fifth of the free disk".into()));
             }
             let spare = SpareDir(unfinished.join("spare"));
             template.write(&spare, modified, self.owner, give_way)?;
@@ -260,8 +270,8 @@ struct Limits {
 }
 
 /// Removes spares, and adds at most one. Together they take at most a quarter of what would be `free` without them, and the project that
-/// was used last comes first.
-fn keep(data_dir: &Path, free: Size, limits: Limits, give_way: impl Fn() + Sync) {
+/// was used last comes first. `is_busy` tells whether the host works on the files of a session.
+fn keep(data_dir: &Path, free: Size, limits: Limits, is_busy: impl Fn() -> bool + Sync) {
     let mut all = Vec::from_iter(entries(&data_dir.join(DIRECTORY)).into_iter().map(SpareTrees::at));
     all.sort_by_cached_key(SpareTrees::unused_for);
     let taken =
@@ -274,7 +284,7 @@ fn keep(data_dir: &Path, free: Size, limits: Limits, give_way: impl Fn() + Sync)
         let count =
             (entries(&spares.dir.join("starts")).len() + 1).min(limits.count).min(fitting(size, room));
         let trimmed = if free[0] == 0 || spares.unused_for() > limits.unused {
-            force_remove_dir(&spares.dir)
+            spares.remove()
         } else {
             spares.trim(count, limits)
         };
@@ -290,7 +300,15 @@ fn keep(data_dir: &Path, free: Size, limits: Limits, give_way: impl Fn() + Sync)
         }
         room = [0, 1].map(|at| room[at] - size[at] * count as u64);
     }
-    if let Some((spares, room)) = wanting.into_iter().min_by_key(|(spares, _)| spares.ready().len())
+    // A low priority does not apply to the disk.
+    let give_way = || {
+        if is_busy() {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    };
+    // A start that has just claimed a spare is not recorded yet.
+    if !is_busy()
+        && let Some((spares, room)) = wanting.into_iter().min_by_key(|(spares, _)| spares.ready().len())
         && let Err(error) = spares.add(room, give_way)
     {
         warn!(dir = %spares.dir.display(), %error, "no spare tree is made, so the project's sessions start more slowly");
@@ -328,10 +346,7 @@ impl Sessions {
                     unused: self.retention().min(UNUSED_MAX),
                 };
                 keep(&data_dir, [bytes, inodes], limits, || {
-                    // A low priority does not apply to the disk.
-                    if self.tree_jobs.available_permits() < super::TREE_JOBS_MAX {
-                        std::thread::sleep(POLL_INTERVAL);
-                    }
+                    self.tree_jobs.available_permits() < super::TREE_JOBS_MAX
                 });
                 std::thread::sleep(POLL_INTERVAL);
             }
@@ -374,7 +389,7 @@ mod tests {
                 fs::write(spares.dir.join("size"), "[100, 10]").unwrap();
                 spares
             });
-            keep(dir.path(), free, limits, || ());
+            keep(dir.path(), free, limits, || false);
             assert_eq!(projects.map(|spares| spares.ready().len()), left, "{free:?} {limits:?}");
         }
     }
@@ -393,8 +408,10 @@ mod tests {
     }
 
     #[test]
-    fn a_spare_that_would_only_just_fit_is_not_begun() {
-        for (free, is_tried) in [(400, false), (480, false), (500, true)] {
+    fn a_spare_is_not_begun_during_a_start_or_if_it_would_only_just_fit() {
+        for (free, is_busy, is_tried) in
+            [(400, false, false), (480, false, false), (500, false, true), (500, true, false)]
+        {
             let dir = tempfile::tempdir().unwrap();
             let spares = SpareTrees::of(dir.path(), "web", None);
             let start = spares.dir.join(format!("starts/{}", now_ms() - 60_000));
@@ -402,9 +419,24 @@ mod tests {
             for file in [start.join("files"), spares.dir.join("modified"), spares.dir.join("size")] {
                 fs::write(file, "[100, 10]").unwrap();
             }
-            keep(dir.path(), [free, 900], Limits { count: 5, unused: HOUR }, || ());
+            keep(dir.path(), [free, 900], Limits { count: 5, unused: HOUR }, || is_busy);
             // A try fails on this list, and is not repeated.
             assert_eq!(start.join("files").exists(), !is_tried, "{free}");
         }
+    }
+
+    #[test]
+    fn no_spare_can_be_claimed_once_its_removal_has_begun() {
+        let dir = tempfile::tempdir().unwrap();
+        let ready = SpareTrees::of(dir.path(), "web", None).dir.join("ready");
+        let spare = ready.join(new_name());
+        (0..2000).for_each(|number| fs::create_dir_all(spare.join(number.to_string())).unwrap());
+        let first = spare.read_dir().unwrap().next().unwrap().unwrap().path();
+        std::thread::scope(|scope| {
+            let removal =
+                scope.spawn(|| keep(dir.path(), [0, 0], Limits { count: 5, unused: HOUR }, || false));
+            while first.exists() && !removal.is_finished() {}
+            assert!(!claim_from(&ready, &SpareDir(dir.path().join("claimed"))));
+        });
     }
 }
