@@ -189,6 +189,8 @@ impl MarkKeeper {
     /// Records updates that a completed sync made durable.
     pub(crate) fn advance(&self, updates: impl IntoIterator<Item = MarkUpdate>) {
         let mut state = self.lock();
+        // Otherwise the thread finds the change after its pause, and waking it would cost a context switch for each sync.
+        let might_be_idle = state.durable == state.file.written;
         for update in updates {
             match update {
                 MarkUpdate::Vote(vote) => state.durable.vote = Some(vote),
@@ -196,7 +198,7 @@ impl MarkKeeper {
                 MarkUpdate::Purged(purged) => state.durable.purged = Some(purged),
             }
         }
-        if state.durable != state.file.written {
+        if might_be_idle && state.durable != state.file.written {
             self.shared.1.notify_one();
         }
     }
@@ -299,5 +301,21 @@ mod tests {
         keeper.advance([MarkUpdate::Last(Some(log_id(2, 7)))]);
         drop(thread);
         assert_eq!(MarkFile::open(&path).unwrap().unwrap().last_written(), &mark(2, 7));
+    }
+
+    #[test]
+    fn p19_the_mark_follows_the_log_whether_its_thread_is_idle_or_pausing() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = MarkFile::create(&dir.path().join("mark")).unwrap();
+        let (keeper, _thread) = MarkKeeper::start(file, Mark::default(), |e| panic!("{e}")).unwrap();
+        for (index, pause) in [(2, Duration::ZERO), (4, Duration::ZERO), (6, WRITE_INTERVAL * 3 / 2)] {
+            std::thread::sleep(pause);
+            (index - 1..=index).for_each(|index| keeper.advance([MarkUpdate::Last(Some(log_id(1, index)))]));
+            let is_written = (0..6000).any(|_| {
+                std::thread::sleep(Duration::from_millis(10));
+                keeper.lock().file.written.last == Some(log_id(1, index))
+            });
+            assert!(is_written, "{index}");
+        }
     }
 }
