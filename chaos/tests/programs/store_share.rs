@@ -22,7 +22,7 @@ fn use_store(
     verb: Verb,
 ) -> Result<StoreResponse, tonic::Status> {
     let key = StoreKey { scope: "project.web".into(), epoch: 0, file: file.into() };
-    let request = StoreRequest { key: Some(key), offset, total: 1_600_000, verb: Some(verb) };
+    let request = StoreRequest { key: Some(key), offset, total: 1_600_000, following: 0, verb: Some(verb) };
     api::runtime().block_on(async {
         let channel = api::connect(&farm.admin_context()).await.unwrap();
         let path = "/stratavore.v1.SessionService/UseStore";
@@ -145,4 +145,23 @@ fn the_part_of_a_pack_goes_when_the_rest_is_refused_or_never_comes() {
     if either(false, true) {
         eventually_true("the sweep", TIMEOUT, || count(&farm, "pack.") == 0);
     }
+}
+
+#[test]
+fn a_history_in_parts_is_refused_whole_and_only_by_its_real_size() {
+    let farm = SessionFarm::start(Plan::default().configured("sessions: {bytes_max: 24000000}\n"), 0);
+    farm.project("web");
+    let launch = |content: &str| {
+        farm.laptop(&format!(
+            "rm -rf .git; git init -q; git config core.compression 0; for n in $(seq 36); do {{ {content}; }} >f$n; done
+            git add .; git -c user.name=T -c user.email=t@example.invalid commit -qm all"
+        ));
+        farm.cli(&["launch", "web", "--from", ".", "--detach", "--", "true"])
+    };
+    launch("head -c 1000000 /dev/urandom").refused(6, &["sessions.bytes_max"]);
+    let packs = use_store(&farm, "pack.", 0, Verb::List(true)).unwrap().streams;
+    assert!(packs.iter().all(|pack| pack.length < 16_000_000), "a part was stored: {packs:?}");
+    // These are as large until they are packed.
+    farm.laptop("head -c 600000 /dev/urandom >../common");
+    launch("cat ../common; head -c 400000 /dev/urandom").ok();
 }

@@ -2,11 +2,12 @@
 //! passes through a *vault*, a directory that holds the Git objects of checkpoints.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use futures::StreamExt;
-use stratavore_checkpoint::{Checkpoint, CheckpointRequest, Progress, Vault};
+use stratavore_checkpoint::{Checkpoint, CheckpointRequest, Pack, Progress, Vault};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord};
@@ -133,23 +134,29 @@ pub(crate) async fn upload_first_checkpoint(
                 secrets: &[],
             },
             progress,
-            Some(Box::new(move |pack| drop(early.unbounded_send(pack)))),
+            Some(Box::new(move |pack, following| drop(early.unbounded_send((pack, following))))),
         )?;
         taken
             .iter()
             .flat_map(|taken| &taken.new_packs)
-            .for_each(|pack| drop(ready.unbounded_send(pack.clone())));
+            .for_each(|pack| drop(ready.unbounded_send((pack.clone(), 0))));
         Ok(taken)
     };
-    let mut seen = std::collections::HashSet::new();
-    let packs = packs.filter(|pack| std::future::ready(seen.insert(pack.clone())));
+    let mut seen = HashSet::new();
+    let packs = packs.filter(|(pack, _)| std::future::ready(seen.insert(pack.clone())));
     // Git must end before its directory is removed, also if the store refuses a pack.
     let (taken, sent) = tokio::join!(
         temp.run_blocking(&action, take_checkpoint),
         trees.send_packs(&store, &temp.vault, packs)
     );
     let new_checkpoint = taken?.ok_or_else(|| failed_to(&action)("no checkpoint was produced"))?;
-    sent?;
+    match sent {
+        // The history's size was only estimated.
+        Err(failure) if failure.reason() == "store_full" => {
+            trees.send_finished_packs(&store, &temp.vault, &new_checkpoint.new_packs).await?
+        }
+        other => other?,
+    }
     trees.describe(&store, &new_checkpoint).await?;
     if !trees.has(&store, &new_checkpoint.checkpoint.packs).await? {
         return Err(failed_to("send the files")("stored history that they build on was freed meanwhile")

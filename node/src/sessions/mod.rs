@@ -166,12 +166,20 @@ impl Sessions {
             .map(drop)?)
     }
 
-    /// Appends a piece of a stream that will have `total` bytes. A part of a pack would only waste space, so a pack that cannot fit is
-    /// refused at its first piece, unless an archive makes room. If a shared pack is refused later, its pieces are deleted.
-    async fn append(&self, key: &Key, offset: u64, data: Bytes, total: u64) -> Result<u64, Error> {
+    /// Appends a piece of a stream that will have `total` bytes. A part of a pack would only waste space, so a pack that cannot fit
+    /// with the `following` bytes of its history is refused at its first piece, unless an archive makes room.
+    /// If a shared pack is refused later, its pieces are deleted.
+    async fn append(
+        &self,
+        key: &Key,
+        offset: u64,
+        data: Bytes,
+        total: u64,
+        following: u64,
+    ) -> Result<u64, Error> {
         let is_pack = key.file.starts_with(names::PACK);
         if is_pack && offset == 0 && total > data.len() as u64 && self.config.archive.is_empty() {
-            self.store.check_room(key, total).await?;
+            self.store.check_room(key, total.saturating_add(following)).await?;
         }
         let appended = self.store.append(key, offset, data).await;
         if is_pack && offset > 0 && share::is_shared(key) && matches!(appended, Err(Error::Full(_))) {
@@ -264,7 +272,9 @@ impl Remote for Sessions {
         let (mut response, total) = (StoreResponse::default(), request.total);
         match request.verb {
             Some(Verb::Append(data)) => {
-                let append = |key: Key, data| async move { self.append(&key, offset, data, total).await };
+                let append = |key: Key, data| async move {
+                    self.append(&key, offset, data, total, request.following).await
+                };
                 response.length = with_live_key(store, key, |key| append(key, data.clone())).await?;
             }
             Some(Verb::Read(limit)) => {

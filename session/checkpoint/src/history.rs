@@ -14,7 +14,7 @@ use std::collections::{BTreeSet, HashSet};
 use crate::error::{Result, WithPath};
 use crate::git::{join_terminated, lossy_string};
 use crate::store::Store;
-use crate::{History, Pack, ReachableObjects, pack};
+use crate::{History, Pack, ReachableObjects, history_parts};
 
 /// The maximum number of existing shared packs that a new pack depends on.
 const DEPENDENCIES_MAX: usize = 15;
@@ -147,7 +147,7 @@ impl SharedPacks {
             self.reaches.extend(new_reaches);
             return Ok(None);
         }
-        self.written = pack::write_shared(store, &listing)?;
+        self.written = history_parts::write(store, &listing)?;
         let (last, parts) = self
             .written
             .split_last()

@@ -28,6 +28,7 @@ mod error;
 mod git;
 mod hash;
 mod history;
+mod history_parts;
 mod index;
 mod inputs;
 mod linked;
@@ -103,8 +104,8 @@ pub const FILE_BYTES_MAX: u64 = 50_000_000;
 /// A progress callback. It is called on the caller's thread.
 pub type Progress<'a> = &'a dyn Fn(ProgressReport);
 
-/// Is told of a shared pack as soon as its file is complete, on any thread.
-pub type OnPack = Box<dyn Fn(Pack) + Send + Sync>;
+/// Is told of a shared pack as soon as its file is complete, on any thread, with an estimate of the bytes that are still to come.
+pub type OnPack = Box<dyn Fn(Pack, u64) + Send + Sync>;
 
 /// The progress of a long job. `done` and `total` count files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]

@@ -12,7 +12,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs::File;
-use std::io::{self, BufRead};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -27,9 +27,6 @@ use crate::{Checkpoint, Pack, ReachableObjects};
 
 /// The limit on the number of session packs that are needed to restore one checkpoint.
 const SESSION_PACKS_MAX: usize = 32;
-const PART_BYTES_MIN: u64 = 16 << 20;
-/// Leaves room for later commits among the packs that a history can build on.
-const PARTS_MAX: u64 = 6;
 /// The most commits that [`find_anchors`] returns.
 const ANCHORS_MAX: usize = 16;
 
@@ -100,51 +97,6 @@ pub(crate) fn write(store: &Store, listing: &Path, shared: bool) -> Result<Pack>
     file.persist(&target).map_err(io::Error::from).with_path(&target)?;
     // `copy` distinguishes several stored copies of the same pack. It is set later.
     Ok(Pack { name, bytes, shared, copy: 0 })
-}
-
-/// Packs the history that is listed in the file `listing`. A large one becomes several packs, so that one can be stored while the next is
-/// written, and so that a host can verify them side by side.
-pub(crate) fn write_shared(store: &Store, listing: &Path) -> Result<Vec<Pack>> {
-    let sizes = store
-        .git("cat-file --buffer")
-        .args(["--batch-check=%(objectsize:disk) %(rest)"])
-        .stdin_from(listing)?;
-    let bytes: u64 = sizes.run_streaming(b"", |output| {
-        let size = |line: Vec<u8>| str::from_utf8(split_once(&line, b' ')?.0).ok()?.parse::<u64>().ok();
-        Ok(output.split(b'\n').map_while(io::Result::ok).filter_map(size).sum())
-    })?;
-    let parts = (bytes / PART_BYTES_MIN).min(PARTS_MAX);
-    if parts < 2 {
-        return Ok(vec![write(store, listing, true)?]);
-    }
-    let dir = tempfile::tempdir_in(&store.scratch).with_path(&store.scratch)?;
-    // The margin avoids a further, tiny pack.
-    let git = store
-        .git(&format!("pack-objects -q --delta-base-offset --max-pack-size={}", bytes / parts + bytes / 200));
-    let git = git.with_config("core.fsync", "none").args([dir.path().join("part")]).stdin_from(listing)?;
-    std::thread::scope(|scope| {
-        let packing = scope.spawn(|| git.run());
-        let mut packs = Vec::new();
-        loop {
-            let is_last = packing.is_finished();
-            // Git gives an index its name when the pack is complete.
-            let files = dir.path().read_dir().with_path(dir.path())?.flatten().map(|entry| entry.path());
-            for index in files.filter(|file| file.extension().is_some_and(|extension| extension == "idx")) {
-                let file = index.with_extension("pack");
-                let (name, bytes) = read_name_and_length(&file, store.format).with_path(&file)?;
-                let target = path_of(store.dir.parent().unwrap_or(&store.dir), &name);
-                std::fs::rename(&file, target).and_then(|()| std::fs::remove_file(index)).with_path(&file)?;
-                let pack = Pack { name, bytes, shared: true, copy: 0 };
-                store.on_pack.iter().for_each(|announce| announce(pack.clone()));
-                packs.push(pack);
-            }
-            if is_last {
-                packs.sort_by(|one, other| one.name.cmp(&other.name));
-                return join_thread(packing).map(|_| packs);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    })
 }
 
 /// Writes a session pack with the objects of `commits` and `states` that are neither in `base_checkpoint` nor in `shared_packs`.

@@ -50,7 +50,14 @@ pub async fn call_store<R: Remote>(
     offset: u64,
     verb: Verb,
 ) -> Result<StoreResponse, R::Error> {
-    Box::pin(remote.call(StoreRequest { key: Some(key.clone()), offset, total: 0, verb: Some(verb) })).await
+    Box::pin(remote.call(StoreRequest {
+        key: Some(key.clone()),
+        offset,
+        total: 0,
+        following: 0,
+        verb: Some(verb),
+    }))
+    .await
 }
 
 /// Lists the streams in the key's scope whose file names begin with `key.file`.
@@ -177,6 +184,7 @@ async fn send<R: Remote>(
             key: Some(key.clone()),
             offset,
             total: end,
+            following: 0,
             verb: Some(Verb::Append(data.into())),
         };
         let length = Box::pin(remote.call(request)).await?.length;

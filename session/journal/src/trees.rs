@@ -32,7 +32,7 @@ impl Trees<'_> {
         vault: &Vault,
         checkpoint: &NewCheckpoint,
     ) -> Result<(), R::Error> {
-        let sent = self.send_packs(remote, vault, stream::iter(checkpoint.new_packs.clone())).await;
+        let sent = self.send_finished_packs(remote, vault, &checkpoint.new_packs).await;
         for pack in &checkpoint.new_packs {
             tokio::fs::remove_file(vault.pack_path(pack)).await.ok();
         }
@@ -40,17 +40,36 @@ impl Trees<'_> {
         self.describe(remote, checkpoint).await
     }
 
-    /// Stores packs as they come, several at once, since each piece waits for the nodes' disks.
+    /// Stores packs. The parts of a history are refused at once unless all of them fit.
+    pub async fn send_finished_packs<R: Remote>(
+        self,
+        remote: &R,
+        vault: &Vault,
+        packs: &[Pack],
+    ) -> Result<(), R::Error> {
+        let mut later = Vec::from_iter(packs.iter().filter(|pack| pack.shared).skip(1).cloned());
+        if !later.is_empty() {
+            later = self.missing(remote, &later).await?;
+        }
+        let mut parts = Vec::new();
+        for pack in packs {
+            later.retain(|other| other != pack);
+            parts.push((pack.clone(), later.iter().map(|other| other.bytes).sum()));
+        }
+        self.send_packs(remote, vault, stream::iter(parts)).await
+    }
+
+    /// Stores packs as they come, several at once, since each piece waits for the nodes' disks. Each comes with the bytes that follow it.
     pub async fn send_packs<R: Remote>(
         self,
         remote: &R,
         vault: &Vault,
-        packs: impl Stream<Item = Pack>,
+        packs: impl Stream<Item = (Pack, u64)>,
     ) -> Result<(), R::Error> {
         let transfer = &Transfer::new(remote);
         let turns = &tokio::sync::Semaphore::new(UPLOADS_AT_ONCE);
-        let upload = |pack: Pack| async move {
-            let part = transfer.part(pack.bytes);
+        let upload = |(pack, following): (Pack, u64)| async move {
+            let part = transfer.part(pack.bytes, following);
             let _turn = turns.acquire().await;
             remote::upload(
                 &part,
@@ -90,17 +109,20 @@ impl Trees<'_> {
         let transfer = &Transfer::new(remote);
         let mut downloads = Vec::new();
         for pack in packs {
-            downloads.push(stream_pack(transfer.part(pack.bytes), self.project, pack, receive.clone()));
+            downloads.push(stream_pack(transfer.part(pack.bytes, 0), self.project, pack, receive.clone()));
         }
         stream::iter(downloads).buffer_unordered(at_once).try_collect().await
     }
 
     /// Downloads packs into the vault.
     pub async fn fetch<R: Remote>(self, remote: &R, vault: &Vault, packs: &[Pack]) -> Result<(), R::Error> {
+        let transfer = Transfer::new(remote);
+        let mut following = packs.iter().fold(0, |sum, pack| pack.bytes.saturating_add(sum));
         for pack in packs {
+            following = following.saturating_sub(pack.bytes);
             let (key, path) = (names::pack(self.scope, self.project, pack), vault.pack_path(pack));
             let part = path.with_extension("part");
-            remote::download(remote, &key, &part, pack.bytes).await?;
+            remote::download(&transfer.part(pack.bytes, following), &key, &part, pack.bytes).await?;
             tokio::fs::rename(&part, &path)
                 .await
                 .map_err(|error| RemoteError(format!("{}: {error}", path.display())))?;
@@ -110,13 +132,18 @@ impl Trees<'_> {
 
     /// Whether the store has each of the packs completely.
     pub async fn has<R: Remote>(self, remote: &R, packs: &[Pack]) -> Result<bool, R::Error> {
+        Ok(self.missing(remote, packs).await?.is_empty())
+    }
+
+    async fn missing<R: Remote>(self, remote: &R, packs: &[Pack]) -> Result<Vec<Pack>, R::Error> {
         let mut stored = remote::list(remote, &names::object(self.scope, names::PACK)).await?;
         stored.extend(remote::list(remote, &names::project_object(self.project, names::PACK)).await?);
-        Ok(packs.iter().all(|pack| {
+        let is_stored = |pack: &Pack| {
             stored
                 .iter()
                 .any(|stream| stream.file == names::pack("", "", pack).file && stream.length >= pack.bytes)
-        }))
+        };
+        Ok(packs.iter().filter(|pack| !is_stored(pack)).cloned().collect())
     }
 }
 
