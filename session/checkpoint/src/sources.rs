@@ -157,9 +157,16 @@ impl Sources {
                 .is_ok_and(|found| found.is_file() && modified(&found) == source.modified)
                 && crate::file_hash(&result).ok() == crate::file_hash(&own).ok()
         };
+        // Cargo runs a build script again if the newest time in its package is another, even an earlier one.
+        let packages =
+            Vec::from_iter(self.all.iter().filter_map(|source| source.path.strip_suffix(b"build.rs")));
+        let is_wrong = |source: &Source, then: Duration| {
+            source.modified > then
+                || (source.modified < then && packages.iter().any(|dir| source.path.starts_with(dir)))
+        };
         let changes = Vec::from_iter(self.all.iter().filter_map(|source| {
             match source.key().and_then(|key| recorded.get(&key)) {
-                Some(then) => (source.modified > *then).then_some((source, *then)),
+                Some(then) => is_wrong(source, *then).then_some((source, *then)),
                 None => (!is_result(source)).then_some((source, now)),
             }
         }));

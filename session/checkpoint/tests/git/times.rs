@@ -106,6 +106,34 @@ fn make_builds_again_exactly_what_differs_from_the_tree_that_was_built() {
 }
 
 #[test]
+fn cargo_builds_again_only_the_crates_that_differ() {
+    let tools = std::path::Path::new(env!("CARGO")).with_file_name("");
+    let build = format!("PATH={}:$PATH cargo check --offline", tools.display());
+    let mut world = World::new(&format!(
+        r#"git init -q; echo target >.gitignore; printf '[workspace]\nmembers = ["one", "two"]' >Cargo.toml
+        for name in one two; do mkdir -p $name/src; touch $name/src/lib.rs; printf '[package]\nname = "%s"' $name >$name/Cargo.toml; done
+        echo 'fn main() {{}}' >two/build.rs; {build}; mkdir ../built; mv target ../built; save first"#
+    ));
+    let times = Sources::read(&world.at("a"), &[]).unwrap().times();
+    for (change, rebuilt) in
+        [("true", ""), ("echo >one/src/lib.rs", "one"), ("git checkout -q .; echo >two/data", "two")]
+    {
+        world.sh("a", change);
+        world.new_session();
+        world.take("a");
+        // A sandbox's tree is always at the same place.
+        world.sh("", "rm -r a");
+        world.restore("a");
+        world.sh("a", "find * -exec touch -d yesterday {} +");
+        Sources::read(&world.at("a"), &[]).unwrap().align_times(&times, &world.at("built")).unwrap();
+        let script = format!(
+            "cp -a ../built/target .; {build} >../log 2>&1; awk '/Compiling|Checking/ {{ print $2 }}' ../log"
+        );
+        assert_eq!(world.sh("a", &script), rebuilt, "{change}");
+    }
+}
+
+#[test]
 fn earlier_searches_for_a_secret_change_no_answer() {
     let world = World::new(&format!("{FILES}; save first"));
     let mut searches = Searches::default();
