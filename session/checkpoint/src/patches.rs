@@ -41,16 +41,21 @@ impl Vault {
 }
 
 impl Patches {
-    fn git(&self, options: &str) -> Git {
+    /// Compares one file, or all.
+    fn git(&self, options: &str, file: Option<&FileSummary>) -> Git {
+        let paths = file.into_iter().flat_map(|file| file.renamed_from.iter().chain([&file.path]));
+        let pathspecs = paths.map(|path| bytes_to_path(&[b":(literal)", &path[..]].concat()).to_owned());
         self.store
             .git("diff-tree -r -M --no-ext-diff --no-textconv")
             .args(options.split(' '))
             .args(&self.trees)
+            .args(only_work())
+            .args(pathspecs)
     }
 
     /// The whole patch or, with `stat_only`, its `--stat` summary.
     pub fn whole(&self, stat_only: bool) -> Result<Vec<u8>> {
-        self.git(if stat_only { "--stat" } else { "--patch" }).args(only_work()).run()
+        self.git(if stat_only { "--stat" } else { "--patch" }, None).run()
     }
 
     /// The files that differ, without looking for renames.
@@ -60,8 +65,19 @@ impl Patches {
 
     /// In the order of the patch.
     pub fn summaries(&self) -> Result<Vec<FileSummary>> {
-        parse(&self.git("-z --raw --numstat").args(only_work()).run()?)
-            .ok_or_else(|| damaged_error("git cannot list its changes"))
+        self.list("-z --raw --numstat", None)
+    }
+
+    /// That of one file, without counting the lines of the others.
+    pub fn summary(&self, path: &str) -> Result<Option<FileSummary>> {
+        let find =
+            |all: Vec<FileSummary>| all.into_iter().find(|file| String::from_utf8_lossy(&file.path) == path);
+        let Some(file) = find(self.list("-z --raw", None)?) else { return Ok(None) };
+        self.list("-z --raw --numstat", Some(&file)).map(find)
+    }
+
+    fn list(&self, options: &str, file: Option<&FileSummary>) -> Result<Vec<FileSummary>> {
+        parse(&self.git(options, file).run()?).ok_or_else(|| damaged_error("git cannot list its changes"))
     }
 
     /// The beginning of the patch of one file or of all, and whether there is more.
@@ -71,10 +87,8 @@ impl Patches {
         context_lines: u32,
         bytes_max: usize,
     ) -> Result<(Vec<u8>, bool)> {
-        let paths = file.into_iter().flat_map(|file| file.renamed_from.iter().chain([&file.path]));
-        let pathspecs = paths.map(|path| bytes_to_path(&[b":(literal)", &path[..]].concat()).to_owned());
         let mut patch = Vec::new();
-        let git = self.git(&format!("--patch -U{context_lines}")).args(only_work()).args(pathspecs);
+        let git = self.git(&format!("--patch -U{context_lines}"), file);
         let ran = git.run_streaming(b"", |output| {
             output.take(bytes_max as u64 + 1).read_to_end(&mut patch).with_path(&self.store.dir)
         });
@@ -88,7 +102,7 @@ impl Patches {
     }
 }
 
-/// Git prints the raw records of all files, and then their counts in the same order.
+/// Git prints the raw records of all files, and then any counts in the same order.
 fn parse(output: &[u8]) -> Option<Vec<FileSummary>> {
     let mut records = split_at_nul(output).peekable();
     let mut files = Vec::new();
@@ -112,7 +126,7 @@ fn parse(output: &[u8]) -> Option<Vec<FileSummary>> {
         });
     }
     for file in &mut files {
-        let record = lossy_string(records.next()?);
+        let Some(record) = records.next().map(lossy_string) else { break };
         let mut counts = record.split('\t').map(|count| count.parse().ok());
         file.lines = counts.next()?.zip(counts.next()?).map(Into::into);
         if file.renamed_from.is_some() {

@@ -154,9 +154,7 @@ fn describe(
     let context_lines = request.context_lines.unwrap_or(CONTEXT_LINES_DEFAULT).min(CONTEXT_LINES_MAX);
     let mut patch = Vec::new();
     if let Some(path) = &request.path {
-        if let Some(file) =
-            patches.summaries()?.iter().find(|file| String::from_utf8_lossy(&file.path) == *path)
-        {
+        if let Some(file) = &patches.summary(path)? {
             (patch, response.truncated) = patches.beginning(Some(file), context_lines, PATCH_BYTES_MAX)?;
             response.files.push(file_to_proto(file));
             response.files_changed = 1;
