@@ -25,6 +25,8 @@ use crate::{filter, view};
 pub(crate) struct TempVault {
     dir: TempDir,
     pub(crate) vault: Vault,
+    /// The shared packs of all checkpoints so far, for the case that a borrowed clone cannot replace them after all.
+    shared_packs: tokio::sync::Mutex<HashSet<Pack>>,
 }
 
 impl TempVault {
@@ -33,6 +35,7 @@ impl TempVault {
         Ok(Self {
             vault: Vault::open(dir.path()).map_err(failed_to("keep checkpoints on this machine"))?,
             dir,
+            shared_packs: Default::default(),
         })
     }
 
@@ -40,9 +43,21 @@ impl TempVault {
     pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
         // `Trees` locates the session's checkpoints in the store, and transfers them.
         let trees = Trees { scope: &session.id, project: &session.project };
-        trees
-            .fetch(&Store::new(app, "fetch the files"), &self.vault, &self.vault.missing_packs(checkpoint))
-            .await
+        let store = Store::new(app, "fetch the files");
+        trees.fetch(&store, &self.vault, &self.vault.missing_packs(checkpoint)).await?;
+        let mut shared_packs = self.shared_packs.lock().await;
+        shared_packs.extend(checkpoint.packs.iter().filter(|pack| pack.shared).cloned());
+        let checkpoint = checkpoint.clone();
+        if self.run_blocking("fetch the files", move |vault, _| vault.confirm_borrowed(&checkpoint)).await? {
+            return Ok(());
+        }
+        let more = Vec::from_iter(shared_packs.drain().filter(|pack| !self.vault.pack_path(pack).exists()));
+        if !more.is_empty() {
+            view::print_message(
+                "this shallow or partial clone lacks what the session builds on, so its history is fetched",
+            );
+        }
+        trees.fetch(&store, &self.vault, &more).await
     }
 
     /// Fetches two checkpoints to compare. After a restore, only the packs of the later one may have the earlier.

@@ -50,6 +50,7 @@ mod settings;
 mod shared;
 mod sources;
 mod spare;
+mod sparse;
 mod stat_cache;
 mod state;
 mod store;

@@ -6,7 +6,7 @@ use crate::Checkpoint;
 use crate::error::{Result, WithPath, damaged_error};
 use crate::git::{Git, bytes_to_path, lossy_string, split_at_nul};
 use crate::store::Store;
-use crate::vault::{Vault, only_work};
+use crate::vault::{Skipped, Vault, only_work};
 
 /// What has happened to one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl std::fmt::Debug for Patches {
 impl Vault {
     pub fn patches(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Patches> {
         let _lock = self.lock()?;
-        self.load_pair(from, to).map(|(store, trees)| Patches { store, trees })
+        self.load_pair(from, to, Skipped::Kept).map(|(store, trees)| Patches { store, trees })
     }
 }
 

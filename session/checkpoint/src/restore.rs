@@ -19,6 +19,7 @@ use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, lossy_string};
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
 use crate::repository::Repository;
+use crate::sparse::Side;
 use crate::state::RepositoryState;
 use crate::store::{Entry, Store};
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed, create_directory_atomically};
@@ -118,8 +119,11 @@ impl Vault {
         let tree = &tree.canonicalize().with_path(tree)?;
         let current_manifest = self.load(current, Need::Files)?.1;
         let (store, mut target_manifest) = self.load(target, Need::Files)?;
-        let (current_files, target_files) =
-            (store.list_folder(&current.commit, "tree")?, store.list_folder(&target.commit, "tree")?);
+        let current_files = store.list_folder(&current.commit, "tree")?;
+        // The sparse checkout stays as it is, so what it has gained since must not be deleted.
+        let target_tree = Side { tree: &target.tree, repositories: &target_manifest.repositories }
+            .widened_to(Side { tree: &current.tree, repositories: &current_manifest.repositories }, &store)?;
+        let target_files = Vec::from_iter(store.files(&target_tree)?.into_values());
         let (current_dirs, target_dirs) = (
             list_directories(&current_files, &current_manifest.tree),
             list_directories(&target_files, &target_manifest.tree),

@@ -20,6 +20,7 @@ use crate::manifest::{ByteString, DIRECTORY, FILE, Manifest, TreeMetadata, VERSI
 use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
 use crate::secrets::Secrets;
+use crate::sparse::Side;
 use crate::state::RepositoryState;
 use crate::store::{Entry, Format, Store, list_tree_files};
 use crate::survey::{LeftOutReason, Listing, Survey};
@@ -251,6 +252,16 @@ fn count_changed_files(
             request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
         Vec::new()
     });
+    if changes.iter().any(|change| change.kind != "modified")
+        && is_object_id(&checkpoint.line.floor)
+        && let Ok(first) = store.read_manifest(&checkpoint.line.floor)
+        && let old = (Side { tree: &origin, repositories: &first.repositories })
+        && let new = (Side { tree: &checkpoint.tree, repositories: states })
+        && let [Ok(from), Ok(to)] = [old.widened_to(new, store), new.widened_to(old, store)]
+        && (from != old.tree || to != new.tree)
+    {
+        changes = changed_files(store, &from, &to).unwrap_or(changes);
+    }
     if checkpoint.line.location.is_some() {
         let work = checkpoint.worktree().unwrap_or_default().as_bytes();
         changes.retain(|change| linked::worktree_of(states, change.path.as_bytes()) == work);

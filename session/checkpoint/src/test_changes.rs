@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::changed_texts::read_texts;
 use crate::error::Result;
-use crate::vault::changed_files;
+use crate::vault::{Skipped, changed_files};
 use crate::{CheckSettings, Checkpoint, Vault, test_settings};
 
 /// So many files always fit into one call of [`read_texts`].
@@ -103,7 +103,7 @@ impl Vault {
         by_products: &[String],
     ) -> Result<TestChanges> {
         let _lock = self.lock()?;
-        let (store, [from, to]) = self.load_pair(from, to)?;
+        let (store, [from, to]) = self.load_pair(from, to, Skipped::Deleted)?;
         let mut changes = changed_files(&store, &from, &to)?;
         let made = changes.extract_if(.., |change| {
             change.kind == "added" && by_products.iter().any(|path| Path::new(&change.path).starts_with(path))

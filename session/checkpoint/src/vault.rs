@@ -14,9 +14,12 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{Error, Result, WithPath, damaged_error};
 use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, split_at_nul};
+use crate::history::without_tips;
 use crate::index::TrackedPaths;
 use crate::manifest::Manifest;
 use crate::repository::Repository;
+use crate::sparse::Side;
+use crate::state::RepositoryState;
 use crate::store::{Format, Store};
 use crate::survey::{LeftOutReason, Listing, Survey};
 use crate::{Change, Checkpoint, Pack, PackDir, ReachableObjects, pack};
@@ -24,6 +27,8 @@ use crate::{Change, Checkpoint, Pack, PackDir, ReachableObjects, pack};
 /// The name of a marker file in a store. While it exists, the store is allowed to use borrowed objects instead of the shared
 /// packs.
 const BORROWING_MARKER: &str = "borrowing";
+/// Its content if the repository is shallow or partial, and so can have a commit without what that refers to.
+const INCOMPLETE: &[u8] = b"incomplete";
 
 /// The checkpoint objects of one session. A file lock serialises all calls, also those of other processes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +45,15 @@ pub(crate) enum Need {
     Heads,
     /// The files, and the history of all refs.
     Everything,
+}
+
+/// How a comparison treats the files that the later checkpoint has removed from its sparse checkout.
+#[derive(Clone, Copy)]
+pub(crate) enum Skipped {
+    /// As `pull` does.
+    Kept,
+    /// As a check sees them.
+    Deleted,
 }
 
 pub(crate) struct Lock(File);
@@ -84,10 +98,8 @@ impl Vault {
     pub fn borrow_from(&self, repository: &Path) -> Result<()> {
         let _lock = self.lock()?;
         let repository = find_user_repository(repository)?;
-        // A partial clone can have a commit without its files, so it cannot replace the shared packs.
-        if repository.is_partial_clone() {
-            return Ok(());
-        }
+        let is_incomplete =
+            repository.is_partial_clone() || repository.objects_dir().with_file_name("shallow").exists();
         let store = Store::open(&self.dir, repository.format)?;
         store.add_alternate(&repository.objects_dir())?;
         if repository.top.join(".gitmodules").exists() {
@@ -96,7 +108,31 @@ impl Vault {
             Survey::scan(&repository.top.clone(), Some(repository), TrackedPaths::new(), &[], &store, false)
                 .ok();
         }
-        store.write(BORROWING_MARKER, b"")
+        store.write(BORROWING_MARKER, if is_incomplete { INCOMPLETE } else { b"" })
+    }
+
+    /// Call this once the [missing packs](Self::missing_packs) are fetched. Returns false if a borrowed shallow or partial clone does
+    /// not replace the shared packs. The vault then borrows no more, and needs those of all its checkpoints.
+    pub fn confirm_borrowed(&self, checkpoint: &Checkpoint) -> Result<bool> {
+        let _lock = self.lock()?;
+        let store = self.open_store_for(checkpoint)?;
+        let anchors = checkpoint.line.anchors.as_deref().unwrap_or_default();
+        let has_new_objects = |state: &RepositoryState| {
+            let tips = state.head.iter().cloned().collect();
+            without_tips(&ReachableObjects { tips, partial: false, ..state.reach.clone() }, anchors)
+                .is_none_or(|new| store.walk(store.git("rev-list --objects --quiet"), &new, anchors).is_ok())
+        };
+        let is_enough = || {
+            !packs_to_import(&store, checkpoint).iter().any(|pack| pack.shared)
+                && self
+                    .load(checkpoint, Need::Heads)
+                    .is_ok_and(|(_, manifest)| manifest.repositories.iter().all(has_new_objects))
+        };
+        if !borrows_incomplete(&store) || is_enough() {
+            return Ok(true);
+        }
+        // Its commits would pass for whole ones.
+        fs::remove_dir_all(&store.dir).with_path(&store.dir).map(|()| false)
     }
 
     /// Reads the checkpoint's shared packs in `packs` from now on, instead of importing them.
@@ -221,12 +257,23 @@ impl Vault {
     }
 
     /// Loads two checkpoints, and returns the trees to compare.
-    pub(crate) fn load_pair(&self, from: &Checkpoint, to: &Checkpoint) -> Result<(Store, [String; 2])> {
+    pub(crate) fn load_pair(
+        &self,
+        from: &Checkpoint,
+        to: &Checkpoint,
+        skipped: Skipped,
+    ) -> Result<(Store, [String; 2])> {
         // After a restore, only the packs of the later checkpoint may have the earlier.
         let (store, later) = self.load(to, Need::Files)?;
         let (_, earlier) = self.load(from, Need::Files)?;
-        let trees = [(from, &later), (to, &earlier)]
-            .map(|(one, other)| crate::linked::with_fresh_worktrees(&store, &one.tree, &other.repositories));
+        let old = Side { tree: &from.tree, repositories: &earlier.repositories };
+        let new = Side { tree: &to.tree, repositories: &later.repositories };
+        let new_tree = match skipped {
+            Skipped::Kept => new.widened_to(old, &store)?,
+            Skipped::Deleted => to.tree.clone(),
+        };
+        let trees = [(old.widened_to(new, &store)?, new), (new_tree, old)]
+            .map(|(tree, other)| crate::linked::with_fresh_worktrees(&store, &tree, other.repositories));
         // The files of the worktree with the work get the paths that they are pulled under, unless that would hide other changes.
         if let Some(worktree) = to.worktree()
             && changed_files(&store, &trees[0], &trees[1])?
@@ -279,10 +326,19 @@ pub(crate) fn packs_to_import(store: &Store, checkpoint: &Checkpoint) -> Vec<Pac
     // A checkpoint lists a few *anchor* commits. If a borrowed repository has them all, the work tree and `HEAD` can be restored
     // without the shared packs.
     let anchors = checkpoint.line.anchors.clone().filter(|_| store.dir.join(BORROWING_MARKER).exists());
-    let has_anchors = anchors
-        .is_some_and(|tips| store.has_commits(&ReachableObjects { tips, ..ReachableObjects::default() }));
+    let has_anchors = anchors.is_some_and(|tips| {
+        if borrows_incomplete(store) {
+            store.existing_ids(&tips, None).is_ok_and(|found| found.len() == tips.len())
+        } else {
+            store.has_commits(&ReachableObjects { tips, ..ReachableObjects::default() })
+        }
+    });
     let is_here = |pack: &Pack| (pack.shared && has_anchors) || has_pack(store, pack);
     checkpoint.packs.iter().filter(|pack| !is_here(pack)).cloned().collect()
+}
+
+fn borrows_incomplete(store: &Store) -> bool {
+    fs::read(store.dir.join(BORROWING_MARKER)).is_ok_and(|content| content == INCOMPLETE)
 }
 
 fn has_pack(store: &Store, pack: &Pack) -> bool {

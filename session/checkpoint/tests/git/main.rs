@@ -4,6 +4,7 @@
 
 mod bad_input;
 mod inputs;
+mod large_clones;
 mod merge;
 mod mirror;
 mod overlaps;

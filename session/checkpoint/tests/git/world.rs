@@ -119,7 +119,7 @@ impl World {
         for pack in vault.missing_packs(self.last()) {
             fs::copy(self.at("store").join(&pack.name), vault.pack_path(&pack)).unwrap();
         }
-        vault
+        if vault.confirm_borrowed(self.last()).unwrap() { vault } else { self.fetch(vault) }
     }
 
     /// Resumes the session in `tree`, using only the store.
