@@ -149,6 +149,7 @@ fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline()
     eventually_true("the tool to run", TIMEOUT, || {
         farm.disk(0).join("home/ready").exists() && !farm.said(&name, "transcript", "tool").is_empty()
     });
+    farm.await_deadlines();
     farm.cut_host(0);
     std::fs::write(farm.disk(0).join("home/cut"), "").unwrap();
     farm.await_session(&name, "lost", |session| session["state"] == "lost");
