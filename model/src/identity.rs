@@ -16,6 +16,7 @@ use serde::Serialize;
 use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
 use crate::identity::bearer::Bearer;
 use crate::identity::role::Roles;
+use crate::state::State;
 use crate::time::Millis;
 
 /// Identifies a public key: the SHA-256 of its SubjectPublicKeyInfo (SPKI).
@@ -108,13 +109,27 @@ pub struct UserRecord {
     pub name: UserName,
     pub created_at: Millis,
     pub removed: bool,
-    /// `None` means that the user is an admin. The method [`Self::roles`] handles that case, so call it instead of reading this
-    /// field.
+    /// `None` is how cluster versions before 8 have stored an admin. Call [`Self::roles`] instead of reading this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
     /// How many times rights were taken away from this user. Nodes close the user's connections each time.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub demotions: u32,
+}
+
+impl UserRecord {
+    #[must_use]
+    pub const fn new(name: UserName, created_at: Millis, roles: Arc<Roles>) -> Self {
+        Self { name, created_at, removed: false, roles: Some(roles), demotions: 0 }
+    }
+
+    /// The cluster's founder, or somebody whose join token names no roles.
+    pub(crate) fn admin(state: &State, name: UserName, created_at: Millis) -> Self {
+        let mut user = Self::new(name, created_at, Arc::new(role::ADMIN.clone()));
+        // Nodes of earlier releases must store the same row.
+        user.roles.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
+        user
+    }
 }
 
 #[cfg(test)]

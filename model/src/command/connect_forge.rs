@@ -134,8 +134,8 @@ impl ConnectForge {
         roles.projects.insert(self.project.clone(), UserRole::Developer);
         let (created_at, demotions) =
             former.map_or_else(|| (tx.now(), 0), |user| (user.created_at, user.demotions));
-        let roles = Some(Arc::new(Roles { global: None, ..roles }));
-        tx.put(Row::User(UserRecord { name: name.clone(), created_at, removed: false, roles, demotions }));
+        let roles = Arc::new(Roles { global: None, ..roles });
+        tx.put(Row::User(UserRecord { demotions, ..UserRecord::new(name.clone(), created_at, roles) }));
         Ok(name)
     }
 }

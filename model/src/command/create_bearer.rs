@@ -116,8 +116,7 @@ impl CreateBearer {
         for project in roles.projects.keys() {
             require_project(tx.state(), project)?;
         }
-        let (created_at, roles) = (tx.now(), Some(roles.clone()));
-        tx.put(Row::User(UserRecord { name: name.clone(), created_at, removed: false, roles, demotions: 0 }));
+        tx.put(Row::User(UserRecord::new(name.clone(), tx.now(), roles.clone())));
         tx.emit_event(EventKind::TokenCreated, &format!("token {id} for the API"));
         Ok(Actor::User(name))
     }

@@ -98,15 +98,7 @@ impl CommandHandler for InitCluster {
             joined_at: now,
             removed: false,
         }));
-        tx.put(Row::User(UserRecord {
-            name: self.admin.clone(),
-            created_at: now,
-            removed: false,
-            // A user without stored roles is an admin.
-            roles: None,
-            // How often rights were taken away from this user.
-            demotions: 0,
-        }));
+        tx.put(Row::User(UserRecord::admin(tx.state(), self.admin.clone(), now)));
         register_public_key(tx, self.node_spki, Actor::Node(self.node), None)?;
         register_public_key(tx, self.admin_spki, Actor::User(self.admin.clone()), None)?;
         tx.emit_event(EventKind::ClusterInitialized, &format!("cluster {}", self.cluster));

@@ -272,14 +272,9 @@ impl RedeemToken {
         if tx.state().user(&name).is_some() {
             return Err(name_taken_error("user", name.as_str()));
         }
-        let created_at = tx.now();
-        tx.put(Row::User(UserRecord {
-            name: name.clone(),
-            created_at,
-            removed: false,
-            roles: token.roles.clone(),
-            // How many times rights have been taken away from the user.
-            demotions: 0,
+        tx.put(Row::User(match token.roles.clone() {
+            Some(roles) => UserRecord::new(name.clone(), tx.now(), roles),
+            None => UserRecord::admin(tx.state(), name.clone(), tx.now()),
         }));
         tx.emit_event(EventKind::UserJoined, &format!("user {name}"));
         Ok((Actor::User(name.clone()), name.to_string()))

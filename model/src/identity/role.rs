@@ -46,9 +46,7 @@ pub struct Roles {
 
 static NO_ROLES: Roles = Roles { global: None, projects: BTreeMap::new() };
 static VIEWER: Roles = Roles::cluster_wide(UserRole::Viewer);
-/// The admin role for the whole cluster. It is also the default for a stored user or join token whose `roles` field is unset. The
-/// field is unset for the user who created the cluster, and for all users and join tokens that Stratavore's first release
-/// created.
+/// The admin role for the whole cluster. It is also the default for a stored user or join token whose `roles` field is unset.
 pub static ADMIN: Roles = Roles::cluster_wide(UserRole::Admin);
 
 impl Roles {
