@@ -5,6 +5,7 @@ pub mod account;
 pub mod bearer;
 pub mod role;
 pub mod secret;
+pub mod sign_on;
 pub mod token; // API tokens and browser sign-ins.
 
 use std::fmt;
@@ -115,12 +116,26 @@ pub struct UserRecord {
     /// How many times rights were taken away from this user. Nodes close the user's connections each time.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub demotions: u32,
+    /// Set for a person who comes in by single sign-on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sign_on: Option<Arc<sign_on::SignOn>>,
+    /// Why the user is *suspended*: they have no role, and no key of theirs is accepted. Unlike a removal, this can end.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub suspension: Option<String>,
 }
 
 impl UserRecord {
     #[must_use]
     pub const fn new(name: UserName, created_at: Millis, roles: Arc<Roles>) -> Self {
-        Self { name, created_at, removed: false, roles: Some(roles), demotions: 0 }
+        Self {
+            name,
+            created_at,
+            removed: false,
+            roles: Some(roles),
+            demotions: 0,
+            sign_on: None,
+            suspension: None,
+        }
     }
 
     /// The cluster's founder, or somebody whose join token names no roles.

@@ -23,6 +23,7 @@ mod create_bearer;
 mod create_project;
 mod create_schedule;
 mod create_token;
+mod decide_login;
 mod declare_host_dead;
 mod declare_runner_dead;
 mod delete_session;
@@ -51,7 +52,9 @@ mod pause_runner;
 mod preempt;
 mod publish_session;
 mod raise_incarnation;
+mod record_account_check;
 mod record_action;
+mod record_command_line;
 mod record_delivery;
 mod record_export_progress;
 mod record_forgotten_host;
@@ -96,6 +99,7 @@ mod set_resources;
 mod set_roles;
 mod set_secret;
 mod settle_question;
+mod sign_in;
 mod stop_overdue;
 mod stop_waiting_for_host;
 mod taint_host;
@@ -397,6 +401,10 @@ commands! {
     publish_session::PublishSession,
     advance_pull::AdvancePull in Box,
     record_overlaps::RecordOverlaps,
+    sign_in::SignIn in Box,
+    record_account_check::RecordAccountCheck in Box,
+    decide_login::DecideLogin,
+    record_command_line::RecordCommandLine,
 }
 
 pub use advance_order::OrderStep;
@@ -407,6 +415,7 @@ pub use host_connect::LISTED_MAX;
 pub use kill::Selector;
 pub use launch::LAUNCH_COUNT_MAX;
 pub use pause_runner::PAUSE_FEATURE;
+pub use record_account_check::AccountCheck;
 pub use record_node_event::NodeNote;
 pub use record_session_summaries::SessionNote;
 pub use redeem_token::Joiner;
@@ -414,6 +423,7 @@ pub use report::{OBSERVATIONS_MAX, Observation};
 pub use reserve_node::RESERVED_MAX;
 pub(crate) use reserve_node::is_reserved;
 pub use revoke_keys::REVOKE_KEYS_MAX;
+pub(crate) use set_roles::{revoke_unused_join_tokens, store_roles};
 pub use trim::{EventRetention, SETTLED_RUNNERS_MAX};
 
 /// The newest cluster version that this program supports (rule P22).

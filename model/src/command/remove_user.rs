@@ -44,6 +44,8 @@ impl CommandHandler for RemoveUser {
         // Take away all roles. `store_roles` fails if the user is the last admin. If the user is one of several admins,
         // `store_roles` also revokes the join tokens and API tokens that the user created.
         store_roles(tx, user.clone(), Roles::default())?;
+        // Their account at the identity provider stays known, so that it is refused.
+        let user = user.with_sign_on(|sign_on| sign_on.secret_token = None);
         tx.put(Row::User(UserRecord { removed: true, ..user }));
         let channels = tx.state().channels().filter(|channel| channel.owner == self.user);
         let channels: Vec<_> = channels.map(|channel| RowKey::Channel(channel.id.clone())).collect();

@@ -41,6 +41,13 @@ impl CommandHandler for RevokeBearer {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let id = short_id(&self.key);
+        if let Some(key) =
+            tx.state().key(&self.key).filter(|key| key.command_line(tx.state()).is_some()).cloned()
+        {
+            tx.emit_event(EventKind::DeviceRemoved, &format!("device {id} of {}", key.identity));
+            tx.put(Row::Key(KeyRecord { removed: true, ..key }));
+            return Ok(Success::with_token_or_device_id(id));
+        }
         let found =
             tx.state().key(&self.key).and_then(|record| Some((record.clone(), record.bearer.clone()?)));
         let Some((record, bearer)) = found else {

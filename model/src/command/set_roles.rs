@@ -49,8 +49,10 @@ impl CommandHandler for SetRoles {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let user = require_user(tx.state(), &self.user)?.clone();
-        let mut roles = if self.keeps_others { user.roles().clone() } else { Roles::default() };
+        let user = require_user(tx.state(), &self.user)?;
+        let current =
+            user.sign_on.as_ref().map_or_else(|| user.stored_roles(), |sign_on| &sign_on.added_roles);
+        let mut roles = if self.keeps_others { current.clone() } else { Roles::default() };
         if self.projects.is_empty() {
             roles.global = self.role;
         }
@@ -59,6 +61,10 @@ impl CommandHandler for SetRoles {
             roles.projects.remove(project);
             roles.projects.extend(self.role.map(|role| (project.clone(), role)));
         }
+        let user = user.with_sign_on(|sign_on| {
+            sign_on.added_roles = roles.clone();
+            roles.include(&sign_on.account.roles);
+        });
         tx.emit_event(EventKind::UserChanged, &format!("user {}: {roles}", user.name));
         store_roles(tx, user, roles)?;
         Ok(Success::done(Reply::Done))
@@ -78,18 +84,12 @@ pub(super) fn require_user<'a>(state: &'a State, name: &UserName) -> Result<&'a 
 }
 
 /// Stores a user's new roles, and refuses to demote the last admin. Every change of roles goes through here.
-pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
+pub(crate) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Result<(), Rejected> {
     // `None` asks about the whole cluster instead of one project.
     let is_admin = |roles: &Roles| roles.has(UserRole::Admin, None);
-    if is_admin(user.roles()) && !is_admin(&roles) {
-        // Another admin counts only if they can still connect, which requires a valid certificate.
-        let state = tx.state();
-        if !state
-            .users()
-            .any(|other| other.name != user.name && is_admin(other.roles()) && other.can_connect(state))
-        {
-            let advice = "make somebody else an admin first: `stratavore users set USER --as admin`";
-            return Err(Rejected::new(Code::LastAdmin, format!("{} is the last admin", user.name), advice));
+    if is_admin(user.stored_roles()) && !is_admin(&roles) {
+        if user.sign_on.is_none() {
+            require_another_admin(tx.state(), &user.name)?;
         }
         // The former admin could regain their rights with a token that they created. So revoke their join tokens and their API
         // tokens.
@@ -104,14 +104,40 @@ pub(super) fn store_roles(tx: &mut Tx<'_>, user: UserRecord, roles: Roles) -> Re
     Ok(())
 }
 
+/// One admin must be able to connect without the identity provider.
+fn require_another_admin(state: &State, name: &UserName) -> Result<(), Rejected> {
+    let others = Vec::from_iter(state.users().filter(|other| {
+        other.name != *name && other.roles().has(UserRole::Admin, None) && other.can_connect(state)
+    }));
+    if others.is_empty() {
+        let advice = "make somebody else an admin first: `stratavore users set USER --as admin`";
+        return Err(Rejected::new(Code::LastAdmin, format!("{name} is the last admin"), advice));
+    }
+    if others.iter().all(|other| other.sign_on.is_some()) {
+        let message = format!("{name} is the last admin who gets in while the identity provider is down");
+        return Err(Rejected::new(
+            Code::LastAdmin,
+            message,
+            "add another first: `stratavore token create --role user --as admin`",
+        ));
+    }
+    Ok(())
+}
+
 /// Removes every user's role in `project`, and revokes the unused join tokens that would grant a role in it. Called when the
 /// project is removed.
 pub(super) fn remove_project_roles(tx: &mut Tx<'_>, project: &ProjectName) -> Result<(), Rejected> {
-    let members: Vec<_> =
-        tx.state().users().filter(|user| user.roles().projects.contains_key(project)).cloned().collect();
+    let members: Vec<_> = tx
+        .state()
+        .users()
+        .filter(|user| user.stored_roles().projects.contains_key(project))
+        .cloned()
+        .collect();
     for user in members {
-        let mut roles = user.roles().clone();
+        let mut roles = user.stored_roles().clone();
         roles.projects.remove(project);
+        let user =
+            user.with_sign_on(|sign_on| sign_on.added_roles.projects.retain(|name, _| name != project));
         store_roles(tx, user, roles)?;
     }
     revoke_unused_join_tokens(tx, |token| {
@@ -120,7 +146,7 @@ pub(super) fn remove_project_roles(tx: &mut Tx<'_>, project: &ProjectName) -> Re
     Ok(())
 }
 
-fn revoke_unused_join_tokens(tx: &mut Tx<'_>, is_selected: impl Fn(&TokenRecord) -> bool) {
+pub(crate) fn revoke_unused_join_tokens(tx: &mut Tx<'_>, is_selected: impl Fn(&TokenRecord) -> bool) {
     let tokens: Vec<_> = tx
         .state()
         .tokens()

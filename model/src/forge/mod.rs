@@ -17,6 +17,8 @@ use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
 use crate::id::{ProjectName, UserName};
+use crate::identity::role::UserRole;
+use crate::identity::sign_on;
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::Millis;
@@ -58,7 +60,39 @@ pub struct ForgeLogin {
     pub secret_value: SecretBytes,
 }
 
+impl ForgeLogin {
+    /// Compares the API's address, since that is who says which login has written a comment.
+    fn is_served_by(&self, issuer: &str) -> bool {
+        matches!(self.api_url.strip_prefix(issuer), Some("/api/v1" | "/api/v3" | "/api/v4"))
+            || (self.kind == "github" && self.api_url == issuer.replacen("://", "://api.", 1))
+    }
+}
+
 impl ForgeRecord {
+    /// This row with the links that hold now. A developer who signs in through this forge is linked, and whoever is suspended is not.
+    #[must_use]
+    pub fn with_current_links(&self, state: &State) -> Self {
+        let mut forge = self.clone();
+        let links = &mut forge.rules.links;
+        links.retain(|_, person| {
+            person
+                .parse()
+                .ok()
+                .and_then(|name| state.user(&name))
+                .is_none_or(|user| user.suspension.is_none())
+        });
+        let mut people = Vec::from_iter(sign_on::people(state).filter(|(user, sign_on)| {
+            user.roles().has(UserRole::Developer, Some(&self.project))
+                && self.login.is_served_by(&sign_on.account.issuer)
+        }));
+        // After a rename, somebody else can have taken a login.
+        people.sort_by_key(|(_, sign_on)| sign_on.confirmed_at);
+        links.extend(people.iter().filter_map(|(user, sign_on)| {
+            Some((sign_on.account.login.as_ref()?.to_lowercase(), user.name.to_string()))
+        }));
+        forge
+    }
+
     /// The project's base branch, by its name.
     #[must_use]
     pub fn base_branch<'a>(&'a self, state: &'a State) -> &'a str {

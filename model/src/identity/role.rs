@@ -77,6 +77,15 @@ impl Roles {
         self.has(role, None) || self.projects.values().any(|held| *held >= role)
     }
 
+    /// Adds `other`. Of two roles in one place, the higher stays.
+    pub fn include(&mut self, other: &Self) {
+        self.global = self.global.max(other.global);
+        for (project, role) in &other.projects {
+            let held = self.projects.entry(project.clone()).or_insert(*role);
+            *held = (*held).max(*role);
+        }
+    }
+
     /// Whether these roles allow everything that `other` allows.
     #[must_use]
     pub fn allow_all_of(&self, other: &Self) -> bool {
@@ -124,16 +133,24 @@ impl fmt::Display for Roles {
 impl UserRecord {
     #[must_use]
     pub fn roles(&self) -> &Roles {
+        if self.suspension.is_some() { &NO_ROLES } else { self.stored_roles() }
+    }
+
+    /// The roles that the user has when not suspended.
+    pub(crate) fn stored_roles(&self) -> &Roles {
         if self.removed { &NO_ROLES } else { self.roles.as_deref().unwrap_or(&ADMIN) }
     }
 
-    /// Whether this user still has a certificate with which to connect. A user who was not removed can still lack one, because
+    /// Whether this user can sign in, or still has a certificate with which to connect. A user who was not removed can still lack one, because
     /// restoring the cluster from a backup can revoke the user's keys. Keys with `bearer` set do not count: they stand for
     /// secrets such as API tokens, not for certificates.
     #[must_use]
     pub fn can_connect(&self, state: &State) -> bool {
-        !self.removed
-            && state.keys_of(&Actor::User(self.name.clone())).any(|key| !key.removed && key.bearer.is_none())
+        self.is_active()
+            && (self.sign_on.is_some()
+                || state
+                    .keys_of(&Actor::User(self.name.clone()))
+                    .any(|key| !key.removed && key.bearer.is_none()))
     }
 }
 
@@ -189,7 +206,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         // in a browser (`AdmitDevice`) logs that browser in as the link's creator. Every user is allowed to create and use such
         // links, and to revoke their own bearers.
         Command::CreateBearer(link) if link.roles.is_none() => Ok(()),
-        Command::AdmitDevice(_) => Ok(()),
+        Command::AdmitDevice(_) | Command::DecideLogin(_) => Ok(()),
         // The node has checked the role for each environment.
         Command::RecordAction(done) if done.action == RecordAction::CLEAR_ENVIRONMENTS => Ok(()),
         Command::RevokeBearer(target) if state.key(&target.key).is_some_and(|key| key.identity == *actor) => {

@@ -355,7 +355,7 @@ pub enum Admission {
 pub fn check_admission(state: &State, spki: &SpkiHash, identity: &Actor) -> Admission {
     match state.key(spki) {
         Some(key) if key.identity != *identity => Admission::Unknown,
-        Some(key) if key.removed => Admission::Removed,
+        Some(key) if key.removed || key.is_suspended(state) => Admission::Removed,
         // A *reserved* key belongs to a node that does not exist yet: the node that a restore from a backup would create.
         Some(key) if is_reserved(state, key) => Admission::Unknown,
         Some(_) => Admission::Admitted,

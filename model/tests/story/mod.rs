@@ -83,7 +83,20 @@ pub(crate) fn version_8() -> Lab {
     workflows::results(&mut lab);
     pulls::outcome(&mut lab);
     busy_host(&mut lab);
+    single_sign_on(&mut lab);
     lab
+}
+
+fn single_sign_on(lab: &mut Lab) {
+    use stratavore_model::command::AccountCheck;
+    use stratavore_model::identity::role::UserRole;
+
+    let account = |role| super::lab::sign_on::account("7", "Newcomer", Some(role));
+    lab.sign_in(account(UserRole::Admin), 231).unwrap();
+    lab.log_in(231, 232);
+    lab.check_account("newcomer", AccountCheck::Found(account(UserRole::Viewer)));
+    lab.check_account("newcomer", AccountCheck::Unanswered("down".into()));
+    lab.check_account("newcomer", AccountCheck::Refused("gone".into()));
 }
 
 fn busy_host(lab: &mut Lab) {

@@ -42,6 +42,10 @@ commands! {
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }
     RemoveUser { user }
+    SignIn { account, secret_token, key, device_name, replaces }
+    RecordAccountCheck { user, revision, secret_token, check, grace_ms }
+    DecideLogin { browser, code, decision }
+    RecordCommandLine { code, command_line }
     CreateSchedule { id, launch, cron, time_zone, first_at: first_at_ms, tasks }
     FireSchedule { id, due_at: due_at_ms, next_at: next_at_ms, runners, file }
     RemoveSchedule { id }

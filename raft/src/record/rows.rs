@@ -52,7 +52,7 @@ message!(model::Maintenance as Maintenance { until: until_ms, extension_ms: hold
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
 message!(model::ClockRecord as ClockRow { now: now_ms, retention_now: age_ms, dedup_floor: dedup_floor_ms });
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version, is_unreachable });
-message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions });
+message!(model::UserRecord as UserRow { name, created_at: created_at_ms, removed, roles, demotions, sign_on, suspension });
 message!(model::KeyRecord as KeyRow { spki, identity, registered_at: registered_at_ms, token, removed, bearer });
 message!(model::identity::bearer::Bearer as Bearer { kind, name, created_by, expires_at: expires_at_ms });
 message!(model::runner::schedule::ScheduleRecord as ScheduleRow {

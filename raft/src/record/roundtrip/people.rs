@@ -4,6 +4,9 @@
 use std::sync::Arc;
 
 use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::identity::sign_on::{
+    CommandLine, LoginDecision, PendingLogin, ProviderAccount, SignOn,
+};
 use stratavore_model::{self as model, Actor, Millis, Row};
 
 pub(super) fn rows() -> [Row; 2] {
@@ -13,6 +16,8 @@ pub(super) fn rows() -> [Row; 2] {
         name: "u".parse().unwrap(),
         created_at: Millis(1),
         removed: true,
+        sign_on: Some(Arc::new(sign_on(&roles))),
+        suspension: Some("why".into()),
         roles: Some(Arc::new(roles)),
         // How many times the user has lost permissions.
         demotions: 2,
@@ -43,4 +48,28 @@ pub(super) fn rows() -> [Row; 2] {
         }],
     };
     [Row::User(user), schedule.into()]
+}
+
+fn sign_on(roles: &Roles) -> SignOn {
+    let command_line = CommandLine { spki: [7; 32], name: "n".into() };
+    SignOn {
+        account: ProviderAccount {
+            issuer: "i".into(),
+            subject: "s".into(),
+            login: Some("l".into()),
+            email: Some("e".into()),
+            roles: roles.clone(),
+        },
+        added_roles: Roles::cluster_wide(UserRole::Operator),
+        secret_token: Some(model::SecretBytes::new(vec![1])),
+        confirmed_at: Millis(4),
+        revision: 5,
+        command_lines: vec![command_line.clone()],
+        pending_login: Some(PendingLogin {
+            code: "c".into(),
+            expires_at: Millis(6),
+            command_line: Some(command_line),
+            decision: Some(LoginDecision::Refused),
+        }),
+    }
 }
