@@ -20,6 +20,7 @@ pub mod environments;
 mod exec;
 mod forge;
 mod gateway;
+mod images;
 mod journal;
 mod mail;
 mod manage;

@@ -395,6 +395,9 @@ impl SessionRun {
         } else {
             mail::call(&self.gateway, call).await?.0
         };
+        for message in &given {
+            super::images::fetch_all(&self.gateway, &self.session_dir, &message.text).await;
+        }
         let was_given = !given.is_empty();
         let hand_over = move |run: &Self, journal: &mut Journal| {
             let (records, messages) = journal.messages.accept(given);

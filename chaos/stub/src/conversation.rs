@@ -44,9 +44,12 @@ impl<'a> Conversation<'a> {
             let plan_file =
                 words.find(|word| word.starts_with('/') && word.contains("/plans/") && word.ends_with(".md"));
             found.plan_file = plan_file.unwrap_or(found.plan_file);
-            // Coding agents add user messages of their own, which are enclosed in tags.
-            let is_generated =
-                |text: &str| (text.starts_with('<') && text.ends_with('>')) || is_notification(text);
+            // Coding agents add user messages of their own, which are enclosed in tags, or say where an image is.
+            let is_generated = |text: &str| {
+                (text.starts_with('<') && text.ends_with('>'))
+                    || text.starts_with("[Image: source: ")
+                    || is_notification(text)
+            };
             let has_notification = texts.clone().filter_map(Value::as_str).any(is_notification);
             if item["role"] == "user"
                 && let Some(text) =

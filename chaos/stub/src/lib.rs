@@ -113,7 +113,7 @@ impl Stub {
             "npm": "@ai-sdk/openai-compatible",
             "options": {"baseURL": v1},
             "env": ["OPENAI_API_KEY"],
-            "models": {"stub": {}},
+            "models": {"stub": {"modalities": {"input": ["text", "image"], "output": ["text"]}}},
         });
         let opencode = json!({
             "provider": {"stub": provider},

@@ -293,7 +293,10 @@ impl Api {
         self.check_not_quarantined()?;
         let key = request.key.clone().unwrap_or_default();
         let is_read = matches!(request.verb, Some(Verb::Read(_) | Verb::List(_)));
-        self.require_scope(&caller, &key.scope, is_read).await?;
+        let is_image = key.scope.starts_with(names::IMAGE_PREFIX);
+        if !is_image {
+            self.require_scope(&caller, &key.scope, is_read).await?;
+        }
         let is_new_session = |id| self.raft.read(|state| state.session(id).is_none());
         // A project's sessions share three kinds of file: git packs; history files, which record the commits in those packs; and
         // people's settings for coding agents.
@@ -305,7 +308,11 @@ impl Api {
             && (key.scope.starts_with(names::UPLOAD_PREFIX)
                 || (key.scope.starts_with(names::PROJECT) && is_shared_file)
                 || key.scope.parse().is_ok_and(is_new_session));
-        match request.verb {
+        match &request.verb {
+            Some(Verb::Append(data)) if is_image => {
+                let end = request.offset.saturating_add(data.len() as u64).max(request.total);
+                crate::sessions::images::check_upload(&key, end, self.clock.now())?;
+            }
             Some(Verb::Append(_)) if may_write && key.scope.parse::<Uuid>().is_ok() => {
                 self.claim_import(caller.actor(), &key.scope).await?;
             }

@@ -375,7 +375,10 @@ impl StoreAccess {
                 Verb::Discard(_) => is_current && is_object(names::PACK),
             };
         }
-        // Outside the session's own scope, only the scope of its project is accessible. There, `HISTORY` files describe the
+        if key.scope.starts_with(names::IMAGE_PREFIX) {
+            return is_current && matches!(verb, Verb::List(_) | Verb::Read(_));
+        }
+        // Apart from those, only the scope of its project is accessible. There, `HISTORY` files describe the
         // stored git history, and `SETTINGS_PREFIX` files hold a user's settings for a coding agent.
         key.scope.strip_prefix(names::PROJECT) == Some(&self.project)
             && match verb {

@@ -10,6 +10,7 @@ mod diffs;
 mod forge_calls;
 mod found;
 mod handover;
+pub(crate) mod images;
 pub(crate) mod mail;
 mod members;
 mod needs;

@@ -55,7 +55,9 @@ impl Sessions {
             let project = match self.raft.read(row) {
                 Some((true, _)) => continue,
                 Some((false, project)) => project,
-                None if scope.starts_with(names::PROJECT) => continue,
+                None if scope.starts_with(names::PROJECT) || scope.starts_with(names::IMAGE_PREFIX) => {
+                    continue;
+                }
                 None => unless_deleted(Box::pin(self.project_in_journal(&scope)).await)?,
             };
             users.push(PackUser { scope, project });

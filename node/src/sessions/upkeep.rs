@@ -158,9 +158,9 @@ impl Sessions {
             let uploaded_at = scope
                 .strip_prefix(names::UPLOAD_PREFIX)
                 .and_then(|id| dedup::uuid_creation_time(&id.parse().ok()?));
-            if uploaded_at.is_some_and(|time| time < now.minus(DAY_MS))
-                && !self.raft.read(|state| state.is_uncopied_origin(&scope))
-            {
+            let is_unneeded_upload = uploaded_at.is_some_and(|time| time < now.minus(DAY_MS))
+                && !self.raft.read(|state| state.is_uncopied_origin(&scope));
+            if is_unneeded_upload || super::images::is_expired(&scope, now) {
                 self.store.delete_scope(&scope).await?;
             }
         }

@@ -6,6 +6,7 @@
 
 use serde_json::{Value, json};
 
+use crate::images::Image;
 use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, TranscriptEntry, questions};
 
@@ -17,11 +18,16 @@ pub(crate) trait Dialogue {
     fn on_output(&mut self, line: &Value) -> Vec<Effect>;
 
     /// Begins a turn with the user's message. Called only after [`Effect::Ready`].
-    fn send_message(&mut self, message: &str) -> Vec<Effect>;
+    fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect>;
 
     /// Like [`Self::send_message`], for a slash command and what the model must know with it.
-    fn send_command(&mut self, command: &str, notice: &str) -> Vec<Effect> {
-        self.send_message(&format!("{command}\n\n{notice}"))
+    fn send_command(&mut self, command: &str, notice: &str, images: &[Image]) -> Vec<Effect> {
+        self.send_message(&format!("{command}\n\n{notice}"), images)
+    }
+
+    /// Whether the coding agent gets this image with the next message.
+    fn takes(&self, _: &Image) -> bool {
+        true
     }
 
     /// Replies to a [`Question`]. `request` is the JSON line that asked it. `answers` has one entry for each part of the

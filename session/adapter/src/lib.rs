@@ -23,6 +23,7 @@ mod files;
 pub mod gaps;
 mod git;
 mod home;
+pub mod images;
 pub mod mail;
 pub mod questions;
 mod reader;

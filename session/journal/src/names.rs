@@ -18,6 +18,8 @@ pub const IMPORTER: &str = "importer";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
 pub const UPLOAD_PREFIX: &str = "seed.";
+/// The prefix of a scope that holds one image of a message. The session need not exist yet, so whoever knows its random name may read it.
+pub const IMAGE_PREFIX: &str = "image.";
 
 const INDEX_BITS: u32 = 48;
 
@@ -43,6 +45,12 @@ pub fn journal(scope: &str, epoch: u64) -> StoreKey {
 #[must_use]
 pub fn object(scope: &str, file: &str) -> StoreKey {
     StoreKey { scope: scope.into(), epoch: 0, file: file.into() }
+}
+
+/// `name` is a UUID of version 7 with the file's ending.
+#[must_use]
+pub fn image(name: &str) -> StoreKey {
+    object(&format!("{IMAGE_PREFIX}{name}"), "content")
 }
 
 /// An object that the sessions of a project share.

@@ -6,7 +6,7 @@ use stratavore_journal::Record;
 use super::Preparation;
 use crate::sessions::core::opening::Circumstances;
 use crate::sessions::journal::{self, Journal};
-use crate::sessions::{Error, mail, now_ms, run_blocking};
+use crate::sessions::{Error, images, mail, now_ms, run_blocking};
 
 impl Preparation<'_> {
     /// Fetches the messages that the run begins with, and lets the core decide how it begins.
@@ -80,6 +80,16 @@ impl Preparation<'_> {
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
         self.brief(journal, begins);
+        self.fetch_images(begins).await;
         Ok(())
+    }
+
+    async fn fetch_images(&self, begins_conversation: bool) {
+        let start = &self.plan.start;
+        let prompt = start.prompt().filter(|_| begins_conversation);
+        let queued = start.mail.queued.iter().map(|message| &message.text);
+        for text in Vec::from_iter(prompt.iter().chain(&start.message).chain(queued)) {
+            images::fetch_all(self.gateway, self.session_dir, text).await;
+        }
     }
 }

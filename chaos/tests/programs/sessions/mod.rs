@@ -9,6 +9,7 @@ mod continuing;
 mod deaths;
 mod demanding;
 mod habits;
+mod images;
 mod laptop;
 pub(crate) mod like;
 mod merges;

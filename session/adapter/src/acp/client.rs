@@ -8,14 +8,16 @@ use std::collections::BTreeMap;
 
 use agent_client_protocol_schema::ProtocolVersion;
 use agent_client_protocol_schema::v1::{
-    InitializeRequest, LoadSessionRequest, NewSessionRequest, PermissionOption, PermissionOptionKind,
-    PromptRequest, RequestPermissionOutcome, RequestPermissionResponse, SelectedPermissionOutcome, Usage,
+    ContentBlock, ImageContent, InitializeRequest, LoadSessionRequest, NewSessionRequest, PermissionOption,
+    PermissionOptionKind, PromptRequest, RequestPermissionOutcome, RequestPermissionResponse,
+    SelectedPermissionOutcome, Usage,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::TRANSCRIPT_PATH;
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
+use crate::images::Image;
 use crate::questions;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
@@ -31,6 +33,7 @@ pub(super) struct Client {
     /// files.
     session: String,
     cwd: String,
+    takes_images: bool,
     /// The agent's id of the conversation.
     pub(super) conversation_id: Option<String>,
     /// Whether the client is allowed to ask the agent to load the conversation `conversation_id`. It is not if this session is a
@@ -115,6 +118,7 @@ impl Client {
             ""
         };
         let error = line["error"]["message"].as_str().map(|message| format!("{message}{advice}"));
+        self.takes_images |= result["agentCapabilities"]["promptCapabilities"]["image"] == true;
         // The client uses the method's name as the JSON-RPC id of each request.
         match (line["id"].text(), error) {
             ("initialize", None) if result["protocolVersion"] != 1 => {
@@ -211,13 +215,22 @@ impl Dialogue for Client {
         vec![Effect::rpc_request("initialize", &json!(InitializeRequest::new(ProtocolVersion::V1)))]
     }
 
-    fn send_message(&mut self, message: &str) -> Vec<Effect> {
-        let request =
-            PromptRequest::new(self.conversation_id.clone().unwrap_or_default(), vec![message.into()]);
+    fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect> {
+        let images = images
+            .iter()
+            .map(|image| ContentBlock::Image(ImageContent::new(&image.base64, image.media_type)));
+        let request = PromptRequest::new(
+            self.conversation_id.clone().unwrap_or_default(),
+            images.chain([message.into()]).collect(),
+        );
         vec![
             record(json!({"type": "person", "text": message})),
             Effect::rpc_request(PROMPT_METHOD, &json!(request)),
         ]
+    }
+
+    fn takes(&self, _: &Image) -> bool {
+        self.takes_images
     }
 
     fn interrupt(&mut self) -> Vec<Effect> {

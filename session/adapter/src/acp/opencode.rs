@@ -21,6 +21,7 @@ use super::client::{Client, PROMPT_METHOD, record, record_and_show};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Grammar;
 use crate::dialogue::{Dialogue, Effect};
+use crate::images::Image;
 use crate::reader::{Tokens, add_increase};
 use crate::transcript_text::LenientJson;
 use crate::{Activity, Error, Result, Start, files, run};
@@ -188,7 +189,7 @@ impl Dialogue for OpenCode {
         self.client.begin()
     }
 
-    fn send_message(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect> {
         // Before the first prompt, poll once to learn the token total from which to count.
         let mut effects = if self.counted_tokens.is_none() {
             self.copy_new_messages(false).unwrap_or_default()
@@ -196,8 +197,12 @@ impl Dialogue for OpenCode {
             Vec::new()
         };
         self.polls_left = 30;
-        effects.extend(self.client.send_message(message));
+        effects.extend(self.client.send_message(message, images));
         effects
+    }
+
+    fn takes(&self, image: &Image) -> bool {
+        self.client.takes(image)
     }
 
     fn interrupt(&mut self) -> Vec<Effect> {

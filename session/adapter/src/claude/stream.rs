@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::permission_requests::{self, MULTIPLE_CHOICE_TOOL};
 use super::transcript;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
+use crate::images::Image;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, status};
 
@@ -30,13 +31,14 @@ impl Dialogue for StreamJsonDialogue {
         )]
     }
 
-    fn send_message(&mut self, message: &str) -> Vec<Effect> {
-        vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": message}}))]
+    fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect> {
+        let content = if images.is_empty() { message.into() } else { content_blocks(images, &[message]) };
+        vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": content}}))]
     }
 
     /// Claude Code looks for the command in the last block, and gives the model the others as they are.
-    fn send_command(&mut self, command: &str, notice: &str) -> Vec<Effect> {
-        let content = [notice, command].map(|text| json!({"type": "text", "text": text}));
+    fn send_command(&mut self, command: &str, notice: &str, images: &[Image]) -> Vec<Effect> {
+        let content = content_blocks(images, &[notice, command]);
         vec![Effect::send(&json!({"type": "user", "message": {"role": "user", "content": content}}))]
     }
 
@@ -132,6 +134,16 @@ impl Dialogue for StreamJsonDialogue {
         let updates = decision["updatedPermissions"].list().iter().cloned().map(Effect::KeepAllowed);
         updates.chain([control_response(&response)]).collect()
     }
+}
+
+fn content_blocks(images: &[Image], texts: &[&str]) -> Value {
+    let sources = images
+        .iter()
+        .map(|image| json!({"type": "base64", "media_type": image.media_type, "data": image.base64}));
+    sources
+        .map(|source| json!({"type": "image", "source": source}))
+        .chain(texts.iter().map(|text| json!({"type": "text", "text": text})))
+        .collect()
 }
 
 fn control_response(response: &Value) -> Effect {

@@ -1,15 +1,21 @@
 //! Drives the coding agent Codex in its non-interactive mode, `codex exec --json`. That command reads one message from stdin,
 //! prints one JSON event per line, and exits when the work is done. It never asks the user a question.
 
+use std::path::PathBuf;
+
 use serde_json::Value;
 
 use super::transcript::{entry_for_completed_item, entry_for_started_item, error_text};
 use crate::Activity;
 use crate::dialogue::{Dialogue, Effect};
+use crate::images::Image;
 use crate::transcript_text::LenientJson;
 
 /// Translates the events that `codex exec` prints into [`Effect`]s for the caller to carry out.
-pub(super) struct ExecDialogue;
+pub(super) struct ExecDialogue {
+    /// Those that its command line names.
+    pub(super) images: Vec<PathBuf>,
+}
 
 impl Dialogue for ExecDialogue {
     fn begin(&mut self) -> Vec<Effect> {
@@ -17,8 +23,12 @@ impl Dialogue for ExecDialogue {
         vec![Effect::Ready(None)]
     }
 
-    fn send_message(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str, _: &[Image]) -> Vec<Effect> {
         vec![Effect::Send(message.to_owned())]
+    }
+
+    fn takes(&self, image: &Image) -> bool {
+        self.images.contains(&image.path)
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {

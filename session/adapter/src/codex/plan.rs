@@ -61,13 +61,13 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Launch {
             launch.add_arguments(user_args.option_words().chain(["--"]).chain(host.resume.as_deref()));
             launch.arguments.extend(launch.message.take());
         }
-        Mode::Task => add_task_arguments(host, user_args, &mut launch),
+        Mode::Task => add_task_arguments(start, host, user_args, &mut launch),
         Mode::Chat => add_chat_arguments(host, user_args, &mut launch),
     }
     launch
 }
 
-fn add_task_arguments(host: &Host, mut user_args: Arguments, launch: &mut Launch) {
+fn add_task_arguments(start: &Start, host: &Host, mut user_args: Arguments, launch: &mut Launch) {
     let wants_json_output = !user_args.remove_options("--json --experimental-json").is_empty();
     user_args.remove_options("--skip-git-repo-check");
     // A conversation can be resumed on another machine. Without `-C`, Codex would then use the working directory that it had on
@@ -76,17 +76,18 @@ fn add_task_arguments(host: &Host, mut user_args: Arguments, launch: &mut Launch
         launch.add_arguments(["-C", "."]);
     }
     launch.add_arguments(user_args.option_words().chain(["--skip-git-repo-check", "--json"]));
-    match &host.resume {
-        Some(id) => launch.add_arguments(["resume", "--", id]),
-        None => launch.add_arguments(["--"]),
-    }
+    let images = crate::images::load_all(&start.dir, launch.message.as_deref().unwrap_or_default());
+    let images = Vec::from_iter(images.into_iter().map(|image| image.path));
+    launch.add_arguments(host.resume.as_ref().map(|_| "resume"));
+    launch.arguments.extend(images.iter().map(|path| format!("--image={}", path.display())));
+    launch.add_arguments(["--"].into_iter().chain(host.resume.as_deref()));
     // If the user asked for JSON, Codex's output is passed through unchanged, and the prompt must be an argument. Otherwise the
     // `dialogue` (the code that talks to Codex) sends the prompt on stdin (`-`) and reads the JSON events.
     let prompt_argument = launch.message.take_if(|_| wants_json_output);
     launch.no_stdin = prompt_argument.is_some();
     launch.add_arguments([prompt_argument.as_deref().unwrap_or("-")]);
     if !wants_json_output {
-        launch.dialogue = Some(Box::new(ExecDialogue));
+        launch.dialogue = Some(Box::new(ExecDialogue { images }));
     }
 }
 

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::questions::ANSWER_PREFIX;
 use super::transcript::{entry_for_completed_item, entry_for_started_item, error_text};
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
+use crate::images::Image;
 use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, questions};
 
@@ -178,7 +179,7 @@ impl Dialogue for AppServerDialogue {
         )]
     }
 
-    fn send_message(&mut self, message: &str) -> Vec<Effect> {
+    fn send_message(&mut self, message: &str, images: &[Image]) -> Vec<Effect> {
         match message {
             "/compact" => {
                 vec![Effect::rpc_request("thread/compact/start", &json!({"threadId": self.thread_id}))]
@@ -187,10 +188,13 @@ impl Dialogue for AppServerDialogue {
                 self.thread_id = None;
                 vec![Effect::note("A new conversation begins."), self.open_thread()]
             }
-            text => vec![Effect::rpc_request(
-                "turn/start",
-                &json!({"threadId": self.thread_id, "input": [{"type": "text", "text": text}]}),
-            )],
+            text => {
+                let images = images
+                    .iter()
+                    .map(|image| json!({"type": "localImage", "path": image.path.to_string_lossy()}));
+                let input = Value::from_iter(images.chain([json!({"type": "text", "text": text})]));
+                vec![Effect::rpc_request("turn/start", &json!({"threadId": self.thread_id, "input": input}))]
+            }
         }
     }
 

@@ -27,7 +27,7 @@ use crate::dialogue::{Dialogue, Effect, Part};
 use crate::mail::Mail;
 use crate::questions::asker::Asker;
 use crate::{
-    Activity, Kind, Mode, Start, Status, Stopwatch, TranscriptEntry, files, status, transcript_text,
+    Activity, Kind, Mode, Start, Status, Stopwatch, TranscriptEntry, files, images, status, transcript_text,
 };
 use asking::PendingQuestion;
 use background::Background;
@@ -352,7 +352,9 @@ impl Driver<'_> {
             return;
         }
         if let Some(message) = self.first_message.take().or_else(|| mail.queue.take(self.start.mode)) {
-            let message = mail.queue.begin_turn(message);
+            let mut attached = images::load_all(&self.start.dir, &message);
+            attached.retain(|image| self.dialogue.takes(image));
+            let message = mail.queue.begin_turn(images::with_omissions(message, &attached));
             // A chat has later messages for the notice, and a task may have none.
             let notice = is_task.then(|| mail.queue.take_notice_for(&message)).flatten();
             notice.iter().chain([&message]).for_each(|text| print(self.start, TranscriptEntry::person(text)));
@@ -360,8 +362,8 @@ impl Driver<'_> {
                 (false, true, self.dialogue.takes_one_message());
             self.status.activity = Activity::Working;
             self.step_dialogue(|dialogue| match &notice {
-                Some(notice) => dialogue.send_command(&message, notice),
-                None => dialogue.send_message(&message),
+                Some(notice) => dialogue.send_command(&message, notice, &attached),
+                None => dialogue.send_message(&message, &attached),
             });
         } else if is_task && self.background.is_awaited() {
             mail.ask(false);
