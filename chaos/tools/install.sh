@@ -24,9 +24,10 @@ attempt ./unpack.sh promtool prometheus
 attempt ./unpack.sh prometheus-alertmanager
 attempt ./unpack.sh docker-registry
 attempt ./unpack.sh nginx
-for program in actionlint gh gitea ntfy; do attempt ./conda.sh "$program"; done
+for program in actionlint gh gitea glab ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
 attempt ./venv.sh generator
+attempt ./venv.sh python-gitlab
 attempt ./stacks.sh node
 attempt ./stacks.sh docker
 for extra in "${@:2}"; do

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::gitea::Gitea;
-use crate::{CiState, OWNER, Reply, Repo, Request, Server, items, text, wait_for};
+use crate::{CiState, Kind, OWNER, Reply, Repo, Request, Server, items, text, wait_for};
 
 #[derive(Default)]
 pub(crate) struct Runner {
@@ -63,11 +63,23 @@ impl Repo {
             .map(|status| text(&status[self.forge.either("status", "state")]).into())
     }
 
-    /// Gives the job `build` of `.github/workflows/WORKFLOW.yml` its result. Gitea needs that file, and starts the job by itself.
+    /// Gives the job `build` of `.github/workflows/WORKFLOW.yml` its result. Gitea needs that file, and starts the job by itself. On
+    /// GitLab, the workflow is a child pipeline.
     pub fn run_job(&self, commit: &str, workflow: &str, state: CiState, log: &str) {
         let Server::Gitea(gitea) = &self.forge.0.server else {
             let lines =
                 String::from_iter(log.lines().map(|line| format!("2026-01-01T00:00:00.0000000Z {line}\n")));
+            if self.forge.kind() == Kind::GitLab {
+                let status = match state {
+                    CiState::Running => "running",
+                    CiState::Passed => "success",
+                    CiState::Failed => "failed",
+                    CiState::Cancelled => "canceled",
+                    CiState::Blocked | CiState::Unreadable => "manual",
+                };
+                return self
+                    .in_gitlab(|project| project.pipelines.run_child(commit, workflow, status, &lines));
+            }
             return self.add_run(
                 json!({"head_sha": commit, "name": workflow, "conclusion": conclusion(state)}),
                 Some(("build", Reply::new(200, lines))),
@@ -96,8 +108,21 @@ impl Repo {
         self.in_fake(|repository| repository.add_run(fields, job));
     }
 
-    /// On the fake, the merge queue lets a pull request go.
-    pub fn dequeue(&self, number: u64) {
+    /// On the fakes, a job fails in the merge queue, which then lets the pull request go.
+    pub fn fail_in_queue(&self, number: u64, log: &str) {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| {
+                let train = json!({"sha": project.merge_result(number), "ref": format!("refs/merge-requests/{number}/train")});
+                let pipeline = project.pipelines.add(train);
+                project.pipelines.add_job(pipeline, json!({"name": "build", "status": "failed"}), log);
+                project.drop_from_train(number);
+            });
+        }
+        let run = json!({
+            "head_sha": "1".repeat(40), "head_branch": format!("gh-readonly-queue/main/pr-{number}-1"), "name": "test",
+            "event": "merge_group", "conclusion": "failure",
+        });
+        self.add_run(run, Some(("build", Reply::new(200, log))));
         self.in_fake(|repository| repository.issues.get_mut(&number).expect("a pull request").dequeue());
     }
 }

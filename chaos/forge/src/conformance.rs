@@ -96,12 +96,16 @@ async fn run(url: &str, token: &str) -> Result<usize> {
         client.pull_requests_from(&new.branch, access.now).await,
         |found| *found == [number],
     );
-    check.works("references to it are read", client.closing_pull_requests(number).await);
+    check.works("the files that define CI are found", client.ci_files(&new.base).await);
+    // On GitLab, no issue need have that number.
+    if address.kind != Kind::GitLab {
+        check.works("references to it are read", client.closing_pull_requests(number).await);
+    }
     Box::pin(check.texts()).await?;
     Box::pin(check.reviews(&new.branch)).await?;
     Box::pin(check.ci_and_images()).await?;
     println!(
-        "\n{} differ. Not tried: requests for a review, a rerun, and people's attachments. Please close \
+        "\n{} differ. Not tried: issues, requests for a review, a rerun, and people's attachments. Please close \
          {page}.",
         check.differences
     );
@@ -205,6 +209,13 @@ impl Check<'_> {
             })
             .await;
         }
+        let commands = "/close\n\n/close";
+        let written =
+            client.comment(pull, commands).await.and(client.edit_description(number, commands).await);
+        self.shows("a line with a slash is only text", written, |thread| {
+            thread.is_open() && thread.body.matches("/close").count() == 2
+        })
+        .await;
         self.react("a pull request", PostKind::Opening).await;
         self.react("a comment", PostKind::Comment(id)).await;
         Ok(())
@@ -215,7 +226,7 @@ impl Check<'_> {
         let since = self.later().await?;
         let comments =
             [(Place { path: file.into(), lines: Some((3, 5)), ..Place::default() }, "These.".into())];
-        let lines = Some((if self.kind == Kind::Gitea { 5 } else { 3 }, 5));
+        let lines = Some((if self.kind == Kind::GitHub { 3 } else { 5 }, 5));
         self.shows(
             "a comment on lines has its place and its code",
             client.review(pull.number, &self.head, "A review.", &comments).await,
@@ -240,7 +251,7 @@ impl Check<'_> {
         .await;
         self.react("a review", PostKind::Review(review.id)).await;
         self.react("a comment on lines", PostKind::LineComment(first.id)).await;
-        if self.kind == Kind::GitHub {
+        if self.kind != Kind::Gitea {
             self.works(
                 "the thread is resolved, also twice",
                 self.twice(Update::Resolve { number: pull.number, comment: first.id }).await,
@@ -284,8 +295,10 @@ impl Check<'_> {
         }
         let image = data_encoding::BASE64.decode(PNG_BASE64.as_bytes()).expect("base64");
         let first = client.upload(pull, "check.png", &image).await;
-        self.expect("an image is uploaded once", client.upload(pull, "check.png", &image).await, |second| {
-            first.as_ref() == Ok(second)
+        // GitLab shows an upload only where a text has its address.
+        let is_listed = self.kind != Kind::GitLab;
+        self.expect("an image is shown once", client.upload(pull, "check.png", &image).await, |second| {
+            !is_listed || first.as_ref() == Ok(second)
         });
         if let Ok(Upload::Attached(url)) = first {
             self.expect("it is downloaded", client.download(&url, 1000).await, |content| *content == image);

@@ -140,6 +140,7 @@ fn refusal(shared: &Shared, server: &Server, request: &Request) -> Option<Reply>
     request.path.starts_with("/api/").then(|| match server {
         // Gitea has no limit, but a proxy before it can.
         Server::Gitea(_) => Reply::new(429, "Too Many Requests").with("retry-after", seconds),
+        Server::GitLab(_) => Reply::new(429, "Retry later\n").with("retry-after", seconds),
         Server::Fake(_) => Reply::error(403, "API rate limit exceeded")
             .with("x-ratelimit-remaining", 0)
             .with("x-ratelimit-reset", now().unsigned_abs() + seconds),

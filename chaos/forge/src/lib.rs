@@ -1,4 +1,5 @@
-//! Forges for tests: the real Gitea, and a fake GitHub that is checked against GitHub's description of its API. Both look the same.
+//! Forges for tests: the real Gitea, a fake GitHub that is checked against GitHub's description of its API, and a fake GitLab. All look
+//! the same.
 //!
 //! All calls block, and panic if they fail. The users are `writer`, `reader` and `bot`, and `owner` owns the repositories. The product
 //! goes through [`TestForge::url`], where its requests are logged and meet the faults. What a test does as a user goes around that.
@@ -9,6 +10,7 @@ mod fake;
 mod front;
 mod git;
 pub mod gitea;
+mod gitlab;
 mod message;
 pub mod openapi;
 mod repo;
@@ -28,6 +30,7 @@ use stratavore_needs as needs;
 pub use fake::Options;
 pub use front::Logged;
 pub use git::Commit;
+pub use gitlab::{Pipelines, Project};
 pub use message::{Reply, Request};
 pub use repo::{Comment, Issue, Pull, Repo};
 
@@ -52,6 +55,7 @@ struct Inner {
 enum Server {
     Gitea(Arc<gitea::Gitea>),
     Fake(Arc<fake::Fake>),
+    GitLab(Arc<gitlab::GitLab>),
 }
 
 impl Server {
@@ -59,6 +63,7 @@ impl Server {
         match self {
             Self::Gitea(gitea) => gitea.answer(request),
             Self::Fake(fake) => fake.answer(request),
+            Self::GitLab(gitlab) => gitlab.answer(request),
         }
     }
 }
@@ -100,6 +105,7 @@ impl TestForge {
         let (front, server) = front::Front::start(listener, |front| match kind {
             Kind::Gitea => Server::Gitea(gitea::Gitea::start(dir.path(), front).into()),
             Kind::GitHub => Server::Fake(fake::Fake::new(dir.path(), front).into()),
+            Kind::GitLab => Server::GitLab(gitlab::GitLab::new(dir.path(), &front.url).into()),
         });
         let forge =
             Self(Arc::new(Inner { front, server, token: Mutex::default(), dir, runner: Mutex::default() }));
@@ -113,7 +119,11 @@ impl TestForge {
     }
 
     pub fn kind(&self) -> Kind {
-        if matches!(self.0.server, Server::Gitea(_)) { Kind::Gitea } else { Kind::GitHub }
+        match self.0.server {
+            Server::Gitea(_) => Kind::Gitea,
+            Server::Fake(_) => Kind::GitHub,
+            Server::GitLab(_) => Kind::GitLab,
+        }
     }
 
     pub fn url(&self) -> &str {
@@ -121,10 +131,11 @@ impl TestForge {
     }
 
     pub fn api_url(&self) -> String {
-        format!("{}{}", self.url(), self.either("/api/v1", "/api/v3"))
+        let version = if self.kind() == Kind::GitLab { 4 } else { self.either(1, 3) };
+        format!("{}/api/v{version}", self.url())
     }
 
-    /// A private repository `owner/NAME` with these paths and contents on `main`.
+    /// A private repository `owner/NAME` with these paths and contents on `main`. On GitLab, `owner` is a subgroup of `acme`.
     pub fn create_repo(&self, name: &str, files: &[(&str, &str)]) -> Repo {
         Repo::create(self, name, files)
     }
@@ -140,8 +151,12 @@ impl TestForge {
     }
 
     pub fn new_token(&self) -> String {
-        let token = self
-            .token_with("bot", self.either(&["write:repository", "write:issue", "read:user"][..], &["repo"]));
+        let scopes: &[&str] = match self.kind() {
+            Kind::Gitea => &["write:repository", "write:issue", "read:user"],
+            Kind::GitHub => &["repo"],
+            Kind::GitLab => &["api"],
+        };
+        let token = self.token_with("bot", scopes);
         self.0.token.lock().clone_from(&token);
         token
     }
@@ -151,6 +166,7 @@ impl TestForge {
         match &self.0.server {
             Server::Gitea(gitea) => gitea.new_token(user, scopes),
             Server::Fake(fake) => fake.state.lock().logins.new_token(user, scopes),
+            Server::GitLab(gitlab) => gitlab.state.lock().new_token(user, scopes),
         }
     }
 
@@ -159,6 +175,7 @@ impl TestForge {
         match &self.0.server {
             Server::Gitea(gitea) => gitea.revoke_tokens("bot"),
             Server::Fake(fake) => fake.state.lock().logins.revoke("bot"),
+            Server::GitLab(gitlab) => gitlab.state.lock().revoke("bot"),
         }
     }
 
@@ -172,7 +189,7 @@ impl TestForge {
         self.fake().logins.reinstall();
     }
 
-    /// Changes the fake. Does nothing to Gitea.
+    /// Changes the fake GitHub, and no other forge.
     pub fn configure(&self, change: impl FnOnce(&mut Options)) {
         if self.kind() == Kind::GitHub {
             change(&mut self.fake().options);
@@ -228,18 +245,19 @@ impl TestForge {
         self.0.front.shared.lock().log.iter().filter(|logged| logged.is_counted()).count()
     }
 
-    /// Where a request to the fake, or its answer, has departed from GitHub's description.
+    /// Where a request to a fake, or its answer, has departed from the forge's description.
     pub fn violations(&self) -> Vec<String> {
         match &self.0.server {
             Server::Gitea(_) => Vec::new(),
             Server::Fake(fake) => fake.violations.lock().iter().cloned().collect(),
+            Server::GitLab(gitlab) => gitlab.state.lock().violations.iter().cloned().collect(),
         }
     }
 
     #[track_caller]
     pub fn assert_conforms(&self) {
         let violations = self.violations();
-        assert!(violations.is_empty(), "not as GitHub describes it:\n{}", violations.join("\n"));
+        assert!(violations.is_empty(), "not as the forge describes it:\n{}", violations.join("\n"));
     }
 
     /// Any request as a user. `path` is below the API's URL.
@@ -254,6 +272,7 @@ impl TestForge {
         let request = Request::new(method, &format!("{}{path}", self.either("/api/v1", "/api/v3")), &body);
         match &self.0.server {
             Server::Gitea(gitea) => gitea.as_user(user, request),
+            Server::GitLab(gitlab) => gitlab.as_user(user, method, path, &body),
             Server::Fake(fake) => {
                 fake.answer(&request.with("authorization", &format!("token {}", fake::own_token(user))))
             }
@@ -270,8 +289,18 @@ impl TestForge {
         gh
     }
 
-    fn either<T>(&self, on_gitea: T, on_github: T) -> T {
-        if self.kind() == Kind::Gitea { on_gitea } else { on_github }
+    /// A client of the fake GitLab, such as `glab`, that is logged in as `bot`.
+    pub fn gitlab_client(&self, program: &Path) -> Command {
+        let mut client = isolated(program, self.0.dir.path());
+        client.envs([("GITLAB_HOST", self.url()), ("GITLAB_TOKEN", &self.token()), ("API_PROTOCOL", "http")]);
+        client.envs([("GLAB_CHECK_UPDATE", "false"), ("GLAB_SEND_TELEMETRY", "false"), ("NO_COLOR", "1")]);
+        // Whatever it would ask of gitlab.com stays here.
+        client.env("HTTPS_PROXY", self.url());
+        client
+    }
+
+    fn either<T>(&self, on_gitea: T, elsewhere: T) -> T {
+        if self.kind() == Kind::Gitea { on_gitea } else { elsewhere }
     }
 
     fn fake(&self) -> MutexGuard<'_, fake::State> {

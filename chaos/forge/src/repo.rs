@@ -9,6 +9,7 @@ use stratavore_forge::Address;
 
 use crate::git::{self, Bare, Commit};
 use crate::gitea::PASSWORD;
+use crate::gitlab::{GROUP, Project};
 use crate::{Kind, OWNER, ReviewState, Server, TestForge, USERS, fake, items, number, text, wait_for};
 
 const CONFLICT_CHECK_WAIT: Duration = Duration::from_secs(30);
@@ -41,7 +42,7 @@ pub struct Pull {
     pub number: u64,
     pub url: String,
     pub author: String,
-    /// Without Gitea's `WIP: `.
+    /// Without the prefix of a draft.
     pub title: String,
     pub body: String,
     pub branch: String,
@@ -54,10 +55,12 @@ pub struct Pull {
 
 impl Repo {
     pub(crate) fn existing(forge: &TestForge, name: &str) -> Self {
-        Self { forge: forge.clone(), name: Arc::new(format!("{OWNER}/{name}").into()) }
+        let group = if forge.kind() == Kind::GitLab { format!("{GROUP}/{OWNER}") } else { OWNER.into() };
+        Self { forge: forge.clone(), name: Arc::new(format!("{group}/{name}").into()) }
     }
 
     pub(crate) fn create(forge: &TestForge, name: &str, files: &[(&str, &str)]) -> Self {
+        let repo = Self::existing(forge, name);
         match &forge.0.server {
             Server::Gitea(_) => {
                 forge.api(
@@ -68,8 +71,8 @@ impl Repo {
                 );
             }
             Server::Fake(fake) => fake.create_repository(name),
+            Server::GitLab(gitlab) => gitlab.create_project(&repo.name()),
         }
-        let repo = Self::existing(forge, name);
         for (user, writes) in USERS {
             repo.set_writer(user, writes);
         }
@@ -124,24 +127,6 @@ impl Repo {
         *self.name.lock() = text(&renamed["full_name"]).into();
     }
 
-    /// Refuses all pushes to the branches that match a pattern such as `stratavore/*`.
-    pub fn protect(&self, pattern: &str) {
-        match self.forge.kind() {
-            Kind::Gitea => {
-                drop(self.api(OWNER, "POST", "/branch_protections", json!({"rule_name": pattern})))
-            }
-            Kind::GitHub => self.in_fake(|repository| repository.protect(pattern, true)),
-        }
-    }
-
-    pub fn unprotect(&self, pattern: &str) {
-        let path = format!("/branch_protections/{}", pattern.replace('/', "%2F"));
-        match self.forge.kind() {
-            Kind::Gitea => drop(self.api(OWNER, "DELETE", &path, Value::Null)),
-            Kind::GitHub => self.in_fake(|repository| repository.protect(pattern, false)),
-        }
-    }
-
     pub fn open_issue(&self, user: &str, title: &str, body: &str) -> u64 {
         number(&self.api(user, "POST", "/issues", json!({"title": title, "body": body}))["number"])
     }
@@ -164,7 +149,9 @@ impl Repo {
 
     pub fn delete_issue(&self, issue: u64) {
         match self.forge.kind() {
-            Kind::Gitea => drop(self.api(OWNER, "DELETE", &format!("/issues/{issue}"), Value::Null)),
+            Kind::Gitea | Kind::GitLab => {
+                drop(self.api(OWNER, "DELETE", &format!("/issues/{issue}"), Value::Null))
+            }
             Kind::GitHub => self.in_fake(|repository| drop(repository.issues.remove(&issue))),
         }
     }
@@ -368,7 +355,10 @@ impl Repo {
         }
         let updates: Vec<_> = refs.map(|name| format!("update {name} {new:0>40} {old:0>40}\n")).collect();
         git::run(&mut self.bare().command(&["update-ref", "--stdin"]), updates.concat().as_bytes())?;
-        self.in_fake(fake::Repository::notice_pushes);
+        match self.forge.kind() {
+            Kind::GitLab => self.in_gitlab(Project::notice_pushes),
+            _ => self.in_fake(fake::Repository::notice_pushes),
+        }
         Ok(())
     }
 
@@ -439,6 +429,7 @@ impl Repo {
         match &self.forge.0.server {
             Server::Gitea(gitea) => Bare(gitea.files.repository(&self.name())),
             Server::Fake(_) => self.in_fake(|repository| repository.git.clone()),
+            Server::GitLab(_) => self.in_gitlab(|project| project.git.clone()),
         }
     }
 

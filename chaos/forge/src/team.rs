@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use serde_json::{Value, json};
 
 use crate::git::run;
-use crate::{Comment, Kind, OWNER, Reply, Repo, Request, Server, isolated, items, number, text};
+use crate::{Comment, Kind, OWNER, Project, Reply, Repo, Request, Server, isolated, items, number, text};
 
 fn logins(users: &Value) -> Vec<String> {
     items(users).iter().map(|user| text(&user["login"]).into()).collect()
@@ -30,6 +30,7 @@ impl Repo {
         let public = keygen(&["-y"], "");
         match &self.forge.0.server {
             Server::Fake(fake) => fake.add_signing_key(user, &public),
+            Server::GitLab(gitlab) => gitlab.add_signing_key(user, &public),
             Server::Gitea(gitea) => {
                 let key =
                     self.forge.api(user, "POST", "/user/keys", json!({"title": user, "key": public.trim()}));
@@ -61,6 +62,52 @@ impl Repo {
         file
     }
 
+    /// Refuses all pushes to the branches that match a pattern such as `stratavore/*`.
+    pub fn protect(&self, pattern: &str) {
+        match self.forge.kind() {
+            Kind::Gitea => {
+                drop(self.api(OWNER, "POST", "/branch_protections", json!({"rule_name": pattern})))
+            }
+            Kind::GitHub => self.in_fake(|repository| repository.protect(pattern, true)),
+            Kind::GitLab => self.in_gitlab(|project| project.protect(pattern, true)),
+        }
+    }
+
+    pub fn unprotect(&self, pattern: &str) {
+        let path = format!("/branch_protections/{}", pattern.replace('/', "%2F"));
+        match self.forge.kind() {
+            Kind::Gitea => drop(self.api(OWNER, "DELETE", &path, Value::Null)),
+            Kind::GitHub => self.in_fake(|repository| repository.protect(pattern, false)),
+            Kind::GitLab => self.in_gitlab(|project| project.protect(pattern, false)),
+        }
+    }
+
+    /// Changes the project on the fake GitLab, or looks at it.
+    pub fn in_gitlab<T>(&self, act: impl FnOnce(&mut Project) -> T) -> T {
+        let Server::GitLab(gitlab) = &self.forge.0.server else { panic!("only GitLab can do this") };
+        act(gitlab.state.lock().find(&self.name()).expect("the project"))
+    }
+
+    /// A request in GitLab's own words. `path` is below the project.
+    #[track_caller]
+    pub fn gitlab_api(&self, user: &str, method: &str, path: &str, body: Value) -> Value {
+        self.forge.api(user, method, &format!("/projects/{}{path}", self.name().replace('/', "%2F")), body)
+    }
+
+    /// How a text refers to a pull request.
+    pub fn reference(&self, pull: u64) -> String {
+        format!("{}{pull}", if self.forge.kind() == Kind::GitLab { '!' } else { '#' })
+    }
+
+    /// How often the product has asked for a review.
+    pub fn review_requests(&self, pull: u64) -> usize {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| project.review_requests(pull));
+        }
+        let path = format!("/{pull}/requested_reviewers");
+        self.forge.requests().iter().filter(|request| request.path.ends_with(&path)).count()
+    }
+
     /// On the fake, a rule of a ruleset.
     pub fn add_rule(&self, pattern: &str, rule: Value) {
         self.in_fake(|repository| repository.add_rule(pattern, rule));
@@ -68,6 +115,7 @@ impl Repo {
 
     pub fn require_signatures(&self, pattern: &str) {
         match self.forge.kind() {
+            Kind::GitLab => self.in_gitlab(Project::require_signatures),
             Kind::GitHub => self.add_rule(pattern, json!({"type": "required_signatures"})),
             Kind::Gitea => drop(self.api(
                 OWNER,
@@ -78,8 +126,14 @@ impl Repo {
         }
     }
 
-    /// A merge into `main` takes one approval and these jobs.
+    /// A merge into `main` takes one approval and these jobs. On GitLab it takes the whole pipeline, which each push then starts.
     pub fn require_for_merge(&self, jobs: &[&str]) {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| {
+                project.approvals_required = 1;
+                project.fields["only_allow_merge_if_pipeline_succeeds"] = json!(true);
+            });
+        }
         if self.forge.kind() == Kind::Gitea {
             let rule = json!({"rule_name": "main", "enable_push": true, "required_approvals": 1, "enable_status_check": true, "status_check_contexts": jobs});
             return drop(self.api(OWNER, "POST", "/branch_protections", rule));
@@ -95,6 +149,9 @@ impl Repo {
 
     /// Uploads a file to an issue, and returns the address that the forge's editor would put into the text.
     pub fn attach(&self, user: &str, issue: u64, name: &str, content: Vec<u8>) -> String {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| project.upload(name, content));
+        }
         let Server::Gitea(gitea) = &self.forge.0.server else {
             let attachments = &mut self.forge.fake().attachments;
             let path = format!("/user-attachments/files/{}/{name}", attachments.len());
@@ -117,6 +174,9 @@ impl Repo {
 
     /// The contents of the images that the product has put on the forge for a thread.
     pub fn images(&self, thread: u64) -> Vec<Vec<u8>> {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| project.images(thread));
+        }
         let Server::Gitea(gitea) = &self.forge.0.server else {
             let names = self.bare().run(&[
                 "for-each-ref",
@@ -179,7 +239,7 @@ impl Repo {
             items(&self.get(&format!("/pulls/{pull}/reviews/{}/comments", review["id"]))).to_vec()
         };
         let mut all = match self.forge.kind() {
-            Kind::GitHub => self.list(&format!("/pulls/{pull}/comments?")),
+            Kind::GitHub | Kind::GitLab => self.list(&format!("/pulls/{pull}/comments?")),
             Kind::Gitea => self
                 .list(&format!("/pulls/{pull}/reviews?"))
                 .iter()
@@ -201,8 +261,11 @@ impl Repo {
         all.iter().map(read).collect()
     }
 
-    /// On the fake.
+    /// On the fakes.
     pub fn resolved_threads(&self, pull: u64) -> usize {
+        if self.forge.kind() == Kind::GitLab {
+            return self.in_gitlab(|project| project.resolved_threads(pull));
+        }
         self.in_fake(|repository| repository.resolved_threads(pull))
     }
 }

@@ -7,7 +7,7 @@ pub mod team;
 use std::ops::Deref;
 
 use serde_json::Value;
-use stratavore_test_forge::{Pull, Repo, TestForge};
+use stratavore_test_forge::{Kind, Pull, Repo, TestForge};
 
 use crate::eventually::eventually;
 use crate::farm::text;
@@ -75,6 +75,12 @@ impl ForgeFarm {
         let issue = self.repo.open_issue("writer", title, "Please.");
         self.repo.label("writer", issue, "stratavore");
         (issue, format!("web-issue-{issue}"))
+    }
+
+    /// The name of a session that is asked for on somebody's pull request.
+    #[must_use]
+    pub fn session_on(&self, pull: u64) -> String {
+        format!("web-{}-{pull}", if self.forge.kind() == Kind::GitLab { "mr" } else { "issue" })
     }
 
     #[track_caller]

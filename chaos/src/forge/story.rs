@@ -41,9 +41,8 @@ pub fn tell(kind: Kind) -> ForgeFarm {
     warnings.lines().filter_map(|line| line.split("; next:").next()).for_each(|line| println!("{line}"));
     println!("\nThe project gets a signing key, a reviewer and the second approval.\n");
     assert!(
-        ["only signed commits", "requester's own is enough", "requires these jobs"]
-            .iter()
-            .all(|words| warnings.contains(words)),
+        ["only signed commits", "requester's own is enough"].iter().all(|words| warnings.contains(words))
+            && (kind == Kind::GitLab || warnings.contains("requires these jobs")),
         "{warnings}"
     );
     let mut story = Story { farm, began: Instant::now(), name: "web-issue-1".into() };
@@ -171,7 +170,7 @@ impl Story {
         );
         let stated = stated.replace(
             "\"THREAD\"",
-            r"'$(sed -n 's/^(thread \([0-9]*\).*/\1/p' /run/stratavore/forge/thread-2.md)'",
+            r"'$(sed -n 's/^(thread \([0-9]*\).*/\1/p' /run/stratavore/forge/thread-*2.md)'",
         );
         farm.stub.teach(REMARK, &format!("run: echo 'echo Hello \"${{1:-world}}\"' >greet.sh ;; {stated} ;; say: The name defaults to world."));
         repo.review(
@@ -183,7 +182,7 @@ impl Story {
         );
         self.say("owner", &format!("requests changes at greet.sh:1: {REMARK}"));
         self.await_reply(pull, "defaults to world");
-        assert!(self.farm.has_model_read(&format!("Nearly.\\n\\ngreet.sh:1\\n> {REMARK}")));
+        assert!(farm.request_with(&format!("greet.sh:1\\n> {REMARK}")).contains("> Nearly."));
         assert!(
             matches!(&repo.line_comments(pull.number)[..], [_, (place, reply)] if place == "greet.sh:1" && reply.body.starts_with("It does now"))
         );
@@ -235,14 +234,7 @@ impl Story {
             );
         }
         farm.await_approval(&pull.branch, "pending");
-        eventually_true("a second request for a review", TIMEOUT, || {
-            farm.forge
-                .requests()
-                .iter()
-                .filter(|request| request.path.ends_with("/requested_reviewers"))
-                .count()
-                == 2
-        });
+        eventually_true("a second request for a review", TIMEOUT, || repo.review_requests(pull.number) == 2);
         repo.review("owner", pull.number, ReviewState::Approved, "Thanks.", &[]);
         farm.await_approval(&pull.branch, "success");
         repo.merge("writer", pull.number);

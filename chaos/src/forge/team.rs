@@ -45,7 +45,11 @@ impl ForgeFarm {
                 "checks: sh test.sh\nworkspace:\n  setup: git config core.hooksPath .githooks\n",
             ),
             (
-                ".github/PULL_REQUEST_TEMPLATE.md",
+                if kind == Kind::GitLab {
+                    ".gitlab/merge_request_templates/Default.md"
+                } else {
+                    ".github/PULL_REQUEST_TEMPLATE.md"
+                },
                 "## What and why\n\n<!-- One paragraph. -->\n\n## How it was tested\n",
             ),
             (".github/workflows/test.yml", &test),
@@ -61,6 +65,10 @@ impl ForgeFarm {
             // Otherwise it shows the bot neither logs nor rules.
             repo.api("owner", "PATCH", "", json!({"private": false}));
             repo.api("owner", "PUT", "/collaborators/bot", json!({"permission": "admin"}));
+        }
+        if kind == Kind::GitLab {
+            // Only a maintainer sees the rules for pushes.
+            repo.in_gitlab(|project| project.members.insert("bot".into(), 40));
         }
         let warnings = farm.connect("--poll 1s --ci-wait 1h", &farm.forge.token()).ok().stderr;
         farm.line(&format!(

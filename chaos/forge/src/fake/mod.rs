@@ -21,6 +21,7 @@ use serde_json::{Value, json};
 
 pub(crate) use logins::own_token;
 pub(crate) use repository::Repository;
+pub(crate) use smart_http::serve_git;
 
 use crate::front::Front;
 use crate::openapi::Operation;
@@ -184,7 +185,7 @@ impl Fake {
 /// Like GitHub's, they do not fit into 32 bits.
 static NEXT_ID: AtomicU64 = AtomicU64::new(5_000_000_000);
 
-fn new_id() -> u64 {
+pub(crate) fn new_id() -> u64 {
     NEXT_ID.fetch_add(1, Ordering::Relaxed)
 }
 
@@ -198,7 +199,7 @@ fn created(fields: Value) -> Value {
     merged(json!({"id": new_id(), "created_at": now, "updated_at": now}), fields)
 }
 
-fn merged(mut object: Value, more: Value) -> Value {
+pub(crate) fn merged(mut object: Value, more: Value) -> Value {
     if let (Value::Object(fields), Value::Object(more)) = (&mut object, more) {
         fields.extend(more);
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use stratavore_forge::text::closed_issues;
+use stratavore_forge::text::Dialect;
 
 use super::issues::Issue;
 use super::repository::unserved;
@@ -264,12 +264,12 @@ impl Repository {
         self.git.run(&["update-ref", &format!("refs/heads/{}", pull.base), &commit, base]);
         let mut closed = vec![format!("#{number}")];
         if pull.base == "main" {
-            closed.extend(closed_issues(text(&issue.fields["body"])));
+            closed.extend(Dialect::GitHub.closed_issues(text(&issue.fields["body"])));
             closed.extend(
                 self.git
                     .log(&format!("{base}..{commit}"))
                     .iter()
-                    .flat_map(|commit| closed_issues(&commit.message)),
+                    .flat_map(|commit| Dialect::GitHub.closed_issues(&commit.message)),
             );
         }
         pull.merged_at = date(now());

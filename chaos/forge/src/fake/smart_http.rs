@@ -1,7 +1,7 @@
 //! Git over HTTP, by git's own CGI program.
 
 use super::Fake;
-use crate::git::run;
+use crate::git::{Bare, run};
 use crate::{Reply, Request};
 
 const SETTINGS: [&str; 4] = [
@@ -26,25 +26,33 @@ impl Fake {
             return Reply::new(403, "Write access to repository not granted.")
                 .with("content-type", "text/plain");
         }
-        let mut backend = repository.git.command(SETTINGS.map(|setting| ["-c", setting]).as_flattened());
-        backend.arg("http-backend").env("GIT_PROJECT_ROOT", &self.dir).envs([
+        let git = repository.git.clone();
+        drop(state);
+        let scopes = login.scopes.as_deref().unwrap_or_default();
+        let reply = serve_git(&git, path, request, &[("SCOPES", scopes), ("REMOTE_USER", &login.user)]);
+        if request.is_write() {
+            self.state.lock().find(name).expect("the repository").notice_pushes();
+        }
+        reply
+    }
+}
+
+/// `path` is below the repository.
+pub(crate) fn serve_git(git: &Bare, path: &str, request: &Request, variables: &[(&str, &str)]) -> Reply {
+    let mut backend = git.command(SETTINGS.map(|setting| ["-c", setting]).as_flattened());
+    backend
+        .arg("http-backend")
+        .env("PATH_TRANSLATED", git.0.join(path))
+        .envs(variables.iter().copied())
+        .envs([
             ("GIT_HTTP_EXPORT_ALL", "1"),
-            ("PATH_INFO", &format!("/{}/{path}", repository.id)),
-            ("SCOPES", login.scopes.as_deref().unwrap_or_default()),
-            ("REMOTE_USER", &login.user),
             ("REQUEST_METHOD", &request.method),
             ("QUERY_STRING", &request.query),
             ("CONTENT_TYPE", request.header("content-type")),
             ("HTTP_CONTENT_ENCODING", request.header("content-encoding")),
             ("HTTP_GIT_PROTOCOL", request.header("git-protocol")),
         ]);
-        drop(state);
-        let output = run(&mut backend, &request.body);
-        if request.is_write() {
-            self.state.lock().find(name).expect("the repository").notice_pushes();
-        }
-        output.map_or_else(|why| Reply::new(500, why), |output| from_cgi(&output))
-    }
+    run(&mut backend, &request.body).map_or_else(|why| Reply::new(500, why), |output| from_cgi(&output))
 }
 
 fn from_cgi(output: &[u8]) -> Reply {

@@ -1,6 +1,6 @@
 //! None of the named hosts is asked: their names or the arguments tell what they are.
 
-use stratavore_forge::{Kind, is_signed, locate};
+use stratavore_forge::{Kind, WebhookProof, locate};
 use stratavore_test_forge::{Reply, TestForge};
 
 #[tokio::test]
@@ -46,9 +46,39 @@ async fn every_form_of_url_leads_to_the_api() {
 async fn another_kind_of_server_is_refused() {
     let server = TestForge::github();
     let url = format!("{}/o/r", server.url());
-    for (header, words) in [("x-gitlab-meta", "GitLab"), ("server", "neither")] {
-        server.intercept(move |_| Some(Reply::new(404, "").with(header, "x")));
-        assert_fails!(locate(&url, None, None), Refused(why) if why.contains(words));
+    server.intercept(move |_| Some(Reply::new(404, "")));
+    assert_fails!(locate(&url, None, None), Refused(why) if why.contains("neither"));
+}
+
+#[tokio::test]
+async fn gitlabs_groups_are_told_from_its_own_path() {
+    let server = TestForge::github();
+    server.intercept(|request| {
+        Some(if request.path == "/sub/api/v4/version" {
+            Reply::error(401, "401 Unauthorized")
+        } else {
+            Reply::new(404, "")
+        })
+    });
+    let local = format!("{}/sub", server.url());
+    let api = Some("http://git.invalid:8080/sub/api/v4");
+    for (url, kind, given, site) in [
+        ("git@GitLab.com:a/b/r.git", None, None, "https://gitlab.com"),
+        ("https://me:pw@gitlab.com/a/b/r/", None, None, "https://gitlab.com"),
+        ("ssh://git@git.invalid:2222/a/b/r.git", Kind::parse("GitLab"), None, "https://git.invalid"),
+        ("git@git.invalid:a/b/r", None, api, "http://git.invalid:8080/sub"),
+        ("http://git.invalid:8080/sub/a/b/r", None, api, "http://git.invalid:8080/sub"),
+        (&format!("{local}/a/b/r.git"), None, None, &local),
+        (&format!("{local}/a/b/r.git"), Some(Kind::GitLab), None, &local),
+    ] {
+        let address = locate(url, kind, given).await.unwrap();
+        assert_eq!(
+            [address.kind.name(), &address.repository, &address.git_url, &address.api_url],
+            ["gitlab", "a/b/r", &format!("{site}/a/b/r.git"), &format!("{site}/api/v4")]
+        );
+    }
+    for url in ["https://gitlab.com/a", "https://gitlab.com/a/r/-/tree/main"] {
+        assert_fails!(locate(url, None, None), Refused(why) if why.contains("not on a forge"));
     }
 }
 
@@ -57,6 +87,13 @@ fn a_webhook_needs_its_signature() {
     // The example in GitHub's manual.
     let (secret, body) = (b"It's a Secret to Everybody", b"Hello, World!");
     let signature = "sha256=757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
+    let is_signed = |secret: &[u8], body: &[u8], signature: &str| {
+        WebhookProof::Signature(signature).is_valid(secret, body)
+    };
+    assert_eq!(
+        ["ab", "a", ""].map(|token| WebhookProof::Token(token).is_valid(b"ab", body)),
+        [true, false, false]
+    );
     assert!(is_signed(secret, body, signature));
     assert!(!is_signed(secret, b"Hello", signature) && !is_signed(b"", body, signature));
     assert!((0..signature.len()).all(|end| !is_signed(secret, body, &signature[..end])));

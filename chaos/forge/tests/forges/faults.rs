@@ -7,7 +7,7 @@ use crate::{Setup, client_with, push};
 
 const ISSUE: u64 = 1;
 
-on_both!(
+on_each_forge!(
     a_lost_answer_repeats_no_write,
     an_outage_passes,
     odd_answers_are_errors_or_empty,
@@ -85,7 +85,7 @@ async fn a_rename_is_followed(Setup { repo, client, .. }: &Setup) {
     assert_eq!(repo.comments(ISSUE).len(), 3);
     repo.rename("shop");
     assert_eq!(client.changes(0).await.unwrap().threads.len(), 1);
-    assert_eq!(client.access().await.unwrap().repository, "owner/shop");
+    assert_eq!(client.access().await.unwrap().repository, repo.name());
 }
 
 async fn nothing_is_sent_during_a_rate_limit(Setup { forge, repo, .. }: &Setup) {

@@ -1,7 +1,7 @@
 //! What only the real Gitea can show.
 
 use serde_json::{Value, json};
-use stratavore_forge::text::{closed_issues, harmless, harmless_title, inert, inert_line, plain, visible};
+use stratavore_forge::text::{Dialect, harmless, harmless_title, inert, inert_line, plain, visible};
 use stratavore_forge::{Address, CiState, Kind, Login, NewPullRequest, ThreadId, connect};
 
 use crate::{Setup, client_with, eventually, new_pull};
@@ -59,7 +59,7 @@ async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
 
     // The controls come last, so that once they have had their effect, the inert text would have had its own.
     let (title, body, message) = (harmless_title(&line), markdown, format!("Fixes: #{control}"));
-    assert_eq!(closed_issues(&message), [format!("#{control}")]);
+    assert_eq!(Dialect::GitHub.closed_issues(&message), [format!("#{control}")]);
     repo.commit("bot", "fix", &format!("{title}\n\n{body}\n\n{message}"), &[("b", "b")]);
     let (pull, _) =
         client.open_pull_request(&NewPullRequest { title, body, ..new_pull("fix") }).await.unwrap();

@@ -4,7 +4,7 @@ use stratavore_forge::{EventKind, Kind, ThreadId, locate};
 
 use crate::{Setup, client_with};
 
-on_both!(
+on_each_forge!(
     a_login_knows_its_rights,
     a_thread_tells_who_did_what,
     a_comment_hides_no_edit,
@@ -14,7 +14,7 @@ on_both!(
 async fn a_login_knows_its_rights(Setup { forge, repo, client }: &Setup) {
     assert_eq!(locate(&repo.git_url(), None, None).await, Ok(repo.address()));
     let access = client.access().await.unwrap();
-    assert_eq!([access.login, access.repository, access.default_branch], ["bot", "owner/web", "main"]);
+    assert_eq!([access.login, access.repository, access.default_branch], ["bot", &repo.name(), "main"]);
     assert_eq!(access.lacks, [""; 0]);
     assert!(repo.labels().is_empty() && client.changes(0).await.unwrap().threads.is_empty());
     for (user, writes) in
@@ -32,6 +32,7 @@ async fn a_login_knows_its_rights(Setup { forge, repo, client }: &Setup) {
             &["write access", "the scope write:issue", "the scope write:repository"],
         ),
         Kind::GitHub => (&["repo"], &["write access"]),
+        Kind::GitLab => (&["read_api"], &["the role Developer", "the scope api"]),
     };
     assert_eq!(client_with(repo, forge.token_with("reader", scopes)).access().await.unwrap().lacks, lacks);
 }
@@ -55,7 +56,7 @@ async fn a_thread_tells_who_did_what(Setup { repo, client, .. }: &Setup) {
         thread.is_open()
             && thread.pull_request.is_none()
             && thread.labels == ["agent"]
-            && thread.url.ends_with("/web/issues/1")
+            && thread.url.ends_with("/issues/1")
     );
     let (label, comment) =
         (EventKind::Labelled("agent".into()), EventKind::Comment("done <!-- marker -->".into()));

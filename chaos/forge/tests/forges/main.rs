@@ -1,10 +1,10 @@
-//! The product's clients against the real Gitea and the fake GitHub.
+//! The product's clients against the real Gitea and the fakes of GitHub and GitLab.
 //!
 //! Starting Gitea costs seconds, so each of its tests has several parts.
 #![allow(clippy::unwrap_used)]
 
 /// Makes a test for each forge that runs these functions in turn on one repository.
-macro_rules! on_both {
+macro_rules! on_each_forge {
     ($($part:ident),+) => {
         async fn all_parts(kind: stratavore_forge::Kind) {
             let setup = crate::Setup::new(kind);
@@ -19,6 +19,11 @@ macro_rules! on_both {
         #[tokio::test(flavor = "multi_thread")]
         async fn on_github() {
             all_parts(stratavore_forge::Kind::GitHub).await;
+        }
+
+        #[tokio::test(flavor = "multi_thread")]
+        async fn on_gitlab() {
+            all_parts(stratavore_forge::Kind::GitLab).await;
         }
     };
 }
@@ -36,6 +41,7 @@ mod fake;
 mod faults;
 mod gitea;
 mod github;
+mod gitlab;
 mod issues;
 mod pulls;
 mod text;

@@ -1,12 +1,12 @@
 use serde_json::json;
-use stratavore_forge::{CiState, PullRequest, ReviewState, Side, ThreadId};
+use stratavore_forge::{CiState, EventKind, Kind, PullRequest, ReviewState, Side, ThreadId};
 
 use crate::{Setup, eventually, new_pull};
 
 const BRANCH: &str = "stratavore/fix#1+ü";
 const PULL: u64 = 1;
 
-on_both!(
+on_each_forge!(
     a_draft_becomes_ready,
     a_reply_belongs_to_its_author,
     ci_has_the_newest_results,
@@ -46,7 +46,7 @@ async fn a_draft_becomes_ready(Setup { repo, client, .. }: &Setup) {
     assert_eq!((pull.is_draft, pull.title.as_str(), pull.body), (false, "Mend it", description));
 }
 
-async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
+async fn a_reply_belongs_to_its_author(Setup { forge, repo, client }: &Setup) {
     let id = repo.review(
         "writer",
         PULL,
@@ -78,19 +78,17 @@ async fn a_reply_belongs_to_its_author(Setup { repo, client, .. }: &Setup) {
     );
     assert!(thread.line_comments().all(|(_, comment)| comment.place.to_string() == "a.txt:2"));
     let events = thread.events;
-    let states = events.iter().map(|event| {
-        if let stratavore_forge::EventKind::Review { state, .. } = event.kind {
-            state
-        } else {
-            panic!("{event:?}")
-        }
-    });
-    assert!(states.eq([
-        ReviewState::ChangesRequested,
-        ReviewState::Commented,
-        ReviewState::Commented,
-        ReviewState::Approved
-    ]));
+    let states = events
+        .iter()
+        .map(|event| if let EventKind::Review { state, .. } = event.kind { Some(state) } else { None });
+    let [changes, remark, approval] =
+        [ReviewState::ChangesRequested, ReviewState::Commented, ReviewState::Approved].map(Some);
+    let expected: &[_] = match forge.kind() {
+        // Each note is an event, and a summary is a comment.
+        Kind::GitLab => &[remark, remark, None, changes, remark, remark, None, approval],
+        Kind::Gitea | Kind::GitHub => &[changes, remark, remark, approval],
+    };
+    assert_eq!(Vec::from_iter(states), expected);
     assert!(events[0] == first && events.is_sorted_by(|a, b| a.id < b.id));
 }
 

@@ -1,10 +1,16 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use stratavore_forge::ThreadId;
 use stratavore_forge::text::{
-    closed_issues, harmless, harmless_title, inert, inert_line, links, loses_rest, mentions, plain,
-    references, visible,
+    Dialect, harmless, harmless_title, inert, inert_line, links, loses_rest, mentions, plain, references,
+    visible,
 };
+
+/// On any forge.
+fn closed_issues(text: &str) -> Vec<String> {
+    [Dialect::GitHub, Dialect::GitLab].map(|dialect| dialect.closed_issues(text)).concat()
+}
 
 #[test]
 fn ordinary_markdown_stays_as_it_is() {
@@ -95,7 +101,21 @@ fn only_a_visible_whole_name_is_a_mention() {
 #[test]
 fn closing_keywords_are_found() {
     let message = "Fix #1, CLOSES: o/r#2 (resolved GH-3)\nfixes\nhttp://a.invalid:1/sub/o/r/issues/4. Closed !5, fixes #01";
-    assert_eq!(closed_issues(message), ["#1", "o/r#2", "#3", "o/r#4", "#5"]);
+    for (text, closed) in [
+        ("Implements #1", "#1"),
+        ("fixing issue #1", "#1"),
+        ("Closes issues #1, a/b/c#2 #3 and issue #4 but not #5", "#1 a/b/c#2 #3 #4"),
+        ("Resolving: http://a.invalid/a/b/c/-/work_items/1, GL-2, [issue:3]", "a/b/c#1 #2 #3"),
+        ("closing !1", ""),
+    ] {
+        assert_eq!(Dialect::GitLab.closed_issues(text).join(" "), closed);
+        assert!(Dialect::GitHub.closed_issues(text).is_empty());
+        assert!(
+            [harmless, harmless_title, inert].iter().all(|filter| closed_issues(&filter(text)).is_empty()),
+            "{text}"
+        );
+    }
+    assert_eq!(Dialect::GitHub.closed_issues(message), ["#1", "o/r#2", "#3", "o/r#4", "#5"]);
     assert_eq!(closed_issues("prefix #1, see #2, fix the #3, fixes #4a, fix #"), [""; 0]);
 }
 
@@ -107,7 +127,7 @@ fn inert_text_stays_readable() {
     );
     assert_eq!(
         harmless_title("wip: [WIP] Fix #1\nfor @a in `b_c` [skip ci]"),
-        "Fix issue #1 for `@a` in `b_c` (skip ci)"
+        "Fix the issue #1 for `@a` in `b_c` (skip ci)"
     );
     assert_eq!(harmless_title(&"ä".repeat(300)).chars().count(), 200);
 }
@@ -124,14 +144,14 @@ fn a_models_markdown_is_kept_and_loses_only_its_effects() {
     }
     for (text, expected) in [
         ("**Ask** @ann", "**Ask** @^ann"),
-        ("*Fixes #2*", "*Fixes issue #2*"),
+        ("*Fixes #2*", "*Fixes the issue #2*"),
         ("a\n/lgtm", "a\n/^lgtm"),
         ("![a](b) ![](c)", "[a](b) [image](c)"),
         ("<!-- hint -->\n# A <img src=b>", "# A &lt;img src=b>"),
         ("`<!-- stratavore 1 -->`", "`<!-- stratavor^e 1 -->`"),
         ("[Skip CI]", "(skip ci)"),
         ("<details><summary>Log</summary>\n\n`<br>`\n\n</details>", "**Log**\n\n\n`<br>`"),
-        ("a<br>@ann fi<details>xes #2", "a @^ann fixes issue #2"),
+        ("a<br>@ann fi<details>xes #2", "a @^ann fixes the issue #2"),
     ] {
         assert_eq!(harmless(text).replace('\u{2060}', "^"), expected);
     }
@@ -147,7 +167,11 @@ fn a_models_markdown_is_kept_and_loses_only_its_effects() {
 fn what_a_page_shows_is_found_and_a_loss_is_known() {
     let text = "<img width=9 src=a> ![](b) [c](c) http://d/e. See #1 (o/r#2), x/y#3, `#4` <!-- #5 ![](f) --> <img hidden src=g> [](h)";
     assert_eq!(Vec::from_iter(links(text).into_iter().map(|link| link.url)), ["a", "b", "c", "http://d/e"]);
-    assert_eq!(references(text, "o/r"), [1, 2]);
+    assert_eq!(references(text, "o/r"), [1, 2].map(ThreadId::issue));
+    assert_eq!(
+        references("!1 http://a/sub/g/o/r/-/merge_requests/2/diffs o/r!3", "g/o/r"),
+        [1, 2].map(ThreadId::pull_request)
+    );
     assert_eq!([text, "a <select> b", "a <script> b", "<!-- a"].map(loses_rest), [false, false, true, true]);
     assert!(!visible("<template>SECRET</template> <select hidden>SECRET").contains("SECRET"));
 }

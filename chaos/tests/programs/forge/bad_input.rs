@@ -14,7 +14,7 @@ use stratavore_test_forge::{Kind, TestForge};
 use super::{FILES, farm, mention};
 use crate::roles::{person, words};
 
-on_both!(a_pull_outlasts_a_protected_branch_a_revoked_token_a_rate_limit_and_a_rename);
+on_each_forge!(a_pull_outlasts_a_protected_branch_a_revoked_token_a_rate_limit_and_a_rename);
 
 fn a_pull_outlasts_a_protected_branch_a_revoked_token_a_rate_limit_and_a_rename(kind: Kind) {
     let farm = farm(kind);

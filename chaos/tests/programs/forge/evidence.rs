@@ -14,7 +14,7 @@ const FILES: [(&str, &str); 4] = [
     ("test.sh", "sh app | grep 1\n"),
 ];
 
-on_both!(g8_evidence_is_for_the_commit_shown_and_cannot_be_imitated);
+on_each_forge!(g8_evidence_is_for_the_commit_shown_and_cannot_be_imitated);
 
 fn farm(kind: Kind) -> ForgeFarm {
     ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(kind), &FILES)

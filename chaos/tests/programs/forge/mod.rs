@@ -1,7 +1,7 @@
-//! The way from an issue to a merged pull request, against a real Gitea and a fake GitHub.
+//! The way from an issue to a merged pull request, against a real Gitea and fakes of GitHub and GitLab.
 
-/// Runs each of these functions against both forges.
-macro_rules! on_both {
+/// Runs each of these functions against each forge.
+macro_rules! on_each_forge {
     ($($test:ident),*) => {$(
         mod $test {
             #[test]
@@ -13,12 +13,18 @@ macro_rules! on_both {
             fn on_github() {
                 super::$test(stratavore_test_forge::Kind::GitHub);
             }
+
+            #[test]
+            fn on_gitlab() {
+                super::$test(stratavore_test_forge::Kind::GitLab);
+            }
         }
     )*};
 }
 
 mod bad_input;
 mod evidence;
+mod gitlab;
 mod once;
 mod outcomes;
 mod publishing;
@@ -33,7 +39,7 @@ use stratavore_test_forge::{Kind, TestForge};
 
 const FILES: [(&str, &str); 1] = [("README", "first\n")];
 
-on_both!(one_conversation_goes_from_the_issue_to_the_merge);
+on_each_forge!(one_conversation_goes_from_the_issue_to_the_merge);
 
 fn farm(kind: Kind) -> ForgeFarm {
     ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(kind), &FILES)

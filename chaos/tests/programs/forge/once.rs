@@ -16,7 +16,7 @@ use stratavore_test_forge::conformance::PNG_BASE64;
 
 const LEASE: Lease = Lease { ttl_ms: 10_000, renew_ms: 1_000, kill_grace_ms: 2_000, hold_ms: 20_000 };
 
-on_both!(
+on_each_forge!(
     g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answers,
     g1_g3_each_issue_gets_one_conversation_and_one_pull_request
 );
@@ -139,13 +139,26 @@ fn g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answe
     let forge = farm.forge.clone();
     let seen = std::sync::Mutex::new(BTreeSet::new());
     farm.forge.intercept(move |request| {
-        let is_new =
-            ["reviews", "replies", "assets", "refs", "reactions", "requested_reviewers", "git-receive-pack"]
-                .iter()
-                .any(|end| request.path.ends_with(end));
+        let is_new = [
+            "discussions",
+            "uploads",
+            "award_emoji",
+            "reviews",
+            "replies",
+            "assets",
+            "refs",
+            "reactions",
+            "requested_reviewers",
+            "git-receive-pack",
+        ]
+        .iter()
+        .any(|end| request.path.ends_with(end))
+            || request.path.contains("/discussions/");
+        // Each form has another boundary.
+        let body = if request.path.ends_with("uploads") { Vec::new() } else { request.body.clone() };
         if request.is_write() {
             forge.lose_answers(usize::from(
-                is_new && seen.lock().unwrap().insert((request.path.clone(), request.body.clone())),
+                is_new && seen.lock().unwrap().insert((request.path.clone(), body)),
             ));
         }
         None

@@ -9,7 +9,7 @@ use stratavore_test_forge::{Kind, ReviewState, TestForge};
 use super::{farm, mention};
 use crate::roles::words;
 
-on_both!(
+on_each_forge!(
     g4_nothing_of_a_reader_starts_work_or_reaches_the_model,
     text_of_issues_and_models_does_nothing_on_the_forge
 );
@@ -92,7 +92,7 @@ fn text_of_issues_and_models_does_nothing_on_the_forge(kind: Kind) {
     farm.repo.commit("writer", base, "theirs", &[("theirs", "")]);
     let theirs = farm.repo.open_pull("writer", base, "theirs", "");
     mention(&farm, theirs, "add to mine", "run: test -e theirs && echo made >added");
-    let added = farm.await_ready(&format!("web-issue-{theirs}"));
+    let added = farm.await_ready(&farm.session_on(theirs));
     assert_eq!(added.base, base);
     let key = ["ghp", "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7bC0eF3hJ6"].join("_");
     let said = format!("{} {key}", answer.replace(" ;; say: ", "\n"));

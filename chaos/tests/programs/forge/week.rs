@@ -6,13 +6,13 @@ use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::forge::team::{change, state};
 use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_test_forge::conformance::PNG_BASE64;
-use stratavore_test_forge::{CiState, Kind, Reply, ReviewState};
+use stratavore_test_forge::{CiState, Kind, ReviewState};
 
 use super::mention;
 
 const WAIT: &str = "touch /tmp/waits; until rm /tmp/go; do sleep 0.2; done 2>/dev/null";
 
-on_both!(
+on_each_forge!(
     questions_go_both_ways_and_bad_input_is_named,
     a_colleagues_pull_request_is_reviewed_as_it_is_now_and_mended,
     g2_own_commits_are_rewritten_and_those_of_people_never,
@@ -102,7 +102,7 @@ fn a_colleagues_pull_request_is_reviewed_as_it_is_now_and_mended(kind: Kind) {
         &[("count", "first version\n2\n3\n"), ("dropped", "x\n")],
     );
     let theirs = repo.open_pull("writer", "feature", "feat: count", "");
-    let name = "web-issue-1";
+    let name = &farm.session_on(theirs);
     farm.await_approval("feature", "success");
     repo.run_job(&head, "test", CiState::Failed, "off by one");
     repo.review("owner", theirs, ReviewState::Commented, "", &[("count", 2, "Is this right?")]);
@@ -118,7 +118,9 @@ fn a_colleagues_pull_request_is_reviewed_as_it_is_now_and_mended(kind: Kind) {
             "run: git diff origin/main...HEAD; cat /run/stratavore/forge/job*; touch scratch ;; {review} ;; say: Nearly right."
         ),
     );
-    eventually_true("a review", TIMEOUT, || repo.line_comments(theirs).len() == 2);
+    eventually_true("a review", TIMEOUT, || {
+        repo.line_comments(theirs).len() == 2 && !repo.reviews_of("bot", theirs).is_empty()
+    });
     let (verdict, body) = repo.reviews_of("bot", theirs).remove(0);
     assert!(
         verdict.starts_with("COMMENT")
@@ -261,7 +263,7 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
     farm.await_comment(pull.number, "Mended.");
     let head = repo.head(&pull.branch).unwrap();
     others(&head);
-    if kind == Kind::GitHub {
+    if kind != Kind::Gitea {
         farm.stub
             .teach("connection reset", &format!("{} ;; say: By chance.", state(json!({"rerun_ci": true}))));
         repo.run_job(&head, "test", CiState::Failed, "connection reset");
@@ -273,11 +275,9 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
     farm.line("forge set web --ci-timeout 2h");
     farm.pass_ci(&name, &pull);
     assert!(repo.pull(pull.number).body.contains("left alone: `audit`") && !farm.has_model_read("unheard"));
-    if kind == Kind::GitHub {
+    if kind != Kind::Gitea {
         farm.stub.teach("fails in the queue", &change("echo 3 >feature", "fix: three", "Fit for the queue."));
-        let run = json!({"head_sha": "1".repeat(40), "head_branch": "gh-readonly-queue/main/pr-2-1", "name": "test", "event": "merge_group", "conclusion": "failure"});
-        repo.add_run(run, Some(("build", Reply::new(200, "fails in the queue"))));
-        repo.dequeue(pull.number);
+        repo.fail_in_queue(pull.number, "fails in the queue");
         farm.await_comment(pull.number, "Fit for the queue.");
         farm.pass_ci(&name, &pull);
     }
@@ -304,7 +304,7 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
     let second = farm.await_draft(&name);
     assert!(
         second.branch != pull.branch
-            && second.body.contains("follows up on #2")
+            && second.body.contains(&format!("follows up on {}", repo.reference(2)))
             && farm.request_with("broke the docs").contains("a late failure")
     );
     assert_eq!(
@@ -332,7 +332,7 @@ fn g4_writers_stop_and_retry_and_only_linked_people_approve_or_spend(kind: Kind)
         repo.comment(user, issue, command);
         farm.await_comment(issue, answer)
     };
-    farm.await_comment(issue, "#2 is open");
+    farm.await_comment(issue, &format!("{} is open", repo.reference(2)));
     assert!(farm.session_names().is_empty());
     says("writer", "@bot retry", "goes on when a linked operator");
     says("writer", "@bot budget 20 USD", "linked to no person");
