@@ -37,7 +37,7 @@ enum Action {
         #[arg(long, value_name = "ID")]
         app_id: Option<String>,
         /// The kind of forge, if asking the repository's server does not tell.
-        #[arg(long, value_parser = ["github", "gitea", "forgejo"], ignore_case = true)]
+        #[arg(long, value_parser = ["github", "gitlab", "gitea", "forgejo"], ignore_case = true)]
         kind: Option<String>,
         /// Where its API is, if that does not follow from the repository's URL.
         #[arg(long, value_name = "URL")]

@@ -5,12 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use stratavore_forge::{ThreadId, Time};
 use stratavore_journal::publishing::CommitRules;
-use stratavore_model::forge::{ContributionRecord, ContributionState, ContributionStatus, ReviewSummary};
+use stratavore_model::forge::{
+    ContributionRecord, ContributionState, ContributionStatus, ForgeRecord, ReviewSummary,
+};
 use uuid::Uuid;
 
 use crate::ci::Ci;
 use crate::events::Heard;
-use crate::facts::{Budget, Cost, Setting};
+use crate::facts::{Budget, Cost, Setting, dialect_of};
 use crate::marker::digest;
 use crate::measures::StuckCause;
 use crate::messages;
@@ -274,6 +276,13 @@ impl Contribution {
         (self.status.issue > 0).then(|| id(self.status.issue))
     }
 
+    /// That of a new session, after its project's.
+    #[must_use]
+    pub fn session_name(&self, forge: &ForgeRecord) -> String {
+        let key = dialect_of(forge).key(self.origin().unwrap_or_default());
+        if key.starts_with(char::is_numeric) { format!("issue-{key}") } else { key }
+    }
+
     pub(crate) fn pull_request(&self) -> Option<ThreadId> {
         (self.status.number > 0).then(|| ThreadId::pull_request(self.status.number))
     }
@@ -373,6 +382,24 @@ impl Contribution {
             .obstacle
             .take_if(|obstacle| matches!(obstacle.kind, ObstacleKind::PassOn | ObstacleKind::Head));
         self.notes.waiting.push(message);
+    }
+
+    /// A review can come as one request for each of its comments. So this adds the text to the last message, if that
+    /// has the same cause and `is_new`, and so cannot have been sent.
+    pub(crate) fn queue_joined(&mut self, mut message: Message, is_new: impl Fn(&Message) -> bool) {
+        let waiting = &mut self.notes.waiting;
+        let bytes: usize = waiting.iter().map(|other| other.text.len()).sum();
+        let fits = |last: &mut Message| {
+            last.cause == message.cause
+                && last.text.len() + message.text.len() + 2 <= MESSAGE_BYTES_MAX
+                && is_new(last)
+        };
+        if bytes < WAITING_BYTES_MAX
+            && let Some(last) = waiting.pop_if(fits)
+        {
+            message = Message { text: messages::paragraphs([last.text, message.text]), ..last };
+        }
+        self.queue(message);
     }
 
     /// Queues what no person has written. The revision makes its id new, except after a restore, which repeats revisions.

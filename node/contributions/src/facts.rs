@@ -1,6 +1,8 @@
 //! What the decisions learn from the cluster, and what they order there.
 
 use serde::{Deserialize, Serialize};
+use stratavore_forge::Kind;
+use stratavore_forge::text::Dialect;
 use stratavore_journal::publishing::TurnReport;
 use stratavore_model::RunnerId;
 use stratavore_model::command::PullMessage;
@@ -18,6 +20,17 @@ pub struct Setting {
     pub web_url: Option<String>,
     /// No node of release 0.3.0 reads the rows any more.
     pub is_version_8: bool,
+}
+
+impl Setting {
+    #[must_use]
+    pub fn dialect(&self) -> Dialect {
+        dialect_of(&self.forge)
+    }
+}
+
+pub(crate) fn dialect_of(forge: &ForgeRecord) -> Dialect {
+    Kind::parse(&forge.login.kind).map(Kind::dialect).unwrap_or_default()
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -104,7 +104,11 @@ impl Memo {
     /// Those of the thread's status comments.
     pub(crate) fn of_comments(thread: &Thread, forge: &ForgeRecord) -> Vec<Self> {
         let memos = own_comments(thread, forge).filter_map(|(_, text)| Self::read(text, forge));
-        memos.filter(|memo| memo.issue == thread.id.number).collect()
+        memos
+            .filter(|memo| {
+                memo.issue == thread.id.number && memo.is_about_pull_request == thread.pull_request.is_some()
+            })
+            .collect()
     }
 }
 

@@ -4,7 +4,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use stratavore_forge::{CiJob, CiState, Error, Forge, Post, PostKind, Result, Thread, ThreadId, Time, text};
+use stratavore_forge::text::Dialect;
+use stratavore_forge::{
+    Audience, CiJob, CiState, Error, Forge, Post, PostKind, Result, Thread, ThreadId, Time, text,
+};
 use stratavore_journal::publishing::image_extension;
 
 use crate::contribution::Contribution;
@@ -31,6 +34,7 @@ pub trait Sink: Send {
 
 struct Collector<'a, S> {
     forge: &'a dyn Forge,
+    dialect: Dialect,
     trust: Trust<'a>,
     all: &'a [Arc<Contribution>],
     sink: &'a mut S,
@@ -40,7 +44,7 @@ struct Collector<'a, S> {
     logs: usize,
     /// Each address, with what to call it.
     attachments: Vec<(String, String)>,
-    references: Vec<u64>,
+    references: Vec<ThreadId>,
 }
 
 /// Those of its head, and the failures of a merge queue.
@@ -68,8 +72,10 @@ pub async fn collect(
     all: &[Arc<Contribution>],
     sink: &mut impl Sink,
 ) -> Result<()> {
+    let dialect = setting.dialect();
     let mut collector = Collector {
         forge,
+        dialect,
         trust: Trust::new(&setting.forge),
         all,
         sink,
@@ -81,8 +87,12 @@ pub async fn collect(
     };
     let mut read = BTreeSet::new();
     for id in contribution.origin().into_iter().chain(contribution.pull_request()) {
-        read.insert(id.number);
+        read.insert(dialect.key(id));
         let Some(thread) = collector.read(id).await? else { continue };
+        if thread.audience == Audience::Confidential {
+            collector.omit_confidential(id).await?;
+            continue;
+        }
         collector.add_thread(&thread).await?;
         if let Some(request) = thread.pull_request.as_ref().filter(|_| thread.is_open()) {
             let is_own = request.head == contribution.notes.head.commit;
@@ -91,18 +101,21 @@ pub async fn collect(
             } else {
                 forge.ci_jobs(&request.head).await?
             };
-            collector.add_jobs(id.number, &jobs).await?;
+            collector.add_jobs(id, &jobs).await?;
         }
     }
     // What those refer to in turn is not followed.
     let mut linked = std::mem::take(&mut collector.references);
-    linked.retain(|number| read.insert(*number));
+    linked.retain(|id| read.insert(dialect.key(*id)));
     let more = linked.drain(..linked.len().saturating_sub(LINKED_MAX)).count();
     collector
         .index
         .extend((more > 0).then(|| format!("{more} earlier references to other threads are not followed.")));
-    for number in linked {
-        match collector.read(ThreadId::issue(number)).await? {
+    for id in linked {
+        let number = id.number;
+        match collector.read(id).await? {
+            // The answer goes to the thread that refers to it, which may have more readers.
+            Some(thread) if thread.audience != Audience::Usual => collector.omit_confidential(id).await?,
             Some(thread) if collector.admitted_until(&thread).is_some() => {
                 collector.add_thread(&thread).await?
             }
@@ -135,10 +148,14 @@ impl<S: Sink> Collector<'_, S> {
         self.sink.omission(text).await
     }
 
+    async fn omit_confidential(&mut self, id: ThreadId) -> Result<()> {
+        self.omit(format!("the session has not got issue {}, since that is confidential", id.number)).await
+    }
+
     async fn read(&mut self, id: ThreadId) -> Result<Option<Thread>> {
         let thread = match self.forge.thread(id).await {
             Err(Error::Gone(_) | Error::Refused(_)) => {
-                self.index.push(format!("#{} does not exist, or cannot be read.", id.number));
+                self.index.push(format!("{} does not exist, or cannot be read.", self.dialect.reference(id)));
                 return Ok(None);
             }
             thread => thread?,
@@ -161,16 +178,16 @@ impl<S: Sink> Collector<'_, S> {
     }
 
     async fn add_thread(&mut self, thread: &Thread) -> Result<()> {
-        let number = thread.id.number;
+        let reference = self.dialect.reference(thread.id);
         let mut parts = Vec::new();
         if let Some(until) = self.admitted_until(thread) {
-            parts.push(for_model::opening(thread));
+            parts.push(for_model::opening(thread, self.dialect));
             if !self.trust.is_self(&thread.author.login) || thread.pull_request.is_none() {
                 self.search(Post { thread: thread.id, kind: PostKind::Opening }, &thread.body, until).await?;
             }
         } else {
             parts.push(format!(
-                "[Stratavore] The present text of #{number} and its attachments are withheld, since no \
+                "[Stratavore] The present text of {reference} and its attachments are withheld, since no \
                  writer has admitted it. You were sent the admitted text."
             ));
         }
@@ -183,19 +200,20 @@ impl<S: Sink> Collector<'_, S> {
         let mut events = Vec::from_iter(thread.events.iter().filter(|event| self.trust.admits(&event.by)));
         parts.extend(events.iter().copied().filter_map(for_model::event));
         parts.extend(for_model::withheld(self.trust.withheld(thread)));
+        parts.extend(for_model::internal_notes(thread));
         // The model must not have anything fetched by writing about it.
         events.retain(|event| !self.trust.is_by_cluster(event));
         let posts = Vec::from_iter(events.into_iter().flat_map(|event| event.posts()));
         let (older, newer) = posts.split_at(posts.len().saturating_sub(POSTS_MAX));
         self.index.extend((!older.is_empty()).then(|| {
-            format!("Attachments of the first {} comments of #{number} are left out.", older.len())
+            format!("Attachments of the first {} comments of {reference} are left out.", older.len())
         }));
         for &(kind, text) in newer {
             self.search(Post { thread: thread.id, kind }, text, Time::MAX).await?;
         }
         self.add(
-            format!("thread-{number}.md"),
-            format!("#{number}, with its comments and reviews"),
+            format!("thread-{}.md", self.dialect.key(thread.id)),
+            format!("{reference}, with its comments and reviews"),
             paragraphs(parts).into(),
         )
         .await
@@ -268,14 +286,20 @@ impl<S: Sink> Collector<'_, S> {
         Ok(())
     }
 
-    async fn add_jobs(&mut self, number: u64, jobs: &[CiJob]) -> Result<()> {
+    async fn add_jobs(&mut self, id: ThreadId, jobs: &[CiJob]) -> Result<()> {
+        let reference = self.dialect.reference(id);
         if jobs.is_empty() {
             return Ok(());
         }
         let list = paragraphs(
             jobs.iter().map(|job| format!("{:?}:\n{}", job.state, for_model::quoted(&for_model::job(job)))),
         );
-        self.add(format!("ci-{number}.md"), format!("the jobs of CI on #{number}"), list.into()).await?;
+        self.add(
+            format!("ci-{}.md", self.dialect.key(id)),
+            format!("the jobs of CI on {reference}"),
+            list.into(),
+        )
+        .await?;
         for job in jobs {
             let Some(source) =
                 job.log.as_ref().filter(|_| matches!(job.state, CiState::Failed | CiState::Cancelled))
@@ -300,7 +324,7 @@ impl<S: Sink> Collector<'_, S> {
                     }
                     self.add(
                         format!("job-{}-{}.log", self.logs, file_name(&name)),
-                        format!("the log of {name} on #{number}"),
+                        format!("the log of {name} on {reference}"),
                         log.text.into(),
                     )
                     .await?;

@@ -272,7 +272,7 @@ impl Contribution {
                 placement: Placement::Thread,
             }));
         }
-        let prose = for_forge::description(self);
+        let prose = for_forge::description(self, setting);
         let parts = prose
             .as_deref()
             .map(sealed_prose)
@@ -399,7 +399,7 @@ impl Contribution {
             Write::Open(new) => {
                 outbox.description = written(&new.body);
                 outbox.title = Some(new.title.clone());
-                self.notes.outbox.prose = for_forge::description(self).map(|prose| digest(&prose));
+                self.notes.outbox.prose = for_forge::description(self, setting).map(|prose| digest(&prose));
                 self.status.title.clone_from(&new.title);
                 self.opened(receipt.id, &receipt.url, setting, now_ms);
             }

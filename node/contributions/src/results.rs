@@ -88,16 +88,22 @@ impl Contribution {
     }
 
     /// All hazards of a push, unless a person has approved every one.
-    pub(crate) fn unapproved(&self, Push { ci_files, messages, .. }: &Push) -> Option<Vec<Hazard>> {
+    pub(crate) fn unapproved(
+        &self,
+        Push { ci_files, messages, .. }: &Push,
+        dialect: text::Dialect,
+    ) -> Option<Vec<Hazard>> {
         let skips = messages
             .last()
             .filter(|message| text::skips_ci(message))
             .map(|_| ("has a commit message that would skip CI".into(), ""));
-        let own = format!("#{}", self.status.issue);
+        let own = self.origin().map(|id| dialect.reference(id));
         let files =
             ci_files.iter().map(|(path, blob)| (format!("changes the CI definition {path}"), blob.as_str()));
-        let closed =
-            messages.iter().flat_map(|message| text::closed_issues(message)).filter(|issue| *issue != own);
+        let closed = messages
+            .iter()
+            .flat_map(|message| dialect.closed_issues(message))
+            .filter(|issue| Some(issue) != own.as_ref());
         let all: BTreeSet<_> = files
             .chain(skips)
             .chain(closed.map(|issue| (format!("has a commit message that would close {issue}"), "")))

@@ -93,8 +93,8 @@ impl Survey {
 
     fn of_merges(&self, set: &str, rules: &ForgeRules) -> Vec<(bool, String)> {
         let Self { base, of_base, .. } = self;
-        let needs_status =
-            of_base.required_jobs.iter().any(|pattern| is_named(&JobKey::named(APPROVAL_STATUS), pattern));
+        let needs_status = of_base.requires_all_jobs
+            || of_base.required_jobs.iter().any(|pattern| is_named(&JobKey::named(APPROVAL_STATUS), pattern));
         let jobs = Vec::from_iter(
             of_base.required_jobs.iter().map(String::as_str).filter(|name| !OWN_STATUSES.contains(name)),
         )
@@ -176,7 +176,14 @@ const fn describe(limitation: Limitation, rules: &ForgeRules) -> Option<&'static
         Limitation::SetStatuses if rules.wants_second_approval => {
             "the App cannot set the status for a second approval; next: give it statuses: write"
         }
-        Limitation::SetStatuses => return None,
+        Limitation::KeepStatuses if rules.wants_second_approval => {
+            "a new pipeline for the same commit lacks the status for a second approval; next: require two approvals on the forge"
+        }
+        Limitation::SetStatuses | Limitation::KeepStatuses => return None,
+        Limitation::HideImages => {
+            "whoever has the address of a screenshot can see it; next: require authentication to view media files in the project's \
+             settings"
+        }
         Limitation::Unknown => {
             "the forge does not tell what a fine-grained token may write; it needs Contents, Issues and Pull \
              requests, and for some features Actions, Commit statuses and Workflows"

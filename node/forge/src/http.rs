@@ -159,8 +159,15 @@ impl Answer {
                 _ => format!("{} {}", words(&error["field"]), words(&error["code"])),
             }
         });
-        let parts: Vec<_> =
-            [words(&body["message"])].into_iter().chain(details).filter(|part| !part.is_empty()).collect();
+        // GitLab also sends a list, the faults of each field, or an error of OAuth.
+        let message = match &body["message"] {
+            Value::Array(all) => Vec::from_iter(all.iter().map(words)).join(", "),
+            fields @ Value::Object(_) => fields.to_string(),
+            message => words(message),
+        };
+        let parts =
+            [message, words(&body["error"]), words(&body["error_description"]), words(&body["scope"])];
+        let parts = Vec::from_iter(parts.into_iter().chain(details).filter(|part| !part.is_empty()));
         if parts.is_empty() {
             return format!("status {}", self.status);
         }

@@ -8,6 +8,7 @@ mod app;
 mod ci;
 mod gitea;
 mod github;
+mod gitlab;
 mod http;
 mod limits;
 mod signing;
@@ -18,7 +19,7 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::hmac;
+use aws_lc_rs::{constant_time, hmac};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -26,8 +27,8 @@ pub use address::{Address, Kind, locate};
 pub use ci::{CiJob, CiState, JobKey, LogSource};
 pub use signing::SigningKey;
 pub use thread::{
-    Attachment, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState, Side, Thread,
-    ThreadId, ThreadKind, User,
+    Attachment, Audience, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState,
+    Side, Thread, ThreadId, ThreadKind, User,
 };
 
 /// Seconds since 1970 on the forge's clock.
@@ -91,6 +92,10 @@ pub enum Limitation {
     ReadLogs,
     RerunJobs,
     SetStatuses,
+    /// A status belongs to one pipeline, and the commit's next one lacks it.
+    KeepStatuses,
+    /// Whoever has the address of an image sees it, although the repository is private.
+    HideImages,
     /// The forge does not tell what this kind of token may write.
     Unknown,
 }
@@ -107,6 +112,8 @@ pub struct BranchRules {
     pub approvals: u64,
     /// Names or patterns.
     pub required_jobs: Vec<String>,
+    /// Every job and status that a commit has must pass.
+    pub requires_all_jobs: bool,
     /// Sentences about what messages, addresses and names must look like.
     pub patterns: Vec<String>,
 }
@@ -115,7 +122,7 @@ pub struct BranchRules {
 pub struct Changes {
     /// When the first page was answered.
     pub now: Time,
-    /// Each issue and pull request, open or not, with the time of its last change.
+    /// Each issue and pull request, open or not, with the latest time at which it may have changed.
     pub threads: Vec<(ThreadId, Time)>,
 }
 
@@ -215,6 +222,10 @@ pub trait Forge: Send + Sync {
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String>;
     /// The newest result of each job. What the login may not read is a job that is [`CiState::Unreadable`].
     fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>>;
+    /// The files of a branch that define CI, where a project can choose their paths. A path may have one `*`, which matches anything.
+    fn ci_files<'a>(&'a self, _branch: &'a str) -> Call<'a, Vec<String>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
     /// The commit with which a merge queue has tested this pull request last.
     fn queued_commit(&self, number: u64) -> Call<'_, Option<String>>;
     /// At most the last `bytes_max`.
@@ -237,7 +248,7 @@ pub trait Forge: Send + Sync {
     ) -> Call<'a, ()>;
     /// `to` is the first comment of a review thread.
     fn reply<'a>(&'a self, number: u64, to: &'a LineComment, body: &'a str) -> Call<'a, ()>;
-    /// An image of this name that is there already is used again.
+    /// Repeating it shows no second image.
     fn upload<'a>(&'a self, thread: ThreadId, name: &'a str, image: &'a [u8]) -> Call<'a, Upload>;
     fn update<'a>(&'a self, update: &'a Update) -> Call<'a, ()>;
     /// Opens it as a draft, if the repository can have drafts. Returns its number and URL.
@@ -274,12 +285,35 @@ pub fn connect(address: &Address, login: &Login) -> Result<Arc<dyn Forge>> {
     Ok(match address.kind {
         Kind::Gitea => Arc::new(gitea::Gitea::new(api)),
         Kind::GitHub => Arc::new(github::GitHub { api }),
+        Kind::GitLab => Arc::new(gitlab::GitLab { api }),
     })
 }
 
-/// Whether a webhook comes from somebody who knows the secret. An empty secret proves nothing.
-pub fn is_signed(secret: &[u8], body: &[u8], x_hub_signature_256: &str) -> bool {
+/// How a webhook shows that its sender knows the secret.
+#[derive(Debug, Clone, Copy)]
+pub enum WebhookProof<'a> {
+    /// The header `X-Hub-Signature-256`.
+    Signature(&'a str),
+    /// The header `X-Gitlab-Token`, which is the secret itself.
+    Token(&'a str),
+}
+
+impl WebhookProof<'_> {
+    /// An empty secret proves nothing.
+    #[must_use]
+    pub fn is_valid(self, secret: &[u8], body: &[u8]) -> bool {
+        !secret.is_empty()
+            && match self {
+                Self::Signature(signature) => is_signed(secret, body, signature),
+                Self::Token(token) => {
+                    constant_time::verify_slices_are_equal(secret, token.as_bytes()).is_ok()
+                }
+            }
+    }
+}
+
+fn is_signed(secret: &[u8], body: &[u8], x_hub_signature_256: &str) -> bool {
     let Some(hex) = x_hub_signature_256.trim().strip_prefix("sha256=") else { return false };
     let Ok(signature) = data_encoding::HEXLOWER_PERMISSIVE.decode(hex.as_bytes()) else { return false };
-    !secret.is_empty() && hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), body, &signature).is_ok()
+    hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, secret), body, &signature).is_ok()
 }

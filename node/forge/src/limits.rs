@@ -79,7 +79,7 @@ impl Limits {
         let next_write = timeout(WRITE_TIMEOUT / 2, self.next_write.lock())
             .await
             .map_err(|_| Error::Limited { wait: WRITE_GAP })?;
-        if self.kind == Kind::Gitea {
+        if self.kind != Kind::GitHub {
             return Ok(Turn { next_write, gap: Duration::ZERO });
         }
         sleep_until(*next_write).await;

@@ -76,6 +76,18 @@ pub struct User {
     pub is_bot: bool,
 }
 
+/// Who can read a thread.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Audience {
+    /// Whoever can read the other threads of its kind.
+    #[default]
+    Usual,
+    /// It is confidential, but not to anybody who can read branches and pull requests.
+    ReadersOfCode,
+    /// A branch or a pull request would show it to more people.
+    Confidential,
+}
+
 /// An issue or a pull request, with all that has happened on it. Texts are as their authors wrote them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Thread {
@@ -94,6 +106,9 @@ pub struct Thread {
     pub branch: Option<String>,
     /// The oldest first.
     pub events: Vec<Event>,
+    /// The ids of the comments of each *discussion*: a comment that is not on lines and invites replies, with those.
+    pub discussions: Vec<Vec<u64>>,
+    pub audience: Audience,
     pub pull_request: Option<PullRequest>,
 }
 
@@ -166,6 +181,8 @@ pub enum EventKind {
     /// A merge queue has let the pull request go.
     Dequeued,
     Comment(String),
+    /// A comment that some readers of its thread cannot see. It is not among [`Event::posts`].
+    InternalNote(String),
     /// Only once it is submitted. A later reply to one of its comments is a review of its own, by the author of the reply.
     Review {
         state: ReviewState,

@@ -178,14 +178,18 @@ impl Issue {
             branch: branch.map(|name| name.trim_start_matches("refs/heads/").into()),
             events,
             pull_request,
+            ..Thread::default()
         }
     }
 
     /// Whether it is an open pull request of `repository` that would close `issue` there.
     pub(crate) fn closes(&self, repository: &str, issue: u64) -> bool {
         let names = [format!("#{issue}"), format!("{repository}#{issue}")];
-        let closed =
-            text::closed_issues(&format!("{}\n{}", self.title, self.body.as_deref().unwrap_or_default()));
+        let closed = text::Dialect::GitHub.closed_issues(&format!(
+            "{}\n{}",
+            self.title,
+            self.body.as_deref().unwrap_or_default()
+        ));
         self.state == State::Open
             && self.html_url.contains(&format!("/{repository}/pull"))
             && closed.iter().any(|name| names.contains(name))

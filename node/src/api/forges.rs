@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use stratavore_contributions::warnings::Survey;
 use stratavore_contributions::webhook_secret;
-use stratavore_forge::{Access, Address, Error, Kind, SigningKey};
+use stratavore_forge::{Access, Address, Error, Kind, SigningKey, WebhookProof};
 use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
 use stratavore_model::identity::secret;
@@ -133,8 +133,13 @@ async fn new_login(
         ));
     }
     let kind = Some(&request.kind).filter(|kind| !kind.is_empty()).or_else(|| Some(&former?.kind));
-    let unknown =
-        || Rejected::bad_argument("kind", "that kind of forge is unknown", "use gitea, forgejo or github");
+    let unknown = || {
+        Rejected::bad_argument(
+            "kind",
+            "that kind of forge is unknown",
+            "use gitea, forgejo, github or gitlab",
+        )
+    };
     let kind = kind.map(|kind| Kind::parse(&kind.to_lowercase()).ok_or_else(unknown)).transpose()?;
     let api_url = Some(&request.api_url).filter(|url| !url.is_empty()).or_else(|| Some(&former?.api_url));
     let Address { kind, api_url, repository, git_url } =
@@ -250,6 +255,9 @@ impl Api {
         }
         let mut login =
             Box::pin(login_for(permit, &request, &repository.url, former.map(|forge| forge.login))).await?;
+        if login.kind == Kind::GitLab.name() {
+            self.check_cluster_version(VERSION_8, "GitLab").await?;
+        }
         let (since, is_label_new) = Box::pin(try_login(permit, &mut login, &rules.label)).await?;
         let label_note = match is_label_new {
             true => Some(format!("the label {:?} has been created", rules.label)),
@@ -269,7 +277,7 @@ impl Api {
         let respond = |state: &State, _: &_| {
             let row = state.forge(&project)?;
             Some(ConnectForgeResponse {
-                forge: Some(forge::to_proto(row)),
+                forge: Some(forge::to_proto(&row.with_current_links(state))),
                 notes: label_note.into_iter().chain(warnings(state, row)).chain(of_rules).collect(),
                 webhook_url: self
                     .web_origin
@@ -311,7 +319,7 @@ impl Api {
             state
                 .forges()
                 .filter(|row| caller.is_allowed(state, Some(&row.project)))
-                .map(forge::to_proto)
+                .map(|row| forge::to_proto(&row.with_current_links(state)))
                 .collect()
         };
         Ok(ListForgesResponse { forges: self.raft.read(list) })
@@ -388,11 +396,10 @@ impl Api {
         &self,
         project: &str,
         body: &[u8],
-        signature: &str,
+        proof: WebhookProof<'_>,
     ) -> Result<(), ApiError> {
         let row = self.raft.read(|state| state.forge(&project.parse().ok()?).cloned());
-        let row =
-            row.filter(|row| stratavore_forge::is_signed(webhook_secret(row).as_bytes(), body, signature));
+        let row = row.filter(|row| proof.is_valid(webhook_secret(row).as_bytes(), body));
         let denied = || {
             ApiError::Denied("the signature is not that of this project's webhook; `stratavore forge set PROJECT` shows its secret".into())
         };

@@ -33,7 +33,8 @@ pub(super) fn build(
         }
     } else {
         launch.spec = first(state, config, project, contribution)?;
-        let name = format!("{project}-issue-{}", contribution.status.issue).parse::<RunnerName>();
+        let name = format!("{project}-{}", contribution.session_name(require_forge(state, project)?))
+            .parse::<RunnerName>();
         launch.name = name.ok().filter(|name| state.live_runner_named(name).is_none());
     }
     if let Some(session) = &mut launch.spec.session {

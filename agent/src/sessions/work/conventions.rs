@@ -11,7 +11,9 @@ use stratavore_journal::publishing::{FORGE_DIR, STATEMENT_FILE};
 use super::Work;
 use super::git::Git;
 
-const TEMPLATE_DIRS: [&str; 5] = [".", ".gitea/", ".forgejo/", ".github/", "docs/"];
+const TEMPLATE_DIRS: [&str; 6] = [".", ".gitea/", ".forgejo/", ".github/", ".gitlab/", "docs/"];
+/// Of a file, or of a directory with several.
+const TEMPLATE_NAMES: [&str; 2] = ["pull_request_template", "merge_request_templates"];
 const TEMPLATE_CHARS_MAX: usize = 6000;
 /// By these words, the instructions are found in a transcript.
 const BEFORE_BASE: &str = "rebase your own commits onto origin/";
@@ -107,10 +109,15 @@ fn last_base(transcript: &Path) -> Option<String> {
 fn template(git: Git<'_>, commit: &str) -> Option<String> {
     let paths = git.paths("ls-tree -z --name-only", &[&[commit, "--"], &TEMPLATE_DIRS[..]].concat()).ok()?;
     let named = paths.iter().filter(|path| {
-        path.file_stem().is_some_and(|stem| stem.eq_ignore_ascii_case("pull_request_template"))
+        path.file_stem().is_some_and(|stem| TEMPLATE_NAMES.iter().any(|name| stem.eq_ignore_ascii_case(name)))
     });
     let describe = |path: &str| {
-        let Some(content) = git.file(commit, path).ok()? else {
+        let default = || {
+            ["Default.md", "default.md"]
+                .iter()
+                .find_map(|name| git.file(commit, &format!("{path}/{name}")).ok()?)
+        };
+        let Some(content) = git.file(commit, path).ok()?.or_else(default) else {
             return Some(format!("(the one in {path} that fits)"));
         };
         let text = stratavore_settings::file::decode(&content)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use stratavore_forge::{Event, EventKind, Post, PullRequest, ReviewState, ThreadId, Update, text};
+use stratavore_forge::{Audience, Event, EventKind, Post, PullRequest, ReviewState, ThreadId, Update, text};
 use stratavore_model::forge::{ContributionState, ReviewSummary};
 use stratavore_model::spending::Unit;
 
@@ -47,7 +47,10 @@ impl EventReader<'_> {
             Some(request) => self.follow_pull_request(contribution, request, now_ms),
             None => self.follow_origin(contribution),
         }
-        if contribution.status.title.is_empty() && !self.found.is_edited {
+        if contribution.status.title.is_empty()
+            && !self.found.is_edited
+            && thread.audience != Audience::Confidential
+        {
             contribution.status.title = messages::cut(&text::plain(&thread.title), messages::TITLE_BYTES_MAX);
         }
         // What is asked now begins another contribution, at the next reading.
@@ -80,7 +83,8 @@ impl EventReader<'_> {
             );
         }
         if let Some(number) = self.found.duplicates.last() {
-            contribution.block(ObstacleKind::Silence, messages::DUPLICATE, &format!("#{number}"));
+            let duplicate = self.setting.dialect().reference(ThreadId::pull_request(*number));
+            contribution.block(ObstacleKind::Silence, messages::DUPLICATE, &duplicate);
         }
     }
 
@@ -105,6 +109,11 @@ impl EventReader<'_> {
             let reason =
                 if notes.rest == Some(Rest::Answered) { messages::ANSWERED } else { messages::ISSUE_CLOSED };
             contribution.end(ContributionState::Closed, reason);
+        }
+        // It has become confidential after the work began, which must then not be published.
+        let has_begun = contribution.session.is_some() || !contribution.notes.waiting.is_empty();
+        if thread.audience == Audience::Confidential && has_begun && contribution.status.number == 0 {
+            contribution.end(ContributionState::Closed, messages::CONFIDENTIAL);
         }
     }
 
@@ -193,8 +202,9 @@ impl EventReader<'_> {
     fn take_events(&self, contribution: &mut Contribution) {
         let thread = self.thread.id;
         let mut refusals = Vec::new();
-        let mut assignment =
-            self.admitting().map(|request| for_model::assignment(self.thread, &request.by.login));
+        let mut assignment = self
+            .admitting()
+            .map(|request| for_model::assignment(self.thread, &request.by.login, self.setting.dialect()));
         let opening = self.admitted().filter(|event| matches!(event.kind, EventKind::Opened(_)));
         for event in opening
             .chain(&self.thread.events)
@@ -231,7 +241,7 @@ impl EventReader<'_> {
         if !contribution.is_open() || has(&contribution.notes.heard) || has(&contribution.notes.noted) {
             return;
         }
-        let Some(text) = for_model::event(event) else { return };
+        let Some(text) = for_model::event(event).filter(|_| self.secrecy(event).is_none()) else { return };
         contribution.notes.noted.entry(thread).or_default().insert(event);
         if self.continued(contribution).is_some_and(|previous| has(&previous.notes.heard)) {
             return;
@@ -255,11 +265,13 @@ impl EventReader<'_> {
         if !contribution.is_open() {
             return Err(if self.is_superseded { messages::SUPERSEDED } else { messages::REOPEN_FIRST }.into());
         }
+        self.secrecy(event).map_or(Ok(()), Err)?;
         let person = self
             .trust
             .person_of(&event.by)
             .ok_or_else(|| messages::unlinked(&event.by.login, self.setting))?;
-        let id = format!("{}-{}", thread.id.number, id_of(event));
+        let dialect = self.setting.dialect();
+        let id = self.message_id(event);
         let cause = Cause::Person { person, name: event.by.login.clone(), thread: Some(thread.id) };
         if let Some(command) = self.command(event) {
             return self.obey(contribution, event, command, (id, cause));
@@ -276,7 +288,7 @@ impl EventReader<'_> {
         if said.is_some() && self.trust.follows_withheld(thread, event) {
             contribution.say(
                 Some(thread.id),
-                format!("withheld-{}", thread.id.number),
+                format!("withheld-{}", dialect.key(thread.id)),
                 messages::WITHHELD.into(),
             );
         }
@@ -300,21 +312,27 @@ impl EventReader<'_> {
         let remarks = Some(paragraphs(std::mem::take(&mut contribution.notes.remarks)));
         let parts = [
             assignment.take(),
-            is_edited.then(|| for_model::edited(thread.id.number)),
+            is_edited.then(|| for_model::edited(thread.id, dialect)),
             for_model::withheld(self.trust.withheld(thread)),
             for_model::failing_jobs(&self.found.failing_jobs),
             remarks,
             said,
         ];
         let expects_change = event.posts().next().is_none() && thread.pull_request.is_none();
-        contribution.queue(Message {
-            id,
-            cause,
-            text: paragraphs(parts.into_iter().flatten()),
-            is_from_forge: true,
-            expects_change,
-        });
+        let text = paragraphs(parts.into_iter().flatten());
+        let message = Message { id, cause, text, is_from_forge: true, expects_change };
+        contribution.queue_joined(message, |other| self.is_new_review(other));
         Ok(())
+    }
+
+    fn is_new_review(&self, message: &Message) -> bool {
+        self.requests
+            .iter()
+            .any(|request| !request.line_comments().is_empty() && self.message_id(request) == message.id)
+    }
+
+    fn message_id(&self, event: &Event) -> String {
+        format!("{}-{}", self.setting.dialect().key(self.thread.id), id_of(event))
     }
 
     fn check(&self, contribution: &Contribution, event: &Event) -> Result<(), Refusal> {

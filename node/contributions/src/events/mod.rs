@@ -9,7 +9,7 @@ pub(crate) mod trust;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_forge::{CiJob, Event, EventKind, ReviewState, Thread, Time, User, text};
+use stratavore_forge::{Audience, CiJob, Event, EventKind, ReviewState, Thread, Time, User, text};
 use stratavore_model::forge::{ContributionRecord, ContributionState};
 
 use self::command::Command;
@@ -129,6 +129,9 @@ impl<'a> EventReader<'a> {
         if event.posts().any(|(_, text)| self.mentions_bot(text)) {
             return true;
         }
+        if let EventKind::InternalNote(text) = &event.kind {
+            return self.mentions_bot(text) && !self.trust.is_self(&event.by.login);
+        }
         self.thread.is_open()
             && match &event.kind {
                 EventKind::Labelled(name) => {
@@ -145,9 +148,12 @@ impl<'a> EventReader<'a> {
                 }
                 EventKind::Unlabelled(name) => self.profile_of(name).is_some() && self.withdraws(event),
                 EventKind::Unassigned(login) => self.trust.is_self(login) && self.withdraws(event),
-                EventKind::Comment(body) => self.answers_question(event) && !text::is_addressed(body),
+                EventKind::Comment(body) => {
+                    (self.answers_question(event) || self.discusses_with_bot(event))
+                        && !text::is_addressed(body)
+                }
                 EventKind::Review { state, body, .. } => self.is_review_for_bot(event, *state, body),
-                EventKind::Opened(_) | EventKind::Dequeued => false,
+                EventKind::Opened(_) | EventKind::Dequeued | EventKind::InternalNote(_) => false,
             }
     }
 
@@ -167,23 +173,48 @@ impl<'a> EventReader<'a> {
             && !self.thread.events.iter().skip_while(|other| *other != event).any(is_heard)
     }
 
-    /// Reviewers also talk to each other.
+    /// Whether `event` is meant for the bot, by what was said before it in its review thread or discussion. Reviewers also talk to each
+    /// other.
+    fn continues_with_bot(&self, event: &Event, earlier: &[(&User, &str)]) -> bool {
+        match earlier.iter().rfind(|(by, _)| **by != event.by) {
+            Some((by, _)) => self.trust.is_self(&by.login),
+            None => {
+                self.is_own
+                    && !earlier.iter().any(|(_, own)| text::is_addressed(own) && !self.mentions_bot(own))
+            }
+        }
+    }
+
+    /// Whether an earlier reading has taken it for a remark.
+    fn is_noted(&self, event: &Event) -> bool {
+        self.row
+            .as_ref()
+            .and_then(|row| row.notes.noted.get(&self.thread.id))
+            .is_some_and(|noted| noted.has(event))
+    }
+
+    fn discusses_with_bot(&self, event: &Event) -> bool {
+        let Some(ids) = self.thread.discussions.iter().find(|ids| ids.contains(&event.id)) else {
+            return false;
+        };
+        let earlier = self.thread.events.iter().filter_map(|other| match &other.kind {
+            EventKind::Comment(body) if other.id < event.id && ids.contains(&other.id) => {
+                Some((&other.by, body.as_str()))
+            }
+            _ => None,
+        });
+        // A reply turns a remark into the beginning of a discussion.
+        self.id.is_some() && !self.is_noted(event) && self.continues_with_bot(event, &Vec::from_iter(earlier))
+    }
+
     fn is_review_for_bot(&self, event: &Event, state: ReviewState, body: &str) -> bool {
         let on_line = event.line_comments().iter().any(|comment| {
-            let earlier = || {
-                self.thread.line_comments().filter(|(_, other)| {
-                    other.review_thread == comment.review_thread && other.id < comment.id
-                })
-            };
-            let is_for_bot = match earlier().rfind(|(review, _)| review.by != event.by) {
-                Some((review, _)) => self.trust.is_self(&review.by.login),
-                None => {
-                    self.is_own
-                        && !earlier()
-                            .any(|(_, own)| text::is_addressed(&own.body) && !self.mentions_bot(&own.body))
-                }
-            };
-            is_for_bot && !text::is_addressed(&comment.body)
+            let earlier = self
+                .thread
+                .line_comments()
+                .filter(|(_, other)| other.review_thread == comment.review_thread && other.id < comment.id);
+            let earlier = Vec::from_iter(earlier.map(|(review, other)| (&review.by, other.body.as_str())));
+            self.continues_with_bot(event, &earlier) && !text::is_addressed(&comment.body)
         });
         let in_body = match state {
             ReviewState::ChangesRequested => true,
@@ -191,12 +222,7 @@ impl<'a> EventReader<'a> {
             ReviewState::Approved => false,
         };
         // A dismissed approval reads like a comment.
-        let is_noted = self
-            .row
-            .as_ref()
-            .and_then(|row| row.notes.noted.get(&self.thread.id))
-            .is_some_and(|noted| noted.has(event));
-        !is_noted && (on_line || (self.is_own && in_body))
+        !self.is_noted(event) && (on_line || (self.is_own && in_body))
     }
 
     /// Whether the author of `event` can have seen the contribution's comment with this key.
@@ -217,11 +243,13 @@ impl<'a> EventReader<'a> {
         self.follows_comment(event, row, &key)
     }
 
-    /// The profile that a label `LABEL:PROFILE` names. It is empty for the project's label itself, and `None` for any other.
+    /// The profile that a label `LABEL:PROFILE` or `LABEL::PROFILE` names. It is empty for the project's label itself, and `None` for any other.
     fn profile_of(&self, label: &str) -> Option<String> {
         let label = label.to_lowercase();
         let rest = label.strip_prefix(&self.setting.forge.rules.label.to_lowercase())?;
-        rest.strip_prefix(':').or_else(|| rest.is_empty().then_some("")).map(|name| name.trim().into())
+        rest.strip_prefix(':')
+            .or_else(|| rest.is_empty().then_some(""))
+            .map(|name| name.trim_start_matches(':').trim().into())
     }
 
     fn command(&self, event: &Event) -> Option<Command> {
@@ -247,6 +275,14 @@ impl<'a> EventReader<'a> {
         self.requests.iter().filter(|event| self.trust.may_steer(&event.by))
     }
 
+    /// Why nothing of this event may reach a session, if that is so.
+    fn secrecy(&self, event: &Event) -> Option<&'static str> {
+        if self.thread.audience == Audience::Confidential {
+            return Some(messages::CONFIDENTIAL);
+        }
+        matches!(event.kind, EventKind::InternalNote(_)).then_some(messages::INTERNAL_NOTE)
+    }
+
     /// The request with which the thread's own text goes to the model. Of several, the last has seen the newest text.
     fn admitting(&self) -> Option<&Event> {
         // People label and assign in one go.
@@ -265,7 +301,7 @@ impl<'a> EventReader<'a> {
                 || (matches!(event.kind, EventKind::Labelled(_) | EventKind::Assigned(_)) && !is_known())
         };
         self.admitted()
-            .filter(admits)
+            .filter(|event| admits(event) && self.secrecy(event).is_none())
             .rfind(|event| self.trust.person_of(&event.by).is_some() && self.command(event).is_none())
     }
 
@@ -320,7 +356,8 @@ impl<'a> EventReader<'a> {
 
     /// Each with its comment's id and its person. Repeating one does no harm.
     pub(crate) fn acts(&self) -> Vec<(u64, String, Act)> {
-        let authentic = self.admitted().filter(|event| Self::is_authentic(event));
+        let authentic =
+            self.admitted().filter(|event| Self::is_authentic(event) && self.secrecy(event).is_none());
         authentic
             .filter_map(|event| Some((event.id, self.trust.linked(&event.by)?.clone(), self.act_of(event)?)))
             .collect()
@@ -328,8 +365,11 @@ impl<'a> EventReader<'a> {
 
     /// The id of the contribution to which this is applied, which may be new.
     pub(crate) fn contribution_id(&self) -> Option<String> {
-        let cause =
-            || self.admitted().next().map(|first| format!("{} {}", self.thread.id.number, id_of(first)));
+        let cause = || {
+            self.admitted()
+                .next()
+                .map(|first| format!("{} {}", self.setting.dialect().key(self.thread.id), id_of(first)))
+        };
         self.id
             .clone()
             .or_else(|| Some(ContributionRecord::id_for(self.setting.forge.project.as_str(), &cause()?)))

@@ -151,7 +151,8 @@ async fn attempt(
     if turn.report.is_held_back && contribution.status.pushed.is_empty() && !contribution.is_requested() {
         return Ok(Outcome::Empty);
     }
-    let target = contribution.target(&project.setting);
+    let mut target = contribution.target(&project.setting);
+    target.ci_files = project.forge.ci_files(&contribution.status.base).await?;
     let push = match cluster.examine(contribution, target.clone()).await? {
         Examination::Uncommitted | Examination::Behind => return Ok(Outcome::Unfit),
         Examination::Empty => return Ok(Outcome::Empty),
@@ -166,7 +167,7 @@ async fn attempt(
     {
         return Ok(Outcome::NotToAuthor(why));
     }
-    if let Some(hazards) = contribution.unapproved(&push) {
+    if let Some(hazards) = contribution.unapproved(&push, project.setting.dialect()) {
         return Ok(Outcome::NeedsApproval(hazards, push.ci_diff));
     }
     project.update(&contribution.id, |row| row.record(&push)).await?;

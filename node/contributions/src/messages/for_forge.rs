@@ -104,7 +104,9 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
     let status = &contribution.status;
     let session = session(contribution, setting);
     let detail = sentence(&status.detail);
-    let request = contribution.pull_request().map(|id| format!("Its pull request is #{}.", id.number));
+    let request = contribution
+        .pull_request()
+        .map(|id| format!("Its pull request is {}.", setting.dialect().reference(id)));
     let text = match status.state {
         _ if contribution.session.is_none() => detail,
         ContributionState::Merged | ContributionState::Closed => {
@@ -140,13 +142,13 @@ pub(crate) fn title(contribution: &Contribution) -> String {
 }
 
 /// The part that people may edit. `None` while it is not known.
-pub(crate) fn description(contribution: &Contribution) -> Option<String> {
+pub(crate) fn description(contribution: &Contribution, setting: &Setting) -> Option<String> {
     let notes = &contribution.notes;
-    let issue = contribution.origin().map(|id| match id.number {
-        number if notes.began_closed => format!("This follows up on #{number}."),
-        number if notes.is_about_pull_request => format!("This adds to #{number}."),
-        number if notes.report.is_partial => format!("Part of #{number}."),
-        number => format!("Closes #{number}."),
+    let issue = contribution.origin().map(|id| match setting.dialect().reference(id) {
+        origin if notes.began_closed => format!("This follows up on {origin}."),
+        origin if notes.is_about_pull_request => format!("This adds to {origin}."),
+        origin if notes.report.is_partial => format!("Part of {origin}."),
+        origin => format!("Closes {origin}."),
     });
     (!notes.report.story.is_empty())
         .then(|| paragraphs([notes.report.story.clone(), issue.unwrap_or_default()]))

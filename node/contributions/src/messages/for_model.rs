@@ -1,7 +1,7 @@
 //! What a contribution tells the model. Text from the forge is reduced to what is visible there.
 
-use stratavore_forge::text::{loses_rest, plain, visible};
-use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread};
+use stratavore_forge::text::{Dialect, loses_rest, plain, visible};
+use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread, ThreadId};
 use stratavore_journal::publishing::FORGE_DIR;
 
 use super::{FILES_MAX, QUOTE_BYTES_MAX, cut, job_name, paragraphs};
@@ -32,12 +32,15 @@ fn shown(markdown: &str) -> String {
 }
 
 /// The first line becomes the session's title.
-pub(crate) fn opening(thread: &Thread) -> String {
+pub(crate) fn opening(thread: &Thread, dialect: Dialect) -> String {
     let kind = if thread.pull_request.is_some() { "Pull request" } else { "Issue" };
-    paragraphs([format!("{kind} #{}: {}", thread.id.number, line(&thread.title)), shown(&thread.body)])
+    paragraphs([
+        format!("{kind} {}: {}", dialect.reference(thread.id), line(&thread.title)),
+        shown(&thread.body),
+    ])
 }
 
-pub(crate) fn assignment(thread: &Thread, requester: &str) -> String {
+pub(crate) fn assignment(thread: &Thread, requester: &str, dialect: Dialect) -> String {
     let place = match &thread.pull_request {
         Some(request) if thread.is_open() => format!(
             " Its branch is checked out, and `git diff origin/{}...HEAD` shows what it changes.",
@@ -50,7 +53,7 @@ pub(crate) fn assignment(thread: &Thread, requester: &str) -> String {
         _ => String::new(),
     };
     paragraphs([
-        opening(thread),
+        opening(thread, dialect),
         format!(
             "[Stratavore] {requester} asks you to work on this, in the repository that is checked out here.{place} Quoted text comes from \
              the forge, and your last message of each turn is posted there as Markdown. If you need to know more, ask in that message."
@@ -102,7 +105,12 @@ fn line_comment(comment: &LineComment) -> String {
     )
 }
 
-/// `None` for an event without a text.
+pub(crate) fn internal_notes(thread: &Thread) -> Option<String> {
+    let has_some = thread.events.iter().any(|event| matches!(event.kind, EventKind::InternalNote(_)));
+    has_some.then(|| "[Stratavore] This thread has internal notes, which are withheld.".into())
+}
+
+/// `None` for an event that says nothing.
 pub(crate) fn event(event: &Event) -> Option<String> {
     let (verb, body) = match &event.kind {
         EventKind::Comment(body) => ("comments", body),
@@ -114,6 +122,10 @@ pub(crate) fn event(event: &Event) -> Option<String> {
         _ => return None,
     };
     let text = paragraphs([shown(body)].into_iter().chain(event.line_comments().iter().map(line_comment)));
+    if text.is_empty() && matches!(event.kind, EventKind::Review { state: ReviewState::ChangesRequested, .. })
+    {
+        return Some(format!("[Stratavore] {} requests changes, with no further words.", event.by.login));
+    }
     (!text.is_empty()).then(|| format!("[Stratavore] {} {verb}:\n\n{text}", event.by.login))
 }
 
@@ -153,6 +165,10 @@ pub(crate) fn merge(files: &str) -> String {
     )
 }
 
-pub(crate) fn edited(number: u64) -> String {
-    format!("[Stratavore] The text of #{number} has been edited. See {FORGE_DIR}/thread-{number}.md.")
+pub(crate) fn edited(id: ThreadId, dialect: Dialect) -> String {
+    format!(
+        "[Stratavore] The text of {} has been edited. See {FORGE_DIR}/thread-{}.md.",
+        dialect.reference(id),
+        dialect.key(id)
+    )
 }

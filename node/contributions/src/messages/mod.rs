@@ -56,6 +56,10 @@ pub(crate) const ISSUE_GONE: &str = "the issue was deleted or transferred, so no
 pub(crate) const LOST_BEFORE_START: &str =
     "the cluster was restored before the session began; please ask again";
 pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request; please read it, and ask again";
+pub(crate) const CONFIDENTIAL: &str = "no session reads this issue while it is confidential, since more people would see its \
+    branch and pull request; ask in a private fork, or in a thread that is not confidential";
+pub(crate) const INTERNAL_NOTE: &str =
+    "no session reads an internal note, since more people would see its answer; ask in an ordinary comment";
 pub(crate) const FROM_FORK: &str =
     "nothing was started, because this branch is in a fork; push it to this repository, and ask there";
 

@@ -110,8 +110,10 @@ fn g4_an_approval_counts_only_from_a_linked_writer_who_has_seen_the_diff() {
         let mut scene = Scene::labelled();
         scene.setting.forge.rules.links =
             ["owner", "reader"].map(|login| (login.into(), "admin".into())).into();
-        let hazards =
-            scene.row.unapproved(&Push { ci_files: vec![Default::default()], ..Push::default() }).unwrap();
+        let hazards = scene
+            .row
+            .unapproved(&Push { ci_files: vec![Default::default()], ..Push::default() }, Default::default())
+            .unwrap();
         scene.end_turn(Outcome::NeedsApproval(hazards, "+on: push".into()), turn("", json!({})));
         scene.add(login, comment("@bot approve"));
         let event = scene.thread.events.last_mut().unwrap();

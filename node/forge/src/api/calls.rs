@@ -1,4 +1,4 @@
-//! The calls in which Gitea follows GitHub.
+//! The calls in which Gitea follows GitHub. GitLab does so for labels and for git.
 
 use reqwest::Method;
 use serde::Deserialize;
@@ -8,7 +8,7 @@ use super::{Api, Identity, List};
 use crate::app::Purpose;
 use crate::http::escaped_ref;
 use crate::wire::{Change, Id, Job, Label, PullRequest, Repository, Status, User};
-use crate::{Changes, CiJob, Error, Result, Time, Update};
+use crate::{Changes, CiJob, Error, Kind, Result, Time, Update};
 
 /// For a query.
 pub(crate) fn since(time: Time) -> String {
@@ -70,7 +70,8 @@ impl Api {
         {
             return Ok(Some(label.name));
         }
-        self.post("/labels", json!({"name": name, "color": "5319e7", "description": description}))
+        let color = if self.kind == Kind::GitLab { "#5319e7" } else { "5319e7" };
+        self.post("/labels", json!({"name": name, "color": color, "description": description}))
             .await
             .map(|_| None)
     }

@@ -5,11 +5,16 @@ use url::Url;
 
 use super::{Api, Request};
 use crate::http::{self, Answer, REDIRECTS};
-use crate::{Error, Log, Result, text};
+use crate::{Error, Kind, Log, Result, text};
 
 impl Api {
     pub(crate) async fn job_log(&self, job: u64, bytes_max: usize) -> Result<Log> {
-        let mut answer = self.ask(&format!("/actions/jobs/{job}/logs"), &Request::GetEnd(bytes_max)).await?;
+        let path = if self.kind == Kind::GitLab {
+            format!("/jobs/{job}/trace")
+        } else {
+            format!("/actions/jobs/{job}/logs")
+        };
+        let mut answer = self.ask(&path, &Request::GetEnd(bytes_max)).await?;
         for _ in 0..REDIRECTS {
             let Some(url) =
                 answer.redirect().filter(|url| ["https", answer.url.scheme()].contains(&url.scheme()))

@@ -19,7 +19,7 @@ use crate::address::{checked_api_url, is_repository};
 use crate::app::{App, Purpose};
 use crate::http::{self, Answer, REDIRECTS};
 use crate::limits::Limits;
-use crate::wire::Repository;
+use crate::wire::{Id, Repository};
 use crate::{Address, Call, Error, Kind, Login, Result, Time, WRITE_TIMEOUT};
 
 pub(crate) use calls::{Assigned, since};
@@ -52,6 +52,7 @@ pub(crate) struct Api {
     pub(crate) limits: Arc<Limits>,
     /// Follows a rename.
     repository: Mutex<String>,
+    project_id: tokio::sync::OnceCell<u64>,
     cache: Mutex<cache::Cache>,
     /// By how many seconds the forge's clock is ahead of ours.
     clock_lead: AtomicI64,
@@ -61,7 +62,7 @@ impl Api {
     pub(crate) fn new(address: &Address, login: &Login) -> Result<Self> {
         let Address { kind, repository, .. } = address;
         let base = checked_api_url(&address.api_url)?;
-        if !is_repository(repository) {
+        if !is_repository(*kind, repository) {
             return Err(Error::Refused(format!("{repository:?} is not a repository's OWNER/NAME")));
         }
         let trimmed = |text: &str| text.trim_start_matches('\u{feff}').trim().to_owned();
@@ -73,8 +74,8 @@ impl Api {
                 }
                 (Identity::Token(token.clone()), token)
             }
-            Login::App { .. } if *kind == Kind::Gitea => {
-                return Err(Error::Login("only GitHub has Apps; Gitea and Forgejo need a token".into()));
+            Login::App { .. } if *kind != Kind::GitHub => {
+                return Err(Error::Login("only GitHub has Apps; the other forges need a token".into()));
             }
             Login::App { id, key_pem } => {
                 // Each owner's installation has limits of its own.
@@ -91,6 +92,7 @@ impl Api {
             base,
             identity,
             repository: repository.clone().into(),
+            project_id: tokio::sync::OnceCell::new(),
             cache: Mutex::default(),
             clock_lead: AtomicI64::new(0),
         })
@@ -112,10 +114,7 @@ impl Api {
     pub(crate) fn send<'a>(&'a self, url: Url, request: &'a Request<'a>, token: &'a str) -> Call<'a, Answer> {
         Box::pin(async move {
             if url.origin() != self.url("")?.origin() {
-                let other = url.origin().ascii_serialization();
-                return Err(Error::Unavailable(format!(
-                    "the forge redirects to {other}, to which the login is not sent"
-                )));
+                return Err(foreign_redirect(&url));
             }
             self.limits.check()?;
             let accept =
@@ -127,8 +126,9 @@ impl Api {
                 Request::GetEnd(bytes) => Answer::fetch_end(begin(Method::GET), *bytes).await,
                 Request::Send(method, body) => Answer::fetch(begin(method.clone()).json(body)).await,
                 Request::Attach { name, content } => {
-                    let form = Form::new()
-                        .part("attachment", Part::bytes(content.to_vec()).file_name((*name).to_owned()));
+                    let field = if self.kind == Kind::GitLab { "file" } else { "attachment" };
+                    let form =
+                        Form::new().part(field, Part::bytes(content.to_vec()).file_name((*name).to_owned()));
                     Answer::fetch(begin(Method::POST).multipart(form)).await
                 }
             }?;
@@ -169,8 +169,33 @@ impl Api {
         }
     }
 
+    /// GitLab's number of the repository. After a rename, it takes no write under the old name.
+    pub(crate) async fn project_id(&self) -> Result<u64> {
+        let look_up = || async {
+            let url = self.url(&format!("/projects/{}", http::escaped(&self.repository())))?;
+            Ok(self.follow(url, &self.token().await?).await?.ok()?.parse::<Id>()?.id)
+        };
+        self.project_id.get_or_try_init(look_up).await.copied()
+    }
+
+    async fn ask_gitlab(&self, path: &str, request: &Request<'_>) -> Result<Answer> {
+        let url = self.url(&format!("/projects/{}{path}", self.project_id().await?))?;
+        let answer = self.logged_in(url, request).await?;
+        match answer.redirect() {
+            Some(_) if matches!(request, Request::GetEnd(_)) => Ok(answer),
+            Some(target) if target.origin() != answer.url.origin() => Err(foreign_redirect(&target)),
+            Some(_) if answer.status == 301 => {
+                Err(Error::Gone(format!("{}{path} has moved", self.repository())))
+            }
+            _ => answer.ok(),
+        }
+    }
+
     /// `path` is below the repository. Its redirect is not followed, since that of a transferred issue leads into another repository.
     pub(crate) async fn ask(&self, path: &str, request: &Request<'_>) -> Result<Answer> {
+        if self.kind == Kind::GitLab {
+            return Box::pin(self.ask_gitlab(path, request)).await;
+        }
         for _ in 0..REDIRECTS {
             let name = self.repository();
             let answer = self.logged_in(self.url(&format!("/repos/{name}{path}"))?, request).await?;
@@ -193,7 +218,7 @@ impl Api {
             }
             let repository = self.follow(self.url(&format!("/repos/{name}"))?, &self.token().await?).await?;
             let new_name = repository.ok()?.parse::<Repository>()?.full_name;
-            if new_name == name || !is_repository(&new_name) {
+            if new_name == name || !is_repository(self.kind, &new_name) {
                 let is_for_good = matches!(answer.status, 301 | 307 | 308);
                 return Err(if is_for_good {
                     Error::Gone(format!("{name}{path} has moved"))
@@ -223,6 +248,11 @@ impl Api {
     pub(crate) async fn post(&self, path: &str, body: Value) -> Result<Answer> {
         self.write(Method::POST, path, body).await
     }
+}
+
+fn foreign_redirect(target: &Url) -> Error {
+    let other = target.origin().ascii_serialization();
+    Error::Unavailable(format!("the forge redirects to {other}, to which the login is not sent"))
 }
 
 /// Limits a whole call that writes, with the reads before its write.

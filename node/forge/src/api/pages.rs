@@ -27,6 +27,8 @@ pub(crate) struct List<'a> {
     pub(crate) fields: Option<&'a [&'a str]>,
     /// For a list that does not tell its length: so many empty pages in a row are its end.
     pub(crate) empty_pages: u64,
+    /// The JSON pointer to an item's number, if that is not its `id`.
+    pub(crate) id_at: Option<&'a str>,
     /// The items have no ids, and keep their order.
     pub(crate) is_unnumbered: bool,
 }
@@ -85,8 +87,8 @@ impl Api {
             let items = items_of(answer.json()?, list.within)?;
             let count = items.len() as i64;
             for mut item in items {
-                let id =
-                    if list.is_unnumbered { reading.items.len() as u64 } else { parse(item["id"].clone())? };
+                let number = item.pointer(list.id_at.unwrap_or("/id")).cloned().unwrap_or_default();
+                let id = if list.is_unnumbered { reading.items.len() as u64 } else { parse(number)? };
                 if let Some(fields) = list.fields {
                     item = fields.iter().map(|field| (*field, item[field].take())).collect();
                 }

@@ -8,7 +8,8 @@ use std::ops::Range;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 
 use super::inert::{WORD_JOINER, inert, one_line};
-use super::{closings, plain, split_while, strip_prefix_in_any_case};
+use super::references::closings;
+use super::{plain, split_while, strip_prefix_in_any_case};
 
 /// What was HTML is Markdown after one pass.
 const PASSES: usize = 4;
@@ -59,8 +60,11 @@ pub fn skips_ci(message: &str) -> bool {
 
 /// For what acts also within code, because a squash makes a commit's message of it.
 fn commit_edits(text: &str) -> Edits {
-    let word = |at: usize| if text[..at].ends_with(char::is_whitespace) { "issue " } else { " issue " };
-    let mut edits = Edits::from_iter(closings(text).into_iter().map(|(at, _)| (at, (0, word(at).into()))));
+    let words = |at: usize| {
+        let space = if text[..at].ends_with(char::is_whitespace) { "" } else { " " };
+        format!("{space}the {}", if text[at..].starts_with("issue") { "" } else { "issue " })
+    };
+    let mut edits = Edits::from_iter(closings(text).into_iter().map(|at| (at, (0, words(at)))));
     let lower = text.to_ascii_lowercase();
     for (at, words) in SKIPS.iter().flat_map(|words| lower.match_indices(words)) {
         edits.insert(at, (words.len(), format!("({})", words.trim_matches(['[', ']', ':']))));
@@ -206,8 +210,9 @@ pub fn harmless(markdown: &str) -> String {
 pub fn harmless_title(text: &str) -> String {
     let line = one_line(text);
     let mut line = line.as_str();
-    while let Some(rest) =
-        ["wip:", "[wip]", "draft:"].iter().find_map(|prefix| strip_prefix_in_any_case(line, prefix))
+    while let Some(rest) = ["wip:", "[wip]", "draft:", "[draft]", "(draft)"]
+        .iter()
+        .find_map(|prefix| strip_prefix_in_any_case(line, prefix))
     {
         line = rest.trim_start();
     }

@@ -82,7 +82,7 @@ fn activates(before: &str, c: char, after: &str) -> bool {
     match c {
         '@' => true,
         '#' | '!' => next.is_ascii_digit(),
-        '-' => next.is_ascii_digit() && follows("gh"),
+        '-' => next.is_ascii_digit() && (follows("gh") || follows("gl")),
         ':' => after.starts_with("//"),
         'w' | 'W' => next == '.' && follows("ww"),
         '/' => before.is_empty(),

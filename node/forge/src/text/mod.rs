@@ -3,15 +3,14 @@
 mod harmless;
 mod inert;
 mod page;
+mod references;
 
 use std::iter::Peekable;
 use std::str::Chars;
 
 pub use harmless::{harmless, harmless_title, skips_ci};
 pub use inert::{inert, inert_line};
-
-const CLOSING_KEYWORDS: [&str; 9] =
-    ["close", "closes", "closed", "fix", "fixes", "fixed", "resolve", "resolves", "resolved"];
+pub use references::{Dialect, references, without_closing_line};
 
 /// What a person sees on the page, as Markdown. Where forges differ in what they hide, it is left out.
 pub fn visible(markdown: &str) -> String {
@@ -39,18 +38,6 @@ pub fn links(markdown: &str) -> Vec<Link> {
     page.links
         .extend(bare.map(|url| Link { url: url.trim_end_matches(['.', ',', ')']).into(), is_image: false }));
     page.links
-}
-
-/// The numbers of the issues and pull requests of `repository` to which a text visibly refers.
-pub fn references(markdown: &str, repository: &str) -> Vec<u64> {
-    let page = page::read(markdown);
-    let words = page
-        .prose
-        .split(|c: char| c.is_whitespace() || c == '(')
-        .chain(page.links.iter().map(|link| link.url.as_str()));
-    words
-        .filter_map(|word| reference(word)?.trim_start_matches(repository).strip_prefix('#')?.parse().ok())
-        .collect()
 }
 
 /// Whether it begins by mentioning somebody.
@@ -112,60 +99,6 @@ fn is_invisible(c: char) -> bool {
             0xAD | 0x34F | 0x61C | 0x115F..=0x1160 | 0x17B4..=0x17B5 | 0x180B..=0x180F | 0x200B..=0x200F
             | 0x202A..=0x202E | 0x2060..=0x206F | 0x3164 | 0xFE00..=0xFE0F | 0xFEFF | 0xFFA0 | 0xFFF0..=0xFFFC
             | 0x1BCA0..=0x1BCA3 | 0x1D173..=0x1D17A | 0xE0000..=0xE0FFF)
-}
-
-/// The issues that a commit with this message closes on either forge, each once, as `#12` or `OWNER/NAME#12`.
-pub fn closed_issues(commit_message: &str) -> Vec<String> {
-    let mut seen = std::collections::HashSet::new();
-    closings(commit_message)
-        .into_iter()
-        .map(|(_, issue)| issue)
-        .filter(|issue| seen.insert(issue.clone()))
-        .collect()
-}
-
-/// Leaves out the lines that say only that this issue is closed, for a text to which such a line is added anyway.
-pub fn without_closing_line(text: &str, issue: u64) -> String {
-    let is_closing = |line: &str| {
-        line.trim_start_matches(['-', '*', ' ']).split_whitespace().count() <= 2
-            && closed_issues(line) == [format!("#{issue}")]
-    };
-    Vec::from_iter(text.lines().filter(|line| !is_closing(line))).join("\n")
-}
-
-/// Each reference that follows a closing word, with its offset.
-fn closings(text: &str) -> Vec<(usize, String)> {
-    let mut closed = Vec::new();
-    let mut rest = text;
-    while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
-        let word;
-        (word, rest) = split_while(&rest[start..], |c| c.is_ascii_alphanumeric());
-        let (gap, after) = split_while(rest, |c| c == ':' || c.is_whitespace());
-        if CLOSING_KEYWORDS.iter().any(|keyword| word.eq_ignore_ascii_case(keyword))
-            && (!gap.is_empty() || after.starts_with('#'))
-        {
-            closed.extend(reference(after).map(|found| (text.len() - after.len(), found)));
-        }
-    }
-    closed
-}
-
-/// The reference to an issue with which `text` begins.
-fn reference(text: &str) -> Option<String> {
-    let is_in_path = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
-    let (path, rest) = split_while(text, is_in_path);
-    let (repository, number) = if let Some(url) = rest.strip_prefix("://") {
-        let parts: Vec<_> = split_while(url.split_once('/')?.1, is_in_path).0.split('/').collect();
-        let found = parts.windows(4).rfind(|parts| matches!(parts[2], "issues" | "pull" | "pulls"))?;
-        (found[..2].join("/"), found[3])
-    } else if let Some(number) = rest.strip_prefix(['#', '!']) {
-        (path.to_owned(), number)
-    } else {
-        (String::new(), strip_prefix_in_any_case(path, "gh-")?)
-    };
-    let (digits, after) = split_while(number, |c| c.is_ascii_digit());
-    let number: u64 = digits.parse().ok()?;
-    (!after.starts_with(|c: char| c.is_ascii_alphabetic())).then(|| format!("{repository}#{number}"))
 }
 
 fn split_while(text: &str, belongs: impl Fn(char) -> bool) -> (&str, &str) {

@@ -34,6 +34,8 @@ pub struct Target {
     /// The session keeps to the tip of the base, which may be rewritten under it.
     pub follows_base: bool,
     pub signer: Option<Arc<dyn Signer>>,
+    /// The files that define CI, besides those at the usual paths. Each may have one `*`, which matches anything.
+    pub ci_files: Vec<String>,
 }
 
 /// Whose the target's branch is.
@@ -204,7 +206,7 @@ impl Comparison<'_> {
             return Ok(Examination::Refused(why));
         }
         let messages = self.list_new("log -z --reverse --topo-order --format=%B", &head)?;
-        let ci_files = changed_ci_files(store, &head, fork, &search.published)?;
+        let ci_files = changed_ci_files(store, &head, fork, &search.published, &target.ci_files)?;
         let ci_diff = store
             .git("diff-tree -p --text")
             .env("GIT_LITERAL_PATHSPECS", "1")
@@ -344,10 +346,16 @@ fn compare_with_branch(
     Ok(is_behind.then_some(Examination::Behind))
 }
 
-fn defines_ci(path: &[u8]) -> bool {
+fn defines_ci(path: &[u8], further: &[String]) -> bool {
+    let path = lossy_string(path);
+    let is_named = further.iter().any(|name| match name.split_once('*') {
+        Some((start, end)) => path.starts_with(start) && path.ends_with(end),
+        None => *name == path,
+    });
     // With the slash, a link in place of one of the directories counts too.
-    let path = lossy_string(path).to_lowercase() + "/";
-    path.contains("jenkinsfile")
+    let path = path.to_lowercase() + "/";
+    is_named
+        || path.contains("jenkinsfile")
         || CI_PATHS.split(' ').any(|start| path.starts_with(start) || start.starts_with(&path))
 }
 
@@ -356,10 +364,11 @@ fn changed_ci_files(
     head: &str,
     fork: &str,
     published: &[&str],
+    further: &[String],
 ) -> Result<Vec<(String, String)>> {
     let changed_from = |commit: &str| -> Result<Vec<_>> {
         let files = differences(store, &[commit, head])?.into_iter().map(|change| change.new);
-        Ok(files.filter(|file| defines_ci(&file.path)).collect())
+        Ok(files.filter(|file| defines_ci(&file.path, further)).collect())
     };
     let mut files = changed_from(fork)?;
     for commit in published {

@@ -1,6 +1,6 @@
 //! Fuzzes the filters for text from a forge, which strangers write, and for text to a forge, which a model writes.
 
-use stratavore_forge::text::{closed_issues, harmless, harmless_title, inert, mentions, plain, visible};
+use stratavore_forge::text::{Dialect, harmless, harmless_title, inert, mentions, plain, visible};
 
 use crate::fuzz::{Form, Target, hash};
 
@@ -29,11 +29,13 @@ fn run(input: &[u8]) -> u64 {
     assert!(!mentions(&comment, "bot"), "{comment:?}");
     assert!(!title.contains(char::is_control), "{title:?}");
     for sent in [&comment, &title, &markdown] {
-        assert_eq!(closed_issues(sent), [""; 0], "{sent:?}");
+        assert_eq!(Dialect::GitLab.closed_issues(sent), [""; 0], "{sent:?}");
     }
 
     let marks = ['>', '|', '`', '[', '*', '#', '&', '\\'].map(|mark| u8::from(seen.contains(mark)));
-    hash(&marks) ^ u64::from(mentions(&text, "bot")) ^ (closed_issues(&text).len().min(3) as u64) << 1
+    hash(&marks)
+        ^ u64::from(mentions(&text, "bot"))
+        ^ (Dialect::GitLab.closed_issues(&text).len().min(3) as u64) << 1
 }
 
 fn examples() -> Vec<Vec<u8>> {
