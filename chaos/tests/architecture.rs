@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 26] = [
+const EDGES: [(&str, &[&str]); 27] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -27,6 +27,7 @@ const EDGES: [(&str, &[&str]); 26] = [
     ("adapter", &[]),
     ("checkpoint", &[]),
     ("store", &[]),
+    ("signon", &[]),
     ("forge", &["settings"]),
     ("test-forge", &["forge"]),
     ("contributions", &["checkpoint", "forge", "journal", "model", "settings"]),
@@ -54,6 +55,7 @@ const EDGES: [(&str, &[&str]); 26] = [
             "raft",
             "scheduler",
             "settings",
+            "signon",
             "store",
         ],
     ),
@@ -105,7 +107,7 @@ const EDGES: [(&str, &[&str]); 26] = [
 const NODE_LAYERS: [&str; 6] = [
     "limits tasks exit gate pace paged outcomes changes convert time_zone cron propose term config spending error persons forges data_dir storage",
     "hub identity listen peer address hosts health project_file join",
-    "history notify sessions backups contributions leader link",
+    "history notify sign_on sessions backups contributions leader link",
     "api",
     "web grpc monitoring",
     "server program sans_io",
@@ -417,7 +419,7 @@ fn only_the_history_module_uses_the_postgres_and_rabbitmq_drivers() {
 /// The API code must not depend on a transport, so that other transports can reuse it.
 /// What makes a client of another system, or changes one.
 const CLIENTS: &str = "Client::builder Client::new ClientBuilder::new reqwest::get ::connect_with ::connect_uri Connection::connect PgPool \
-    builder_dangerous ::relay( ::from_url( stratavore_forge::connect stratavore_forge::locate Command::new TcpStream::connect \
+    builder_dangerous ::relay( ::from_url( stratavore_forge::connect stratavore_forge::locate Provider::discover Command::new TcpStream::connect \
     TcpSocket UnixStream::connect .send_to( shelf.put shelf.remove .client().await?.put .client().await?.delete";
 
 #[test]

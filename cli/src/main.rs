@@ -6,6 +6,7 @@
 
 mod app;
 mod args;
+mod browser;
 mod check;
 mod client;
 mod cluster_reads;

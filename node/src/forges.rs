@@ -35,7 +35,7 @@ pub(crate) fn connect(_: Permit, login: &ForgeLogin) -> Result<Arc<dyn Forge>> {
 pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
     let forge = state.forge(project)?;
     Some(Setting {
-        forge: forge.clone(),
+        forge: forge.with_current_links(state),
         base_branch: forge.base_branch(state).into(),
         web_url: None,
         is_version_8: state.is_version_at_least(VERSION_8),

@@ -67,6 +67,7 @@ mod propose;
 pub mod sans_io;
 pub mod server;
 mod sessions;
+mod sign_on;
 mod spending;
 mod storage;
 mod tasks;

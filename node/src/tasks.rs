@@ -65,6 +65,8 @@ pub(crate) enum TaskKind {
     Certificate,
     /// Records in a file which public keys have been removed from the cluster.
     RemovedKeys,
+    /// Asks the identity provider about each person while this node is the leader.
+    AccountChecks,
     /// Takes scheduled backups while this node is the leader.
     Backups,
     /// One subscription of an API client.
@@ -114,6 +116,7 @@ impl TaskKind {
             Self::Web => ("web", OnError::Log),
             Self::Certificate => ("certificate", OnError::Log),
             Self::RemovedKeys => ("removed keys", OnError::Log),
+            Self::AccountChecks => ("account checks", OnError::Log),
             Self::Backups => ("backups", OnError::Log),
             Self::Subscription => ("subscription", OnError::Log),
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 15] = [
+pub const SECTIONS: [&str; 16] = [
     "agent",
     "backup",
     "cli",
@@ -18,6 +18,7 @@ pub const SECTIONS: [&str; 15] = [
     "quotas",
     "raft",
     "sessions",
+    "sign_on",
     "web",
 ];
 

@@ -439,7 +439,10 @@ fn untrusted_node_failure(endpoint: &str, refusal: &TlsRefusal) -> Failure {
 fn identity_rejected_failure(refusal: &TlsRefusal) -> Failure {
     Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
         .cause(refusal.to_string())
-        .advise("ask for a new token (`stratavore token create --role user`) and run `stratavore login`")
+        .advise(
+            "ask for a new token (`stratavore token create --role user`) and run `stratavore login`; \
+            with single sign-on, run `stratavore login URL`",
+        )
 }
 
 /// Whether a node sent this status. tonic also creates statuses locally, from transport errors, but only those have a `source()`.

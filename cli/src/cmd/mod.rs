@@ -120,7 +120,7 @@ pub(crate) enum Command {
     /// Show or clear the installed dependencies that hosts keep for sandboxes.
     #[command(after_help = "Example:\n  stratavore environments --project web")]
     Environments(environments::EnvironmentsArgs),
-    /// Connect a project to GitHub, Gitea or Forgejo, so that its issues become pull requests.
+    /// Connect a project to GitHub, GitLab, Gitea or Forgejo, so that its issues become pull requests.
     #[command(after_help = "Example:\n  stratavore forge connect web")]
     Forge(forge::ForgeArgs),
     /// Show the pull requests, or publish a session's work as one.
@@ -308,8 +308,10 @@ pub(crate) enum Command {
     /// Manage people and their roles.
     #[command(after_help = "Example:\n  stratavore users")]
     Users(users::UsersArgs),
-    /// Join a cluster as a person, with a token.
-    #[command(after_help = "Example:\n  stratavore login --server farm.example:50054 --token-file token.txt")]
+    /// Join a cluster as a person, by single sign-on or with a token.
+    #[command(
+        after_help = "Examples:\n  stratavore login https://farm.example.com\n  stratavore login --server farm.example:50054 --token-file token.txt"
+    )]
     Login(login::LoginArgs),
     /// Check this machine and the cluster for common problems.
     #[command(after_help = "Examples:\n  stratavore doctor\n  stratavore doctor --bundle")]

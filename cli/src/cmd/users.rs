@@ -44,12 +44,12 @@ enum UsersCommand {
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Show your browsers that have signed in through `stratavore ui --phone`. An admin sees those of all users.
+    /// Show your browsers, and the command lines that you have confirmed on the page. An admin sees those of all users.
     #[command(
         after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
     )]
     Devices {
-        /// Revoke this browser's access.
+        /// Revoke this device's access.
         #[arg(long, value_name = "DEVICE")]
         remove: Option<String>,
     },
@@ -87,10 +87,9 @@ pub(crate) async fn run(app: &App, args: UsersArgs) -> Result<ExitCode> {
             let call = async |channel, request_id| {
                 client::users(channel).set_roles(SetRolesRequest { request_id, ..request.clone() }).await
             };
-            view::user::print(
-                app.output(),
-                app.client()?.mutate(&operation, request_id, call).await?.user.as_slice(),
-            )?;
+            let changed = app.client()?.mutate(&operation, request_id, call).await?;
+            view::user::print(app.output(), changed.user.as_slice())?;
+            changed.notes.iter().for_each(|note| view::print_message(&crate::filter::one_line(note)));
         }
         UsersCommand::Devices { remove: None } => {
             let call = async |channel| client::users(channel).list_devices(ListDevicesRequest {}).await;

@@ -42,7 +42,10 @@ pub(crate) fn print(output: Output, devices: &[v1::Device]) -> Result<()> {
                 device.user.as_str().into(),
                 state_name(device).into(),
                 time::format_age(device.created_at_unix_ms).into(),
-                time::format_time_until(device.expires_at_unix_ms).into(),
+                match device.expires_at_unix_ms {
+                    0 => "-".into(),
+                    expiry => time::format_time_until(expiry).into(),
+                },
                 device.name.as_str().into(),
             ]);
         }

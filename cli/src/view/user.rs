@@ -30,6 +30,35 @@ struct UserJson {
     name: String,
     roles: Option<RolesJson>,
     created_at: Option<String>,
+    account: Option<AccountJson>,
+    suspension: Option<String>,
+}
+
+/// An account at the identity provider.
+#[derive(Debug, Serialize)]
+struct AccountJson {
+    issuer: String,
+    subject: String,
+    login: Option<String>,
+    email: Option<String>,
+    group_roles: Option<RolesJson>,
+    confirmed_at: Option<String>,
+}
+
+impl From<v1::ProviderAccount> for AccountJson {
+    fn from(account: v1::ProviderAccount) -> Self {
+        let v1::ProviderAccount { issuer, subject, login, email, group_roles, confirmed_at_unix_ms } =
+            account;
+        let group_roles = group_roles.as_ref().map(RolesJson::from);
+        Self {
+            issuer,
+            subject,
+            login,
+            email,
+            group_roles,
+            confirmed_at: time::format_rfc3339(confirmed_at_unix_ms),
+        }
+    }
 }
 
 /// Prints the users in the format that `output` selects.
@@ -38,11 +67,16 @@ pub(crate) fn print(output: Output, users: &[v1::User]) -> Result<()> {
         name: user.name.clone(),
         roles: user.roles.as_ref().map(RolesJson::from),
         created_at: time::format_rfc3339(user.created_at_unix_ms),
+        account: user.account.clone().map(AccountJson::from),
+        suspension: user.suspension.clone(),
     };
     super::print_list(output, "UserList", users.iter().map(to_json).collect(), || {
         let mut table = Table::new(&["USER", "AGE", "ROLES"]).wrap_last_column();
         for user in users {
-            let roles = user.roles.as_ref().map(format_roles).unwrap_or_default();
+            let roles = match &user.suspension {
+                Some(reason) => format!("suspended: {}", crate::filter::one_line(reason)),
+                None => user.roles.as_ref().map(format_roles).unwrap_or_default(),
+            };
             table.add_row(vec![
                 user.name.as_str().into(),
                 time::format_age(user.created_at_unix_ms).into(),

@@ -34,12 +34,13 @@ pub(crate) struct SecretHolder {
 }
 
 /// Returns the hash under which the secret is stored. It is derived from the SHA-256 of the secret.
-fn hash_secret(secret: &str) -> SpkiHash {
+pub(crate) fn hash_secret(secret: &str) -> SpkiHash {
     bearer::lookup_hash(&Sha256::digest(secret).into())
 }
 
 fn token_info(state: &State, record: &KeyRecord, bearer: &Bearer, now: Millis) -> v1::TokenInfo {
     let status = match record.valid_bearer(now) {
+        Some(_) if record.is_suspended(state) => "suspended",
         Some(_) => "active",
         None if record.removed => "revoked",
         None => "expired",
@@ -72,17 +73,21 @@ pub(super) fn list_api_tokens(state: &State, now: Millis) -> impl Iterator<Item 
     recent.map(move |(record, token)| token_info(state, record, token, now))
 }
 
-/// Describes a device or a link. Returns `None` unless `record` describes a user's bearer secret.
-fn device_info(record: &KeyRecord) -> Option<v1::Device> {
-    let (Actor::User(user_name), Some(bearer)) = (&record.identity, &record.bearer) else { return None };
+/// Describes a browser, a link, or a command line of single sign-on.
+fn device_info(state: &State, record: &KeyRecord) -> Option<v1::Device> {
+    let Actor::User(user_name) = &record.identity else { return None };
+    let bearer = record.bearer.as_deref();
     Some(v1::Device {
         id: bearer::short_id(&record.spki).to_string(),
         user: user_name.to_string(),
-        name: bearer.name.clone(),
+        name: match bearer {
+            Some(bearer) => bearer.name.clone(),
+            None => format!("Command line of {}", record.command_line(state)?.name),
+        },
         // False for a link, which has not signed a browser in yet.
-        admitted: bearer.kind == BearerKind::Device,
+        admitted: bearer.is_none_or(|bearer| bearer.kind == BearerKind::Device),
         created_at_unix_ms: id::millis_to_proto(record.registered_at),
-        expires_at_unix_ms: id::millis_to_proto(bearer.expires_at),
+        expires_at_unix_ms: id::optional_millis_to_proto(bearer.map(|bearer| bearer.expires_at)),
     })
 }
 
@@ -99,6 +104,7 @@ fn devices_visible_to<'a>(
     let devices_and_links = bearer::all_of_kind(state, BearerKind::Device).chain(links);
     devices_and_links
         .map(|(record, _)| record)
+        .chain(state.keys().filter(|record| record.command_line(state).is_some()))
         .filter(move |record| is_admin || record.identity == *caller.actor())
 }
 
@@ -114,12 +120,12 @@ impl Api {
     ) -> Result<Option<SecretHolder>, ApiError> {
         self.check_not_quarantined()?;
         let hash = hash_secret(secret);
-        if self.raft.read(|state| state.key(&hash).is_none()) {
+        if self.raft.read(|state| state.key(&hash).is_none_or(|record| record.is_suspended(state))) {
             // The secret might have been created through another node a moment ago, so wait until this node has caught up.
             self.prepare_read(None).await?;
         }
         Ok(self.raft.read(|state| {
-            let record = state.key(&hash)?;
+            let record = state.key(&hash).filter(|record| !record.is_suspended(state))?;
             let bearer =
                 record.valid_bearer(self.current_time(state)).filter(|bearer| bearer.kind == kind)?;
             Some(SecretHolder {
@@ -223,7 +229,7 @@ impl Api {
         // `CreateBearer` creates a link if `roles` is `None`. A link has a fixed lifetime, so `ttl_ms` is ignored.
         let command = CreateBearer { key: hash, roles: None, ttl_ms: 0, name: request.name };
         let respond = |state: &State, _: &_| {
-            Some(v1::CreateDeviceLinkResponse { link: device_info(state.key(&hash)?), url })
+            Some(v1::CreateDeviceLinkResponse { link: device_info(state, state.key(&hash)?), url })
         };
         self.propose_and_respond(&caller, &request.request_id, Ok(Command::CreateBearer(command)), respond)
             .await
@@ -238,8 +244,10 @@ impl Api {
         let mut devices: Vec<_> = self.raft.read(|state| {
             let now = self.current_time(state);
             devices_visible_to(state, &caller)
-                .filter(|record| record.valid_bearer(now).is_some())
-                .filter_map(device_info)
+                .filter(|record| {
+                    record.valid_bearer(now).is_some() || (record.bearer.is_none() && !record.removed)
+                })
+                .filter_map(|record| device_info(state, record))
                 .collect()
         });
         devices.sort_by_key(|device| device.created_at_unix_ms);

@@ -350,6 +350,7 @@ impl Api {
             clock_ahead_ms: self.clock.ahead_ms(),
             alarms: [
                 Vec::from_iter(web_problem.map(|problem| format!("node {}: {problem}", self.node))),
+                Vec::from_iter(self.sign_on.alarm()),
                 self.history.alarms(),
                 self.sessions.alarms(&store),
                 self.sessions.overlap_notes(),

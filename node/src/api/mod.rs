@@ -24,6 +24,7 @@ mod inbox;
 mod isolation;
 mod launch;
 mod leadership_transfer;
+pub(crate) mod logins;
 mod messages;
 mod notify;
 pub(crate) mod page;
@@ -124,6 +125,7 @@ pub(crate) struct Api {
     pub(crate) environments: EnvironmentCalls,
     /// The table of sessions and runners that the web page's clients share.
     pub(crate) overview: page::OverviewCache,
+    pub(crate) sign_on: std::sync::Arc<crate::sign_on::SignOnService>,
     /// Issues certificates.
     pub(crate) issuer: Issuer,
     /// Whether this node is quarantined.

@@ -96,18 +96,16 @@ impl Api {
         }
         let owner = user_name(&caller)?;
         // A channel's buttons answer questions in the name of the channel's owner. Someone who has stolen an API token or the
-        // credential of a device could add a channel, and keep answering even after the credential was revoked. So a token or a
-        // device must not add a channel. `state.key` returns the record of the caller's credential. Its field `bearer` is set
-        // for a token or a device.
-        if self
-            .raft
-            .read(|state| state.key(&caller.credential_hash()).is_some_and(|key| key.bearer.is_some()))
-        {
-            let next = "use `stratavore notify add` on a machine where you are logged in";
-            return Err(
-                Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next).into()
-            );
-        }
+        // credential of a device could add a channel, and keep answering even after the credential was revoked. So that takes a
+        // certificate, or a browser whose person has just signed in at the identity provider.
+        self.raft.read(|state| match state.key(&caller.credential_hash()) {
+            Some(key) if key.recent_until().is_some() => key.require_recent_sign_in(self.current_time(state)),
+            Some(key) if key.bearer.is_some() => {
+                let next = "use `stratavore notify add` on a machine where you are logged in";
+                Err(Rejected::new(Code::NotAllowed, "a token or a device cannot add a channel", next))
+            }
+            _ => Ok(()),
+        })?;
         // The command would be refused too, but only after the check below has called the server.
         self.raft.read(|state| {
             let roles = caller.roles(state);

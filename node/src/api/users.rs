@@ -3,6 +3,8 @@
 //! `Authorized<P>` is a caller that has the permission `P`. `Own` (as in owning a project) allows assigning roles in a project.
 
 use stratavore_model::command::{RemoveUser, SetRoles};
+use stratavore_model::identity::role::UserRole;
+use stratavore_model::identity::sign_on;
 use stratavore_model::{Actor, Command, State, UserName, VERSION_8};
 use stratavore_proto::v1::{
     ListUsersRequest, ListUsersResponse, RemoveUserRequest, RemoveUserResponse, SetRolesRequest,
@@ -23,7 +25,13 @@ fn removal_notes(state: &State, person: &Actor) -> Vec<String> {
     });
     let fate = if state.is_version_at_least(VERSION_8) { "is removed" } else { "launches nothing any more" };
     let schedules = state.schedules().filter(|schedule| schedule.created_by == *person);
+    let account = sign_on::people(state).find(|(user, _)| Actor::User(user.name.clone()) == *person);
     policies
+        .chain(
+            account.map(|(_, sign_on)| {
+                format!("their account at {} cannot sign in again", sign_on.account.issuer)
+            }),
+        )
         .chain(
             schedules
                 .map(|schedule| format!("their schedule {} in {} {fate}", schedule.id, schedule.project)),
@@ -42,7 +50,11 @@ impl Api {
         self.prepare_read(None).await?;
         let users = self.raft.read(|state| {
             // Leave out users who were removed or who no longer have a certificate.
-            let users = state.users().filter(|record| record.can_connect(state));
+            // An admin also sees those who are suspended.
+            let is_admin = caller.roles(state).has(UserRole::Admin, None);
+            let users = state.users().filter(|record| {
+                record.can_connect(state) || (is_admin && record.sign_on.is_some() && !record.removed)
+            });
             // `to_proto` takes the caller's roles, to hide the listed user's roles in projects that the caller cannot view.
             users.map(|record| user::to_proto(record, caller.roles(state))).collect()
         });
@@ -67,7 +79,14 @@ impl Api {
             keeps_others: request.keeps_others,
         });
         let respond = |state: &State, _reply: &_| {
-            Some(SetRolesResponse { user: Some(user::to_proto(state.user(&name)?, caller.roles(state))) })
+            let record = state.user(&name)?;
+            let note = record.sign_on.as_ref().map(|_| {
+                format!("{name} keeps the roles of their groups; change those at the identity provider")
+            });
+            Some(SetRolesResponse {
+                user: Some(user::to_proto(record, caller.roles(state))),
+                notes: Vec::from_iter(note),
+            })
         };
         self.propose_and_respond(&caller, &request.request_id, Ok(command), respond).await
     }

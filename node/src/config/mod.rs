@@ -13,6 +13,7 @@ pub mod quotas;
 pub mod raft;
 pub mod secret;
 pub mod sessions;
+pub mod sign_on;
 pub mod web;
 
 use std::collections::BTreeSet;
@@ -33,6 +34,7 @@ pub use metrics::Metrics;
 pub use quotas::Quotas;
 pub use raft::Raft;
 pub use sessions::Sessions;
+pub use sign_on::SignOn;
 pub use web::Web;
 
 use crate::exit::{Code, Failure};
@@ -53,6 +55,7 @@ pub struct Config {
     pub quotas: Quotas,
     pub raft: Raft,
     pub sessions: Sessions,
+    pub sign_on: SignOn,
     pub web: Web,
 }
 
@@ -86,6 +89,7 @@ impl Config {
         problems.extend(self.quotas.validate());
         problems.extend(self.raft.validate());
         problems.extend(self.sessions.validate());
+        problems.extend(self.sign_on.validate(&self.web));
         problems.extend(self.web.validate());
         problems
     }

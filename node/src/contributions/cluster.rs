@@ -170,7 +170,7 @@ impl Cluster for ProjectCluster {
     }
 
     fn rules(&self) -> Option<ForgeRules> {
-        self.term.raft.read(|state| Some(state.forge(&self.project)?.rules.clone()))
+        self.term.raft.read(|state| Some(state.forge(&self.project)?.with_current_links(state).rules))
     }
 
     fn contributions(&self) -> Vec<Arc<Contribution>> {

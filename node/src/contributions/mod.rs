@@ -110,9 +110,12 @@ impl Shell<'_> {
             // A webhook, a new token and a new setting all end the wait.
             let is_same = || {
                 cluster.term.raft.read(|state| {
-                    state.forge(&cluster.project).is_some_and(|row| {
-                        (row.pokes, &row.login, &row.rules) == (polled.pokes, &polled.login, &polled.rules)
-                    })
+                    state.forge(&cluster.project).map(|row| row.with_current_links(state)).is_some_and(
+                        |row| {
+                            (row.pokes, &row.login, &row.rules)
+                                == (polled.pokes, &polled.login, &polled.rules)
+                        },
+                    )
                 })
             };
             while began.elapsed() < Duration::from_millis(polled.rules.poll_ms) && is_same() {

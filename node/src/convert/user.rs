@@ -1,6 +1,7 @@
 //! Converts users and their roles between API messages and the model.
 
 use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::identity::sign_on::{ProviderAccount, SignOn};
 use stratavore_model::{Rejected, UserRecord};
 use stratavore_proto::v1;
 
@@ -15,6 +16,24 @@ pub(crate) fn to_proto(record: &UserRecord, caller_roles: &Roles) -> v1::User {
         name: record.name.to_string(),
         roles: Some(roles_to_proto(&roles)),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
+        account: record
+            .sign_on
+            .as_deref()
+            .filter(|_| caller_roles.has(UserRole::Admin, None))
+            .map(account_to_proto),
+        suspension: record.suspension.clone(),
+    }
+}
+
+fn account_to_proto(sign_on: &SignOn) -> v1::ProviderAccount {
+    let ProviderAccount { issuer, subject, login, email, roles } = sign_on.account.clone();
+    v1::ProviderAccount {
+        issuer,
+        subject,
+        login,
+        email,
+        group_roles: Some(roles_to_proto(&roles)),
+        confirmed_at_unix_ms: id::millis_to_proto(sign_on.confirmed_at),
     }
 }
 

@@ -146,7 +146,7 @@ impl Server {
         let watched = (parts.backups.clone(), parts.quarantine.clone(), parts.sessions.clone());
         backups::schedule::start(&groups.loops, &options.config, data_dir.path(), (&raft, clock), watched);
         restored::start(&groups.loops, gate, probe, &raft, NodeId(node_file.node_id));
-        parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config.web, web_listener)).await;
+        parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config, web_listener)).await;
         parts.start_raft(&groups, sockets.raft, raft_server);
         // New nodes, hosts and users join the cluster through this port.
         parts.start_join_listener(&groups, sockets.join);

@@ -53,6 +53,7 @@ use crate::peer::discovery::Discovery;
 use crate::peer::environments::EnvironmentCalls;
 use crate::project_file::ProjectFiles;
 use crate::sessions::Sessions;
+use crate::sign_on::SignOnService;
 use crate::tasks::{TaskKind, Tasks};
 use crate::web::Web;
 use crate::web::listener::WebPort;
@@ -354,12 +355,19 @@ impl NodeParts {
         groups: &TaskGroups,
         listener: TcpListener,
         data_dir: &Path,
-        (config, web_listener): (&config::Web, Option<WebPort>),
+        (config, web_listener): (&config::Config, Option<WebPort>),
     ) {
+        let sign_on =
+            Arc::new(SignOnService::new(self.node, self.raft.clone(), self.sessions.gate.clone(), config));
+        groups.leader.spawn_infallible(
+            TaskKind::AccountChecks,
+            sign_on.clone().run_checks(groups.leader.cancellation_token().clone()),
+        );
         let api = Api {
+            sign_on,
             gate: self.sessions.gate.clone(),
             backups: self.backups.clone(),
-            web_origin: config.origin(),
+            web_origin: config.web.origin(),
             web_problem: web_listener.as_ref().map(WebPort::problem),
             environments: self.environment_calls(),
             // The list of sessions and other commands that the web page shows.

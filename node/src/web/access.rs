@@ -85,16 +85,16 @@ impl BrowserPort {
         ))
     }
 
-    fn is_https(&self) -> bool {
+    pub(super) fn is_https(&self) -> bool {
         self.origin.starts_with("https:")
     }
 
     /// With the prefix `__Host-`, browsers do not let other hosts of the same domain set the cookie.
-    fn cookie_name(&self) -> &'static str {
+    pub(super) fn cookie_name(&self) -> &'static str {
         if self.is_https() { "__Host-stratavore" } else { "stratavore" }
     }
 
-    fn cookie_header(&self, secret: &str, max_age_s: u64) -> [(header::HeaderName, String); 1] {
+    pub(super) fn cookie_header(&self, secret: &str, max_age_s: u64) -> [(header::HeaderName, String); 1] {
         let (name, secure) = (self.cookie_name(), if self.is_https() { "; Secure" } else { "" });
         [(
             header::SET_COOKIE,
@@ -102,11 +102,20 @@ impl BrowserPort {
         )]
     }
 
-    fn secret_from_cookie<'a>(&self, parts: &'a Parts) -> Option<&'a str> {
-        let lines = parts.headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
-        let mut pairs = lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(name, _)| *name == self.cookie_name()).map(|(_, secret)| secret)
+    pub(super) fn secret_from_cookie<'a>(&self, parts: &'a Parts) -> Option<&'a str> {
+        cookies(parts).find(|(name, _)| *name == self.cookie_name()).map(|(_, secret)| secret)
     }
+}
+
+pub(super) fn cookies(parts: &Parts) -> impl Iterator<Item = (&str, &str)> {
+    let lines = parts.headers.get_all(header::COOKIE).iter().filter_map(|line| line.to_str().ok());
+    lines.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='))
+}
+
+pub(super) fn new_secret() -> Result<String, ApiError> {
+    id::random::<SECRET_BYTES>()
+        .map(|bytes| HEXLOWER.encode(&bytes))
+        .map_err(|error| ApiError::Internal(error.to_string()))
 }
 
 /// Refuses a request that a page of another site has made. Browsers attach cookies and certificates to such requests too, but
@@ -205,8 +214,9 @@ impl Web {
     }
 
     fn check_credential_still_valid(&self, caller: &Caller) -> Result<(), Problem> {
-        let is_removed =
-            self.api.raft.read(|state| state.key(&caller.peer.spki).is_none_or(|key| key.removed));
+        let is_removed = self.api.raft.read(|state| {
+            state.key(&caller.peer.spki).is_none_or(|key| key.removed || key.is_suspended(state))
+        });
         if is_removed || caller.valid_until.is_some_and(|until| until <= Instant::now()) {
             return Err(invalid_credential());
         }
@@ -226,6 +236,8 @@ impl Web {
             "roles": {"global": roles.global, "projects": roles.projects},
             "through": method_name,
             "device": device,
+            // Only after single sign-on: until when this browser may add a channel or confirm a command line.
+            "recent_until_unix_ms": self.api.raft.read(|state| Some(state.key(&caller.peer.spki)?.recent_until()?.0)),
             "version": env!("CARGO_PKG_VERSION"),
             // A hash of the web UI's files, by which an open page notices that it is outdated.
             "page": files::version(),
@@ -255,9 +267,7 @@ impl Web {
             None
         };
         let link_holder = link_holder.ok_or_else(link_used_error)?;
-        let device_secret =
-            id::random::<SECRET_BYTES>().map_err(|error| ApiError::Internal(error.to_string()))?;
-        let device_secret = HEXLOWER.encode(&device_secret);
+        let device_secret = new_secret()?;
         match self.api.admit_device(&link_holder, &device_secret).await {
             Err(ApiError::Rejected(rejected)) if rejected.code == Code::TokenUsed => Err(link_used_error()),
             Err(error) => Err(error.into()),

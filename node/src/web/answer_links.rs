@@ -11,14 +11,14 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::rejection::FormRejection;
 use axum::extract::{DefaultBodyLimit, Form, Path, State};
-use axum::http::{StatusCode, header};
-use axum::response::{Html, IntoResponse, Response};
+use axum::http::StatusCode;
 use axum::routing::get;
 use serde::Deserialize;
 use stratavore_model::Actor;
 use stratavore_model::inbox::{DENY, OPTIONS, PLAN};
 use stratavore_proto::v1;
 
+use super::plain_page::Page;
 use crate::api::Api;
 use crate::api::caller::Operate;
 use crate::error::{ApiError, Refusal};
@@ -28,23 +28,9 @@ use crate::notify::text::escape_html;
 
 /// Large enough for an answer of 4 KiB in which every byte is percent-encoded.
 const FORM_BYTES_MAX: usize = 16 * 1024;
-const CONTENT_SECURITY_POLICY_VALUE: &str = "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
-const STYLE: &str = ":root{color-scheme:light dark;font:1rem/1.5 system-ui,sans-serif}\
-main{max-width:44rem;margin:auto;padding:.5rem}h1{font-size:1.3rem;overflow-wrap:anywhere}\
-pre{white-space:pre-wrap;overflow-wrap:anywhere;border:1px solid gray;border-radius:.4rem;padding:.75rem}\
-button{font:inherit;min-height:3rem;min-width:6rem;margin:0 .5rem .5rem 0}\
-label{display:block;margin-top:1rem}textarea{font:inherit;width:100%;box-sizing:border-box}";
-
 pub(crate) fn router(api: Arc<Api>) -> Router {
     let routes = Router::new().route("/answer/{ticket}", get(show_question).post(submit_answer));
     routes.layer(DefaultBodyLimit::max(FORM_BYTES_MAX)).with_state(api)
-}
-
-struct Page {
-    status: StatusCode,
-    title: String,
-    /// HTML, already escaped.
-    content: String,
 }
 
 impl Page {
@@ -62,23 +48,6 @@ impl From<ApiError> for Page {
         let is_permanent = matches!(error, ApiError::Rejected(_) | ApiError::Denied(_));
         let status = if is_permanent { StatusCode::GONE } else { StatusCode::SERVICE_UNAVAILABLE };
         Self::refusal(status, &Refusal::from(error).message)
-    }
-}
-
-impl IntoResponse for Page {
-    fn into_response(self) -> Response {
-        let (title, content) = (escape_html(&self.title), self.content);
-        let page = format!(
-            "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\">\
-             <meta name=\"viewport\" content=\"width=device-width,initial-scale=1\"><meta name=\"robots\" content=\"noindex\">\
-             <title>Stratavore</title><style>{STYLE}</style><main><h1>{title}</h1>{content}</main></html>"
-        );
-        let headers = [
-            (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY_VALUE),
-            (header::CACHE_CONTROL, "no-store"),
-            (header::REFERRER_POLICY, "same-origin"),
-        ];
-        (self.status, headers, Html(page)).into_response()
     }
 }
 

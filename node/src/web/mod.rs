@@ -14,18 +14,22 @@ pub(crate) mod listener;
 mod openapi;
 #[cfg(test)]
 mod page_types;
+mod plain_page;
 mod reply;
 mod routes;
+mod sign_in;
 mod streams;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Json;
 use axum::body::Body;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, header};
+use stratavore_forge::WebhookProof;
 use tower::ServiceExt;
 
 use self::access::{BrowserPort, Caller};
@@ -134,9 +138,15 @@ impl Web {
                 parts.uri.path().strip_prefix("/forge/").filter(|_| parts.method == Method::POST)
             {
                 let body = read_body(&parts, body, WEBHOOK_BYTES_MAX).await?;
-                Box::pin(self.api.take_webhook(project, &body, header_text(&parts, "x-hub-signature-256")))
-                    .await?;
+                let proof = match header_text(&parts, "x-gitlab-token") {
+                    "" => WebhookProof::Signature(header_text(&parts, "x-hub-signature-256")),
+                    token => WebhookProof::Token(token),
+                };
+                Box::pin(self.api.take_webhook(project, &body, proof)).await?;
                 return Ok(reply::json_response(&parts, "{}".into()));
+            }
+            if let Some(response) = Box::pin(self.serve_sign_in(&parts, browser_port)).await {
+                return Ok(response);
             }
             // A link in a notification leads to one of these pages, where a person answers a coding agent's question.
             if parts.uri.path().starts_with("/answer/") {
@@ -152,11 +162,27 @@ impl Web {
         let Some(path) = parts.uri.path().strip_prefix(PREFIX).map(str::to_owned) else {
             return files::serve(&parts);
         };
+        Box::pin(self.route_api(parts, body, &path, connection)).await
+    }
+
+    /// `path` is what follows [`PREFIX`].
+    async fn route_api(
+        &self,
+        parts: Parts,
+        body: Body,
+        path: &str,
+        connection: &Connection,
+    ) -> Result<Response, Problem> {
         access::check_origin(&parts, self.browser_port.as_deref())?;
-        match (&parts.method, path.as_str()) {
+        match (&parts.method, path) {
             (&Method::GET, "openapi.json") => return Ok(reply::json_response(&parts, openapi::document())),
             (&Method::POST, "login") => {
                 return Box::pin(self.login(&read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?)).await;
+            }
+            (&Method::GET, "sign-on") => return Ok(self.describe_sign_on()),
+            (&Method::POST, stratavore_join::login::PATH) => {
+                let poll = json::parse(&read_body(&parts, body, ANONYMOUS_BODY_BYTES_MAX).await?)?;
+                return Ok(Json(Box::pin(self.api.poll_login(poll)).await?).into_response());
             }
             _ => {}
         }
@@ -164,15 +190,16 @@ impl Web {
         // long-polling call would occupy that much memory while it waits.
         let caller = Box::pin(self.authenticate(&parts, connection)).await?;
         let body = read_body(&parts, body, BODY_BYTES_MAX).await?;
-        match (&parts.method, path.as_str(), path.strip_prefix("channels/")) {
+        match (&parts.method, path, path.strip_prefix("channels/")) {
             (&Method::GET, "whoami", _) => {
                 Ok(reply::json_response(&parts, self.whoami(&caller).to_string().into()))
             }
             (&Method::POST, "logout", _) => Box::pin(self.logout(&caller)).await,
+            (&Method::POST, "sign-on/decision", _) => Box::pin(self.decide_login(&caller, &body)).await,
             // A client that opens a bidirectional stream chooses a channel name for it, and then posts its messages for the
             // stream here.
             (&Method::POST, _, Some(channel)) => self.streams.post_to_channel(&caller, channel, &body).await,
-            _ => Box::pin(self.call_api(parts, &path, caller, &body)).await,
+            _ => Box::pin(self.call_api(parts, path, caller, &body)).await,
         }
     }
 

@@ -11,7 +11,8 @@ use super::{PREFIX, openapi};
 const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetConversation GetDiff GetOverview GetQuestion
     GetRunner GetScreen GetSession GetSessionCosts GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
-    AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage";
+    AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
+    AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

@@ -2,6 +2,8 @@
 //! and receives a certificate. Repeating the call with the same key is safe, so callers store the key first and retry a call whose answer
 //! may have been lost.
 
+pub mod login;
+
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;

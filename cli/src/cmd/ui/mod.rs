@@ -8,7 +8,7 @@ mod proxy;
 use std::io::{BufRead, IsTerminal};
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
@@ -119,30 +119,13 @@ fn show_link(app: &App, gate: &Gate) -> Result<String> {
     Ok(url)
 }
 
-/// Opens the link in a browser if there is a graphical display. Without a display, `xdg-open` would start a text browser in this
-/// terminal.
 fn open_browser(link: &str) {
-    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let program = match cfg!(target_os = "macos") {
-        true => "open",
-        false if is_set("DISPLAY") || is_set("WAYLAND_DISPLAY") => "xdg-open",
-        false => {
-            return view::print_message(
-                "there is no graphical display; to open the link on another machine, run `ssh -L PORT:127.0.0.1:PORT THIS_HOST` \
-                 there, with the link's port as PORT",
-            );
-        }
-    };
-    let mut command = Command::new(program);
-    command.arg(link).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    // The browser gets its own process group, so that Ctrl-C in this terminal does not end it.
-    std::os::unix::process::CommandExt::process_group(&mut command, 0);
-    let run_opener = move || {
-        if !command.status().is_ok_and(|status| status.success()) {
-            view::print_message(&format!("{program} could not open a browser: open the link yourself"));
-        }
-    };
-    std::thread::Builder::new().spawn(run_opener).ok();
+    if !crate::browser::open(link) {
+        view::print_message(
+            "there is no graphical display; to open the link on another machine, run `ssh -L PORT:127.0.0.1:PORT THIS_HOST` \
+             there, with the link's port as PORT",
+        );
+    }
 }
 
 /// Returns a channel that receives one message for each line on stdin.

@@ -4,11 +4,14 @@
 //! The command generates the user's private key, and writes it to disk before it sends the token. If the reply is lost, a
 //! repeated login uses the same key. The cluster recognises that key and repeats its reply, although the token is used up.
 
+mod sign_on;
+
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 use stratavore_certs::{Credentials, JoinToken, KeyPair, Role, tls};
+use stratavore_join::login::Certificate;
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::{JoinRequest, JoinResponse};
 use stratavore_settings::context::{Context, Contexts};
@@ -27,8 +30,14 @@ const NAME_CHARS_MAX: usize = 63;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct LoginArgs {
-    /// Address at which any node accepts logins; the port is 50054 by default.
-    #[arg(long, required = true, value_name = "HOST:PORT", value_delimiter = ',')]
+    /// Address of the cluster's web page, for single sign-on.
+    #[arg(conflicts_with_all = ["server", "token_file", "user"])]
+    pub(crate) url: Option<String>,
+    /// Show a code instead of opening a browser.
+    #[arg(long, conflicts_with = "server")]
+    pub(crate) no_open: bool,
+    /// Address at which any node accepts a token; the port is 50054 by default.
+    #[arg(long, required_unless_present = "url", value_name = "HOST:PORT", value_delimiter = ',')]
     pub(crate) server: Vec<String>,
     /// File with the token; `-` reads standard input. By default the token is read from $STRATAVORE_TOKEN.
     #[arg(long, value_name = "FILE")]
@@ -50,6 +59,9 @@ pub(crate) struct LoginArgs {
 /// Fails when the token is invalid, when the context already exists and `--replace` is not given, or when the cluster refuses the
 /// login.
 pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
+    if let Some(url) = &args.url {
+        return Box::pin(sign_on::run(app, url, &args)).await;
+    }
     for server in &mut args.server {
         *server = stratavore_join::with_default_port(server, stratavore_join::PORT);
         check_endpoint(server).map_err(|failure| {
@@ -78,21 +90,31 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
             return Err(failure);
         }
     };
-    let mut context = context_from_response(&response, key)?;
+    let certificate = Certificate {
+        cluster_id: response.cluster_id,
+        user: response.name,
+        endpoints: response.nodes.into_iter().map(|node| node.grpc).collect(),
+        ca_der: response.ca_der.into(),
+        certificate_der: response.certificate_der.into(),
+    };
+    let mut context = context_from_response(certificate, key)?;
     context.endpoints = crate::endpoints::after_login(&context, &args.server).await;
+    save_context(&contexts_path, &name, context)?;
+    // The key is in the context now; a leftover file would only be a second copy of it.
+    std::fs::remove_file(&key_file).ok();
+    OK
+}
+
+fn save_context(contexts_path: &Path, name: &str, context: Context) -> Result<()> {
+    let message = format!("logged in to cluster {} as {} (context {name})", context.cluster_id, context.user);
     let make_current = true;
-    let saved = Contexts::edit(&contexts_path, |contexts| contexts.put(&name, context, make_current));
+    let saved = Contexts::edit(contexts_path, |contexts| contexts.put(name, context, make_current));
     saved.map_err(|error| {
         Failure::new(Exit::Generic, "cannot write the context").cause(format_error_chain(&error))
     })?;
-    // The key is in the context now; a leftover file would only be a second copy of it.
-    std::fs::remove_file(&key_file).ok();
-    view::print_message(&format!(
-        "logged in to cluster {} as {} (context {name})",
-        response.cluster_id, response.name
-    ));
+    view::print_message(&message);
     view::print_message("next: stratavore status");
-    OK
+    Ok(())
 }
 
 fn read_token(args: &LoginArgs) -> Result<JoinToken> {
@@ -114,11 +136,14 @@ fn read_token(args: &LoginArgs) -> Result<JoinToken> {
     Ok(token)
 }
 
-fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
-    let contexts = Contexts::load(file).map_err(|error| {
+fn load_contexts(file: &Path) -> Result<Contexts> {
+    Contexts::load(file).map_err(|error| {
         Failure::new(Exit::Generic, "cannot read the contexts").cause(format_error_chain(&error))
-    })?;
-    if contexts.contexts.contains_key(name) && !replace {
+    })
+}
+
+fn refuse_overwrite(file: &Path, name: &str, replace: bool) -> Result<()> {
+    if load_contexts(file)?.contexts.contains_key(name) && !replace {
         return Err(Failure::new(Exit::Conflict, format!("context {name} already exists"))
             .cause("nothing was sent; the token is still good")
             .advise(format!("repeat with --name OTHER, or with --replace to overwrite {name}")));
@@ -178,7 +203,7 @@ fn default_user_name() -> String {
     name.trim_matches('-').chars().take(NAME_CHARS_MAX).collect()
 }
 
-fn context_from_response(response: &JoinResponse, key: KeyPair) -> Result<Context> {
+fn context_from_response(response: Certificate, key: KeyPair) -> Result<Context> {
     let credentials =
         Credentials::new(&response.ca_der, &response.certificate_der, key).map_err(|error| {
             Failure::new(Exit::Permission, "the cluster's answer is not valid")
@@ -186,9 +211,9 @@ fn context_from_response(response: &JoinResponse, key: KeyPair) -> Result<Contex
                 .advise("run `stratavore login` again, with a new token")
         })?;
     Ok(Context {
-        cluster_id: response.cluster_id.clone(),
-        user: response.name.clone(),
-        endpoints: response.nodes.iter().map(|node| node.grpc.clone()).collect(),
+        cluster_id: response.cluster_id,
+        user: response.user,
+        endpoints: response.endpoints,
         ca: credentials.ca_pem(),
         certificate: credentials.certificate_pem(),
         key: credentials.key_pem().to_string(),

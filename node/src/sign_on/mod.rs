@@ -1,0 +1,158 @@
+//! Single sign-on: this node's dealings with the identity provider. What follows from an answer is decided in the model.
+
+mod checks;
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use stratavore_model::command::SignIn;
+use stratavore_model::identity::role::UserRole;
+use stratavore_model::identity::sign_on::ProviderAccount;
+use stratavore_model::{
+    Actor, Code, Command, Entry, NodeId, Rejected, SecretBytes, SpkiHash, TokenId, VERSION_8,
+};
+use stratavore_raft::Handle;
+use stratavore_signon::{Challenge, Grant, Person, Provider, Registration};
+use tokio::sync::Semaphore;
+use url::Url;
+
+use crate::config::{self, Config};
+use crate::convert::id;
+use crate::error::ApiError;
+use crate::gate::Gate;
+use crate::propose::propose_until_committed;
+
+/// Anybody can begin a sign-in, and each makes requests to the provider.
+const SIGN_INS_AT_ONCE: usize = 16;
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(30);
+const SHOWN_GROUPS_MAX: usize = 30;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SignOnError {
+    #[error("this node's configuration has no section sign_on")]
+    Off,
+    #[error(transparent)]
+    Provider(#[from] stratavore_signon::Error),
+    #[error(transparent)]
+    Cluster(#[from] ApiError),
+}
+
+/// The browser that a sign-in admits.
+pub(crate) struct NewDevice {
+    pub(crate) key: SpkiHash,
+    pub(crate) name: String,
+    pub(crate) replaces: Option<TokenId>,
+}
+
+pub(crate) struct SignOnService {
+    node: NodeId,
+    raft: Handle,
+    gate: Gate,
+    config: config::SignOn,
+    registration: Option<Registration>,
+    sign_ins: Semaphore,
+    /// Why the last round of checks has left people unconfirmed.
+    problem: Mutex<Option<String>>,
+}
+
+fn stored(grant: &Grant) -> Option<SecretBytes> {
+    serde_json::to_vec(grant).ok().map(SecretBytes::new)
+}
+
+impl SignOnService {
+    pub(crate) fn new(node: NodeId, raft: Handle, gate: Gate, config: &Config) -> Self {
+        Self {
+            node,
+            raft,
+            gate,
+            config: config.sign_on.clone(),
+            registration: config.sign_on.registration(&config.web),
+            sign_ins: Semaphore::new(SIGN_INS_AT_ONCE),
+            problem: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn issuer(&self) -> Option<&str> {
+        Some(&self.registration.as_ref()?.issuer)
+    }
+
+    pub(crate) fn alarm(&self) -> Option<String> {
+        Some(format!("sign-on: {}", self.problem.lock().as_ref()?))
+    }
+
+    async fn provider(&self) -> Result<Box<Provider>, SignOnError> {
+        let registration = self.registration.clone().ok_or(SignOnError::Off)?;
+        if !self.raft.read(|state| state.is_version_at_least(VERSION_8)) {
+            let next = "update every node, then run `stratavore cluster finalize`";
+            return Err(ApiError::from(Rejected::new(
+                Code::NotFinalized,
+                "single sign-on needs cluster version 8",
+                next,
+            ))
+            .into());
+        }
+        // A restored copy would use up the refresh tokens of its original.
+        self.gate.permit().map_err(ApiError::from)?;
+        Ok(Box::pin(Provider::discover(registration)).await?.into())
+    }
+
+    fn account_of(&self, person: &Person) -> ProviderAccount {
+        let Person { subject, login, email, groups } = person.clone();
+        ProviderAccount {
+            issuer: self.issuer().unwrap_or_default().into(),
+            subject,
+            login,
+            email,
+            roles: self.config.roles_of(&groups),
+        }
+    }
+
+    /// The command may be applied twice.
+    pub(crate) async fn commit(&self, command: Command) -> Result<(), ApiError> {
+        let entry =
+            Entry { actor: Actor::Node(self.node), request_id: None, at: id::now(), term: None, command };
+        let applied = Box::pin(propose_until_committed(&self.raft, entry, COMMIT_TIMEOUT)).await?;
+        Ok(applied.reply.into_result().map(drop)?)
+    }
+
+    pub(crate) async fn authorization_url(&self, challenge: Challenge) -> Result<Url, SignOnError> {
+        let _place = self.sign_ins.acquire().await;
+        Ok(self.provider().await?.authorization_url(challenge))
+    }
+
+    pub(crate) async fn sign_in(
+        &self,
+        code: &str,
+        challenge: Challenge,
+        device: NewDevice,
+    ) -> Result<(), SignOnError> {
+        let _place = self.sign_ins.acquire().await;
+        let provider = self.provider().await?;
+        let answer = Box::pin(provider.redeem(code, challenge)).await;
+        let person = answer.person?;
+        let account = self.account_of(&person);
+        if !account.roles.has_in_any_project(UserRole::Viewer) {
+            return Err(ApiError::from(no_role(&person)).into());
+        }
+        let sign_in = SignIn {
+            account,
+            secret_token: answer.new_grant.as_ref().and_then(stored),
+            key: device.key,
+            device_name: device.name,
+            replaces: device.replaces,
+        };
+        Ok(self.commit(Command::SignIn(sign_in.into())).await?)
+    }
+}
+
+/// Names the groups as the provider spells them, which is what the admin needs.
+fn no_role(person: &Person) -> Rejected {
+    let name = person.login.as_ref().or(person.email.as_ref()).unwrap_or(&person.subject);
+    let groups = match person.groups.len() {
+        0 => "names no group for it".into(),
+        1..=SHOWN_GROUPS_MAX => format!("names these groups: {}", person.groups.join(", ")),
+        count => format!("names {count} groups"),
+    };
+    let message = format!("the account {name} has no role in this cluster. The provider {groups}");
+    Rejected::new(Code::NotAllowed, message, "ask an admin to add you to a group that has a role")
+}
