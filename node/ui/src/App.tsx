@@ -16,6 +16,7 @@ import { useAction } from "./state/query";
 import { openQuestions } from "./state/questions";
 import { route } from "./state/route";
 import { dark, toggleTheme } from "./state/screen";
+import { provider, setWaitsForPress, signInAddress } from "./state/signOn";
 import { Audit } from "./views/Audit";
 import { Budgets } from "./views/Budgets";
 import { Cluster } from "./views/Cluster";
@@ -27,6 +28,9 @@ import { Sessions } from "./views/Sessions";
 
 const Session = lazy(() => import("./views/session/Session").then((module) => module.Session));
 const Start = lazy(() => import("./views/start/Start").then((module) => module.Start));
+const Settings = lazy(() => import("./views/settings/Settings").then((module) => module.Settings));
+const Login = lazy(() => import("./views/settings/Login").then((module) => module.Login));
+const People = lazy(() => import("./views/People").then((module) => module.People));
 
 const VIEWS = new Map(
   Object.entries({
@@ -39,6 +43,9 @@ const VIEWS = new Map(
     cluster: Cluster,
     audit: Audit,
     new: Start,
+    people: People,
+    settings: Settings,
+    login: Login,
   }),
 );
 
@@ -98,7 +105,7 @@ function Navigation({ place }: { place: string }) {
   const counts: Record<string, number> = { inbox: openQuestions.value.length, queue: grouped.value.queued.length };
   return (
     <nav aria-label="Main">
-      {PLACES.map((name) => (
+      {[...PLACES, ...(me.value?.roles.global === "admin" ? (["people"] as const) : [])].map((name) => (
         <a key={name} href={`#/${name}`} title={capital(name)} aria-current={name === place ? "page" : undefined}>
           <Icon name={name} />
           <span>{capital(name)}</span>
@@ -120,6 +127,7 @@ function Account() {
     action.run(() =>
       request("logout", {})
         .then(forgetKept)
+        .then(() => setWaitsForPress(true))
         .then(() => location.reload()),
     );
   return (
@@ -128,6 +136,9 @@ function Account() {
         <span>{stale ? stale.what : loaded.value ? "Live" : "Connecting"}</span>
       </span>
       <span class="name">{me.value?.name}</span>
+      <a class="button plain" href="#/settings" title="Settings" aria-label="Settings">
+        <Icon name="settings" />
+      </a>
       <button class="plain wide-only" title="Keys" aria-label="Keys" onClick={() => (showsKeys.value = true)}>
         <Icon name="keys" />
       </button>
@@ -146,8 +157,15 @@ function Account() {
       {leaving && (
         <Dialog title="Sign out?" onClose={() => setLeaving(false)}>
           <p>
-            Sessions go on. This browser needs a new link from <code>stratavore ui</code> to come back. It forgets the
-            messages and comments that you have not sent.
+            Sessions go on.{" "}
+            {provider.value ? (
+              "This browser stays signed in at the provider."
+            ) : (
+              <>
+                This browser needs a new link from <code>stratavore ui</code> to come back.
+              </>
+            )}{" "}
+            It forgets the messages and comments that you have not sent.
           </p>
           <Problem failure={action.failure} />
           <div class="buttons">
@@ -195,7 +213,11 @@ function Gate() {
     <main class="gate">
       <img src="icon.svg" alt="" width="44" height="44" />
       <h1>{refusal.value ? "This browser is not signed in" : "Waiting for the cluster"}</h1>
-      {refusal.value ? (
+      {refusal.value && provider.value ? (
+        <a class="button primary" href={signInAddress()}>
+          Sign in with {new URL(provider.value.issuer).host}
+        </a>
+      ) : refusal.value ? (
         <>
           <p class="quiet">{sentence(refusal.value.message)}</p>
           <p>

@@ -1,6 +1,6 @@
 // Numbers, times and foreign text as people read them.
 
-import type { Usage } from "./api/types";
+import type { Roles, Usage } from "./api/types";
 
 const plain = new Intl.NumberFormat("en");
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumFractionDigits: 1 });
@@ -58,4 +58,9 @@ export function splitCommand(line: string): string[] | undefined {
 
 export function joinCommand(words: string[]): string {
   return words.map((word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'\\''`)}'`)).join(" ");
+}
+
+export function rolesText(roles?: Roles): string {
+  const inProjects = Object.entries(roles?.projects ?? {}).map(([project, role]) => `${role} in ${project}`);
+  return [roles?.global, ...inProjects].filter(Boolean).join(", ") || "no role";
 }

@@ -15,6 +15,33 @@ export interface Account {
   sessions: string[];
 }
 
+export interface AddChannelRequest {
+  buttons_ms?: number;
+  events: string[];
+  everybody: boolean;
+  from: string;
+  login: string;
+  min_priority: string;
+  name: string;
+  projects: string[];
+  quiet_hours: string;
+  remind_after_ms?: number;
+  replace: boolean;
+  request_id: string;
+  service: string;
+  text: string;
+  time_zone: string;
+  to: string;
+  token: string;
+  url: string;
+  wake_priority: string;
+}
+
+export interface AddChannelResponse {
+  channel?: NotifyChannel;
+  notes: string[];
+}
+
 export interface AnswerQuestionRequest {
   choice: string;
   question: string;
@@ -63,6 +90,14 @@ export interface Answers {
   ListProfiles: ListProfilesResponse;
   PublishSession: PublishSessionResponse;
   WithdrawMessage: WithdrawMessageResponse;
+  AddChannel: AddChannelResponse;
+  ListChannels: ListChannelsResponse;
+  ListDevices: ListDevicesResponse;
+  ListUsers: ListUsersResponse;
+  RemoveChannel: RemoveChannelResponse;
+  RemoveDevice: RemoveDeviceResponse;
+  TestChannel: TestChannelResponse;
+  UseStore: StoreResponse;
 }
 
 export interface Assessment {
@@ -225,6 +260,15 @@ export interface CreateProjectRequest {
 
 export interface CreateProjectResponse {
   project?: Project;
+}
+
+export interface Device {
+  admitted: boolean;
+  created_at_unix_ms: number;
+  expires_at_unix_ms: number;
+  id: string;
+  name: string;
+  user: string;
 }
 
 export interface EnvVar {
@@ -615,11 +659,26 @@ export interface ListBudgetsResponse {
   sessions: BudgetUser[];
 }
 
+export interface ListChannelsRequest {
+  all: boolean;
+}
+
+export interface ListChannelsResponse {
+  channels: NotifyChannel[];
+}
+
 export interface ListCodingAgentsRequest {
 }
 
 export interface ListCodingAgentsResponse {
   agents: CodingAgent[];
+}
+
+export interface ListDevicesRequest {
+}
+
+export interface ListDevicesResponse {
+  devices: Device[];
 }
 
 export interface ListForgesRequest {
@@ -694,6 +753,13 @@ export interface ListSecretsResponse {
   secrets: Secret[];
 }
 
+export interface ListUsersRequest {
+}
+
+export interface ListUsersResponse {
+  users: User[];
+}
+
 export interface Node {
   address: string;
   alarms: string[];
@@ -708,6 +774,30 @@ export interface Node {
   term: number;
   version: string;
   voter: boolean;
+}
+
+export interface NotifyChannel {
+  answers_failing_since_unix_ms: number;
+  answers_failure: string;
+  buttons_ms: number;
+  delivered: number;
+  delivered_at_unix_ms: number;
+  destination: string;
+  events: string[];
+  everybody: boolean;
+  failing_since_unix_ms: number;
+  failure: string;
+  min_priority: string;
+  name: string;
+  owner: string;
+  projects: string[];
+  quiet_hours: string;
+  remind_after_ms: number;
+  service: string;
+  state: string;
+  text: string;
+  time_zone: string;
+  wake_priority: string;
 }
 
 export interface Opinion {
@@ -837,6 +927,15 @@ export interface ProjectRepository {
   url: string;
 }
 
+export interface ProviderAccount {
+  confirmed_at_unix_ms: number;
+  email?: string;
+  group_roles?: Roles;
+  issuer: string;
+  login?: string;
+  subject: string;
+}
+
 export interface PublishSessionRequest {
   request_id: string;
   session_id: string;
@@ -934,6 +1033,23 @@ export interface ReadOptions {
   stale: boolean;
 }
 
+export interface RemoveChannelRequest {
+  name: string;
+  owner: string;
+  request_id: string;
+}
+
+export interface RemoveChannelResponse {
+}
+
+export interface RemoveDeviceRequest {
+  device: string;
+  request_id: string;
+}
+
+export interface RemoveDeviceResponse {
+}
+
 export interface Requests {
   AnswerQuestion: AnswerQuestionRequest;
   CreateProject: CreateProjectRequest;
@@ -970,6 +1086,14 @@ export interface Requests {
   ListProfiles: ListProfilesRequest;
   PublishSession: PublishSessionRequest;
   WithdrawMessage: WithdrawMessageRequest;
+  AddChannel: AddChannelRequest;
+  ListChannels: ListChannelsRequest;
+  ListDevices: ListDevicesRequest;
+  ListUsers: ListUsersRequest;
+  RemoveChannel: RemoveChannelRequest;
+  RemoveDevice: RemoveDeviceRequest;
+  TestChannel: TestChannelRequest;
+  UseStore: StoreRequest;
 }
 
 export interface ResourceUse {
@@ -1205,6 +1329,35 @@ export interface StartPhase {
   name: string;
 }
 
+export interface StoreKey {
+  epoch: number;
+  file: string;
+  scope: string;
+}
+
+export interface StoreRequest {
+  append?: string;
+  discard?: boolean;
+  following: number;
+  key?: StoreKey;
+  list?: boolean;
+  offset: number;
+  read?: number;
+  total: number;
+}
+
+export interface StoreResponse {
+  data: string;
+  length: number;
+  streams: StoreStream[];
+}
+
+export interface StoreStream {
+  epoch: number;
+  file: string;
+  length: number;
+}
+
 export interface StuckCause {
   cause: string;
   count: number;
@@ -1241,6 +1394,16 @@ export interface TaskResult {
   succeeded: boolean;
 }
 
+export interface TestChannelRequest {
+  message: string;
+  name: string;
+  priority: string;
+}
+
+export interface TestChannelResponse {
+  failure: string;
+}
+
 export interface Usage {
   cache_read: number;
   cache_write: number;
@@ -1248,6 +1411,14 @@ export interface Usage {
   micro_usd: number;
   output: number;
   requests: number;
+}
+
+export interface User {
+  account?: ProviderAccount;
+  created_at_unix_ms: number;
+  name: string;
+  roles?: Roles;
+  suspension?: string;
 }
 
 export interface WaitingMessage {

@@ -3,10 +3,15 @@
 import { signal } from "@preact/signals";
 import { Failure, login, refusal, request, sleep } from "../api/http";
 import type { Roles } from "../api/types";
+import { findProvider, setWaitsForPress, signInAtOnce } from "./signOn";
 
 interface Me {
   name: string;
   roles: Roles;
+  through: "certificate" | "token" | "device";
+  device: string;
+  /** Only after single sign-on. */
+  recent_until_unix_ms?: number;
 }
 
 export const me = signal<Me | undefined>(undefined);
@@ -34,7 +39,10 @@ export async function admit(): Promise<void> {
     try {
       if (secret) await login(secret);
       secret = undefined;
-      return await readMe();
+      await readMe();
+      setWaitsForPress(false);
+      if (me.value?.recent_until_unix_ms) await findProvider();
+      return;
     } catch (error) {
       const failure = Failure.of(error);
       if (failure.passing) {
@@ -44,7 +52,11 @@ export async function admit(): Promise<void> {
         // This browser may be admitted all the same, by an earlier use of the link.
         [spent, secret, refusal.value] = [failure, undefined, undefined];
       } else {
+        // Until it is known which way in to show.
+        refusal.value = undefined;
+        await findProvider();
         refusal.value = spent ?? failure;
+        if (!spent) signInAtOnce();
         return;
       }
     }

@@ -1,6 +1,8 @@
 import { useState } from "preact/hooks";
 import { change, Failure } from "../../api/http";
 import type { Project } from "../../api/types";
+import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
+import { withImages } from "../../images/upload";
 import { Heading, Loaded, Problem } from "../../parts/small";
 import { isDeveloper } from "../../state/me";
 import { isInstalled } from "../../state/programs";
@@ -109,11 +111,15 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   const lacksLogin =
     secrets && logins.length > 0 && !secrets.some(({ name }) => logins.some((login) => name.startsWith(login)));
 
+  const [attached, setAttached] = useState<string[]>([]);
+  const images = useImages({ read: () => attached, change: setAttached }, form.mode !== "terminal");
   const action = useAction();
   const start = async () => {
+    if (images.isBusy) throw new Failure("an image is still being stored", "wait a moment", "FAILED_PRECONDITION");
+    if (attached.length > 0 && form.program !== SHELL && form.mode === "terminal") throw needsChat();
     if (typed.profile && !form.profile)
       throw new Failure(`this project has no profile ${typed.profile}`, "choose another profile, or none", "NOT_FOUND");
-    const launch = launchOf(form, project);
+    const launch = launchOf({ ...form, prompt: withImages(form.prompt, attached) }, project);
     const [name, source] = [project?.name ?? form.newName.trim(), form.source.trim()];
     if (!project) {
       await change("CreateProject", {
@@ -130,7 +136,7 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   };
   return (
     <form class="card padded form" onSubmit={(event) => (event.preventDefault(), action.run(start))}>
-      <What {...part} />
+      <What {...part} images={images} />
       {lacksLogin && (
         <Field
           label="API key"
@@ -158,7 +164,7 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   );
 }
 
-function What({ form: { program }, farm, set, bind }: Part) {
+function What({ form: { program }, farm, set, bind, images }: Part & { images: ReturnType<typeof useImages> }) {
   return (
     <>
       <fieldset>
@@ -187,9 +193,18 @@ function What({ form: { program }, farm, set, bind }: Part) {
           <input class="code" {...VERBATIM} {...bind("command")} />
         </Field>
       ) : (
-        <Field label="What shall it do?">
-          <textarea rows={4} placeholder="Find out why the login test is flaky, and fix it." {...bind("prompt")} />
-        </Field>
+        <>
+          <Field label="What shall it do?">
+            <textarea
+              rows={4}
+              placeholder="Find out why the login test is flaky, and fix it."
+              {...bind("prompt")}
+              {...images.handlers}
+            />
+          </Field>
+          <AttachButton {...images} />
+          <DraftImages {...images} />
+        </>
       )}
     </>
   );

@@ -3,6 +3,8 @@
 import { change } from "../../../api/http";
 import type { Session, WaitingMessage } from "../../../api/types";
 import { count, person } from "../../../format";
+import { AttachButton, DraftImages, useImages } from "../../../images/Images";
+import { withImages } from "../../../images/upload";
 import { Badge, Problem } from "../../../parts/small";
 import { stateOf } from "../../../state/groups";
 import { kept } from "../../../state/kept";
@@ -10,7 +12,7 @@ import type { Item } from "../../../state/live";
 import { me } from "../../../state/me";
 import { useAction, useQuery } from "../../../state/query";
 import { touched } from "../../../state/screen";
-import { obstacle, send } from "../send";
+import { hasScreen, obstacle, send } from "../send";
 import { GrowingField, isSubmit, Unkept } from "../Writing";
 import { POLL_MS } from "./messages";
 
@@ -23,10 +25,13 @@ export function Composer({ row, session, onSent }: { row: Item; session: Session
   const messages = waiting.data?.messages ?? [];
   const [action, withdrawal] = [useAction(), useAction()];
   const why = obstacle(row, session);
+  const images = useImages(kept<string[]>(`images/${row.id}`, []), !hasScreen(session));
+  const message = withImages(text.trim(), images.names);
   const submit = () => {
-    if (why || !text.trim()) return;
+    if (why || !message || images.isBusy) return;
     action.run(async () => {
-      await send(row, session, text.trim(), action.idFor(text));
+      await send(row, session, message, action.idFor(message));
+      images.remove(images.names);
       // What was typed while it was on its way stays.
       draft.change((now) => (now.startsWith(text) ? now.slice(text.length) : now));
       waiting.refresh();
@@ -56,6 +61,7 @@ export function Composer({ row, session, onSent }: { row: Item; session: Session
       <Problem failure={action.failure ?? (waiting.failure?.passing ? undefined : waiting.failure)} />
       <Problem failure={withdrawal.failure} />
       <Unkept />
+      <DraftImages {...images} />
       <form class="composer" onSubmit={(event) => (event.preventDefault(), submit())}>
         <GrowingField
           aria-label="Message"
@@ -63,8 +69,10 @@ export function Composer({ row, session, onSent }: { row: Item; session: Session
           value={text}
           onText={(text) => draft.change(() => text)}
           onKeyDown={(event) => sends(event) && (event.preventDefault(), submit())}
+          {...images.handlers}
         />
-        <button class="primary" title={hint} disabled={Boolean(why) || !text.trim() || action.busy}>
+        {!hasScreen(session) && <AttachButton {...images} />}
+        <button class="primary" title={hint} disabled={Boolean(why) || !message || action.busy || images.isBusy}>
           Send
         </button>
       </form>

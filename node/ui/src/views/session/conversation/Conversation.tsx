@@ -1,6 +1,8 @@
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { ConversationMessage, Session } from "../../../api/types";
 import { count } from "../../../format";
+import { Images } from "../../../images/Images";
+import { imagesIn, withoutImages } from "../../../images/upload";
 import { Icon } from "../../../parts/Icon";
 import { Empty, Loading, Problem } from "../../../parts/small";
 import { stateOf } from "../../../state/groups";
@@ -144,10 +146,16 @@ function OneTurn({ turn: { number, blocks }, row, session }: { turn: Turn; row: 
 
 function Said({ role, text, truncated }: ConversationMessage) {
   const speaker = SPEAKERS[role];
+  const images = role === "person" ? imagesIn(text) : [];
   return (
     <div class={`message ${speaker ? role : "note"}-said`}>
       <span class="unseen">{speaker ?? "Note"}: </span>
-      {speaker ? <Markdown text={text} isTyped={role === "person"} /> : <p class="words">{text}</p>}
+      {speaker ? (
+        <Markdown text={images.length > 0 ? withoutImages(text) : text} isTyped={role === "person"} />
+      ) : (
+        <p class="words">{text}</p>
+      )}
+      <Images names={images} />
       {truncated && (
         <p class="note waiting">
           This message is cut. All of it: <code>stratavore sessions show --transcript</code>

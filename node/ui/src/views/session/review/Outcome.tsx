@@ -55,7 +55,7 @@ function PullFacts({ pull }: { pull: Pull }) {
           <Mark of="" state={pull.review} />
         </p>
       )}
-      {pull.issue > 0 && pull.issue !== pull.number && <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />}
+      {pull.issue > 0 && pull.issue_url !== pull.url && <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />}
       {pull.detail && (
         <p class={pull.state === "stuck" ? "note waiting" : "quiet"}>
           <bdi>{revealed(pull.detail)}</bdi>
