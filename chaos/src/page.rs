@@ -51,7 +51,8 @@ pub fn drive(farm: &LocalFarm, endpoints: &str, script: &str, arguments: &[&str]
     command.arg(in_repository(&format!("node/ui/test/{script}.mjs"))).args(arguments);
     command.env("STRATAVORE_PAGE_CLI", cli.to_string());
     command.envs(PASSED_ON.iter().filter_map(|name| Some((name, std::env::var_os(name)?))));
-    let mut nodejs = Spawned::start("node", &mut command, &farm.path(&format!("logs/{script}.log")));
+    let mut nodejs =
+        Spawned::start("node", &mut command, &farm.path(&format!("logs/{}.log", script.replace('/', "-"))));
     assert!(nodejs.wait_for(TIMEOUT).success(), "{script}.mjs:\n{}", nodejs.log());
     nodejs.log()
 }

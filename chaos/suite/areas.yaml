@@ -92,6 +92,7 @@ forge:
     - "contributions/"
     - "forge/"
     - "test-forge/"
+    - "programs/forge::gitlab::confidential"
     - "programs/forge::one_conversation_goes_from_the_issue_to_the_merge::on_github"
     - "programs/forge::strangers::g4_nothing_of_a_reader_starts_work_or_reaches_the_model::on_gitea"
   rest:
@@ -99,6 +100,7 @@ forge:
     - "test-forge/faults::on_gitea"
     - "test-forge/gitea::"
     - "test-forge/github::the_check_of_a_scratch"
+    - "test-forge/gitlab::the_check_of_a_scratch"
     - "test-forge/issues::on_gitea"
     - "test-forge/pulls::on_gitea"
     - "test-forge/github::only_a_server_with_limits"
@@ -130,7 +132,10 @@ interfaces:
     - "programs/page::the_built_files"
     - "programs/page::the_first_page"
     - "programs/page::nothing_is_answered"
+    - "programs/sign_on::a_wrong_state"
+    - "signon/"
   rest:
+    - "programs/sign_on::"
     - "programs/doors::"
     - "programs/page::"
     - "programs/rest::"

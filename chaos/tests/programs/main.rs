@@ -62,6 +62,7 @@ mod roles;
 mod sandbox;
 mod scripts;
 mod sessions;
+mod sign_on;
 mod ssh_install;
 mod stacks;
 mod store_nodes;

@@ -49,6 +49,21 @@ export async function until(what, check) {
   }
 }
 
+/** Starts the command line without a context. */
+export function start(words) {
+  const running = promisify(execFile)(program, words);
+  children.push(running.child);
+  let said = "";
+  running.child.stderr.on("data", (text) => (said += text));
+  return {
+    said: () => said,
+    exitCode: running.then(
+      () => 0,
+      ({ code }) => code,
+    ),
+  };
+}
+
 /** Starts `stratavore ui`. Each call of `link` gives a new login link. */
 export function serve(context = admin) {
   const child = spawn(program, [...context, "ui", "--no-open", ...(files ? ["--files", files] : [])], {
@@ -78,7 +93,7 @@ export async function newContext(options = {}) {
       "--no-pings",
       "--no-proxy-server",
       "--disable-gpu",
-      "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+      "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE 127.0.0.2",
     ],
   });
   const context = await browser.newContext({ viewport: WIDE, locale: "en-GB", ...options });
