@@ -51,7 +51,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories check-forge optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories check-forge lint-python optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -203,7 +203,11 @@ advisories: cargo ## check the dependencies against RustSec's advisories, which 
 doc: cargo ## build the documentation of the code, and fail on a broken link in it
 	$(WITH_ROCKSDB) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
-lint: packages cargo deny ## format and lints
+lint-python:
+	@chaos/tools/venv.sh ruff
+	"$(CACHE)/ruff/bin/ruff" check --quiet --no-cache chaos/forge
+
+lint: packages cargo deny lint-python ## format and lints
 	chaos/tools/toolchain.sh cargo fmt --all --check
 	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh lint

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Python packages for the tests into an environment of their own, ~/.cache/stratavore/NAME. Does nothing when they are there.
-# Usage: venv.sh generator|embedder|python-gitlab
+# Usage: venv.sh generator|embedder|python-gitlab|ruff
 # generator = what makes a client from the OpenAPI document; embedder = what runs a model of embeddings, and that model.
 set -euo pipefail
 
@@ -8,7 +8,8 @@ case "${1:-}" in
   generator) packages=(openapi-python-client==0.29.1) ;;
   embedder) packages=(onnxruntime==1.31.1 tokenizers==0.23.3) ;;
   python-gitlab) packages=(python-gitlab==7.1.0) ;;
-  *) echo "usage: $0 generator|embedder|python-gitlab" >&2; exit 2 ;;
+  ruff) packages=(ruff==0.14.0) ;;
+  *) echo "usage: $0 generator|embedder|python-gitlab|ruff" >&2; exit 2 ;;
 esac
 home=$HOME/.cache/stratavore/$1
 
