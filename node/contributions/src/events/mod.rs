@@ -130,7 +130,8 @@ impl<'a> EventReader<'a> {
             return true;
         }
         if let EventKind::InternalNote(text) = &event.kind {
-            return self.mentions_bot(text) && !self.trust.is_self(&event.by.login);
+            return (self.mentions_bot(text) || self.answers_question(event))
+                && !self.trust.is_self(&event.by.login);
         }
         self.thread.is_open()
             && match &event.kind {
