@@ -384,24 +384,6 @@ impl Contribution {
         self.notes.waiting.push(message);
     }
 
-    /// A review can come as one request for each of its comments. So this adds the text to the last message, if that
-    /// has the same cause and `is_new`, and so cannot have been sent.
-    pub(crate) fn queue_joined(&mut self, mut message: Message, is_new: impl Fn(&Message) -> bool) {
-        let waiting = &mut self.notes.waiting;
-        let bytes: usize = waiting.iter().map(|other| other.text.len()).sum();
-        let fits = |last: &mut Message| {
-            last.cause == message.cause
-                && last.text.len() + message.text.len() + 2 <= MESSAGE_BYTES_MAX
-                && is_new(last)
-        };
-        if bytes < WAITING_BYTES_MAX
-            && let Some(last) = waiting.pop_if(fits)
-        {
-            message = Message { text: messages::paragraphs([last.text, message.text]), ..last };
-        }
-        self.queue(message);
-    }
-
     /// Queues what no person has written. The revision makes its id new, except after a restore, which repeats revisions.
     /// There the head tells two notices apart.
     pub(crate) fn queue_notice(&mut self, cause: Cause, text: String) {

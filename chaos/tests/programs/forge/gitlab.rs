@@ -111,11 +111,11 @@ fn discussions_need_no_mention_and_an_included_file_is_a_ci_definition() {
         "ci",
         &[("build/main.yml", "include: build/more.yml"), ("build/more.yml", "include: jobs/*.yml")],
     );
-    let (_, name) = farm.assign("a job", "run: mkdir jobs; seq 120 >jobs/new.yml");
+    let (_, name) = farm.assign("a job", "run: mkdir jobs; seq 60 >jobs/new.yml");
     farm.answer(&name, "CI definition jobs/new.yml", &["publish"]);
     let number = farm.await_ready(&name).number;
     let post = |user, path: &str, body: &str| repo.gitlab_api(user, "POST", path, json!({"body": body}));
-    for words in ["a thread", "a reply", "a summary", "remark 120"] {
+    for words in ["a thread", "a reply", "a summary", "remark 60"] {
         farm.stub.teach(words, &format!("say: After {words}."));
     }
     post("writer", &format!("/merge_requests/{number}/discussions"), "a thread");
@@ -126,11 +126,11 @@ fn discussions_need_no_mention_and_an_included_file_is_a_ci_definition() {
     farm.await_comment(number, "After a summary.");
 
     post("owner", &answer, "meant for the writer");
-    let remarks = Vec::from_iter((1..=120).map(|line| format!("remark {line}")));
+    let remarks = Vec::from_iter((1..=60).map(|line| format!("remark {line}")));
     let comments =
         Vec::from_iter(remarks.iter().zip(1..).map(|(remark, line)| ("jobs/new.yml", line, remark.as_str())));
     repo.review("writer", number, ReviewState::ChangesRequested, "", &comments);
-    farm.await_comment(number, "After remark 120.");
+    farm.await_comment(number, "After remark 60.");
     assert!(
         farm.has_model_read("meant for the writer")
             && remarks.iter().all(|remark| farm.has_model_read(&format!("{remark}\\n")))

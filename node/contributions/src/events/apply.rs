@@ -271,7 +271,7 @@ impl EventReader<'_> {
             .person_of(&event.by)
             .ok_or_else(|| messages::unlinked(&event.by.login, self.setting))?;
         let dialect = self.setting.dialect();
-        let id = self.message_id(event);
+        let id = format!("{}-{}", dialect.key(thread.id), id_of(event));
         let cause = Cause::Person { person, name: event.by.login.clone(), thread: Some(thread.id) };
         if let Some(command) = self.command(event) {
             return self.obey(contribution, event, command, (id, cause));
@@ -320,19 +320,8 @@ impl EventReader<'_> {
         ];
         let expects_change = event.posts().next().is_none() && thread.pull_request.is_none();
         let text = paragraphs(parts.into_iter().flatten());
-        let message = Message { id, cause, text, is_from_forge: true, expects_change };
-        contribution.queue_joined(message, |other| self.is_new_review(other));
+        contribution.queue(Message { id, cause, text, is_from_forge: true, expects_change });
         Ok(())
-    }
-
-    fn is_new_review(&self, message: &Message) -> bool {
-        self.requests
-            .iter()
-            .any(|request| !request.line_comments().is_empty() && self.message_id(request) == message.id)
-    }
-
-    fn message_id(&self, event: &Event) -> String {
-        format!("{}-{}", self.setting.dialect().key(self.thread.id), id_of(event))
     }
 
     fn check(&self, contribution: &Contribution, event: &Event) -> Result<(), Refusal> {
