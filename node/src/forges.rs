@@ -37,6 +37,7 @@ pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
     Some(Setting {
         forge: forge.with_current_links(state),
         base_branch: forge.base_branch(state).into(),
+        leavers: forge.leavers(state),
         web_url: None,
         is_version_8: state.is_version_at_least(VERSION_8),
     })

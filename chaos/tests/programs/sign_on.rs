@@ -175,8 +175,9 @@ fn a_colleague_with_only_gitea_and_a_browser_pays_for_a_pull_request_until_they_
             if found == suspended { Ok(()) } else { Err(farm.cli(&["status"]).stdout) }
         });
     }
-    // They can still write to the repository, like anybody who is linked to no person.
-    let (_, name) = farm.assign("a later wish", "run: echo made >later");
-    farm.await_ready(&name);
-    assert_eq!(farm.session(&name)["created_by"], "user/web-bot");
+    // They can still write to the repository, and their chat still runs.
+    let (issue, _) = farm.assign("a later wish", "run: echo made >later");
+    farm.await_comment(issue, "has lost its access");
+    farm.cli(&["send", "web-1", "a later wish", "--key", "enter"]).refused(4, &["keys of writer"]);
+    assert!(!farm.has_model_read("a later wish"));
 }

@@ -8,6 +8,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7,
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::RunnerId;
+use crate::identity::Actor;
 use crate::session::mailbox::{self, Piece};
 use crate::session::{SessionRecord, session_of_runner};
 use crate::state::canonical::Format;
@@ -47,6 +48,16 @@ impl CommandHandler for SendMessages {
                 format!("stratavore resume {} -m TEXT", self.runner),
             ));
         };
+        if let Actor::User(name) = &runner.created_by
+            && state.user(name).is_some_and(|user| user.sign_on.is_some() && !user.is_active())
+        {
+            let message = format!("{} runs with the keys of {name}, who has lost access", session.name);
+            return Err(Rejected::new(
+                Code::NotAllowed,
+                message,
+                "stop it and resume it, so that it runs with yours",
+            ));
+        }
         let (runner, session, sender, now) = (runner.clone(), session.clone(), tx.actor.clone(), tx.now());
         let mut changed = state.mailbox(session.id).cloned().unwrap_or_default();
         for piece in &self.pieces {

@@ -93,6 +93,19 @@ impl ForgeRecord {
         forge
     }
 
+    /// The logins of the people of single sign-on who are suspended or removed. Without their link they would act as the bot.
+    #[must_use]
+    pub fn leavers(&self, state: &State) -> Vec<String> {
+        let mut logins = Vec::new();
+        for (user, sign_on) in sign_on::people(state).filter(|(user, _)| !user.is_active()) {
+            let own =
+                sign_on.account.login.iter().filter(|_| self.login.is_served_by(&sign_on.account.issuer));
+            let linked = self.rules.links.iter().filter(|(_, person)| *person == user.name.as_str());
+            logins.extend(own.chain(linked.map(|(login, _)| login)).map(|login| login.to_lowercase()));
+        }
+        logins
+    }
+
     /// The project's base branch, by its name.
     #[must_use]
     pub fn base_branch<'a>(&'a self, state: &'a State) -> &'a str {

@@ -16,6 +16,8 @@ use stratavore_model::spending::Unit;
 pub struct Setting {
     pub forge: ForgeRecord,
     pub base_branch: String,
+    /// See [`ForgeRecord::leavers`].
+    pub leavers: Vec<String>,
     /// Where the cluster's page is.
     pub web_url: Option<String>,
     /// No node of release 0.3.0 reads the rows any more.

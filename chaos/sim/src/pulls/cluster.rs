@@ -109,7 +109,13 @@ impl Leader {
         Project {
             cluster: self,
             forge: &self.world,
-            setting: Setting { forge, base_branch: "main".into(), web_url: None, is_version_8: true },
+            setting: Setting {
+                forge,
+                base_branch: "main".into(),
+                leavers: Vec::new(),
+                web_url: None,
+                is_version_8: true,
+            },
         }
     }
 

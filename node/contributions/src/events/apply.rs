@@ -265,7 +265,7 @@ impl EventReader<'_> {
         if !contribution.is_open() {
             return Err(if self.is_superseded { messages::SUPERSEDED } else { messages::REOPEN_FIRST }.into());
         }
-        self.secrecy(event).map_or(Ok(()), Err)?;
+        self.objection(event).map_or(Ok(()), Err)?;
         let person = self
             .trust
             .person_of(&event.by)

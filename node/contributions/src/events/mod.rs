@@ -284,6 +284,14 @@ impl<'a> EventReader<'a> {
         matches!(event.kind, EventKind::InternalNote(_)).then_some(messages::INTERNAL_NOTE)
     }
 
+    /// Why this request is refused, whatever it asks for.
+    fn objection(&self, event: &Event) -> Option<&'static str> {
+        // Somebody who has access may have taken the login since.
+        let has_left = self.setting.leavers.contains(&event.by.login.to_lowercase())
+            && self.trust.linked(&event.by).is_none();
+        self.secrecy(event).or_else(|| has_left.then_some(messages::HAS_LEFT))
+    }
+
     /// The request with which the thread's own text goes to the model. Of several, the last has seen the newest text.
     fn admitting(&self) -> Option<&Event> {
         // People label and assign in one go.
@@ -302,7 +310,7 @@ impl<'a> EventReader<'a> {
                 || (matches!(event.kind, EventKind::Labelled(_) | EventKind::Assigned(_)) && !is_known())
         };
         self.admitted()
-            .filter(|event| admits(event) && self.secrecy(event).is_none())
+            .filter(|event| admits(event) && self.objection(event).is_none())
             .rfind(|event| self.trust.person_of(&event.by).is_some() && self.command(event).is_none())
     }
 
@@ -358,7 +366,7 @@ impl<'a> EventReader<'a> {
     /// Each with its comment's id and its person. Repeating one does no harm.
     pub(crate) fn acts(&self) -> Vec<(u64, String, Act)> {
         let authentic =
-            self.admitted().filter(|event| Self::is_authentic(event) && self.secrecy(event).is_none());
+            self.admitted().filter(|event| Self::is_authentic(event) && self.objection(event).is_none());
         authentic
             .filter_map(|event| Some((event.id, self.trust.linked(&event.by)?.clone(), self.act_of(event)?)))
             .collect()

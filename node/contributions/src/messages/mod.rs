@@ -60,6 +60,7 @@ pub(crate) const CONFIDENTIAL: &str = "no session reads this issue while it is c
     branch and pull request; ask in a private fork, or in a thread that is not confidential";
 pub(crate) const INTERNAL_NOTE: &str =
     "no session reads an internal note, since more people would see its answer; ask in an ordinary comment";
+pub(crate) const HAS_LEFT: &str = "nothing was done, because this account has lost its access to the cluster; sign in on the cluster's page, and ask again";
 pub(crate) const FROM_FORK: &str =
     "nothing was started, because this branch is in a fork; push it to this repository, and ask there";
 

@@ -71,7 +71,13 @@ impl Scene {
         };
         Self {
             row: Contribution::default(),
-            setting: Setting { forge, base_branch: "main".into(), web_url: None, is_version_8: true },
+            setting: Setting {
+                forge,
+                base_branch: "main".into(),
+                leavers: Vec::new(),
+                web_url: None,
+                is_version_8: true,
+            },
             facts: Facts::default(),
             thread: Thread {
                 id: ThreadId::issue(1),
