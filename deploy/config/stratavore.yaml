@@ -111,6 +111,18 @@ web:
   cert_file: null           # without these two it is plain HTTP, for a reverse proxy
   key_file: null
 
+# stratavored: single sign-on, the same on every node: docs/guides/sign-on.md.
+sign_on:
+  issuer: null              # for example https://git.example.com
+  protocol: null            # oidc or github; by default it follows from the issuer
+  client_id: ""
+  client_secret: ""
+  scopes: []                # by default those that suit the provider
+  groups_claim: groups
+  roles: []                 # for example [{group: acme, role: developer, projects: [web]}]
+  check_seconds: 300        # how often the provider is asked about each person
+  grace_seconds: 86400      # how long people keep their access while it does not answer
+
 # stratavored: /metrics, /healthz and /readyz over plain HTTP, so on loopback unless you say otherwise.
 metrics:
   prometheus:

@@ -98,6 +98,15 @@ fn login_says_why_an_address_will_not_do() {
     }
 }
 
+#[test]
+fn the_check_of_the_configuration_asks_the_issuer() {
+    let issuer = format!("http://127.0.0.1:{}", Ports::free().grpc);
+    let sign_on =
+        json!({"issuer": issuer, "client_id": "farm", "roles": [{"group": "team", "role": "viewer"}]});
+    let sections = format!("web: {{url: 'http://127.0.0.1:1'}}\nsign_on: {sign_on}\n");
+    crate::history::checks::config_check(&sections).exits(2).says(&["sign-on: ", "sign_on.issuer"]);
+}
+
 /// Returns the path of the team's members.
 fn create_team(forge: &TestForge, members: &[&str]) -> String {
     forge.api("owner", "POST", "/orgs", json!({"username": "Team", "visibility": "private"}));

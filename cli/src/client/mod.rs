@@ -437,12 +437,15 @@ fn untrusted_node_failure(endpoint: &str, refusal: &TlsRefusal) -> Failure {
 /// The failure for a node that closed an established connection because it does not accept our certificate. A *context* is a
 /// saved login to a cluster, and includes that certificate.
 fn identity_rejected_failure(refusal: &TlsRefusal) -> Failure {
-    Failure::new(Exit::Permission, "the cluster does not accept this context's identity")
-        .cause(refusal.to_string())
-        .advise(
-            "ask for a new token (`stratavore token create --role user`) and run `stratavore login`; \
-            with single sign-on, run `stratavore login URL`",
-        )
+    // An alert of TLS does not tell the two apart.
+    let cause = match refusal {
+        TlsRefusal::Revoked => "this key was removed from the cluster, or its person is suspended".into(),
+        other => other.to_string(),
+    };
+    Failure::new(Exit::Permission, "the cluster does not accept this context's identity").cause(cause).advise(
+        "with single sign-on, run `stratavore login URL`, whose page says why; otherwise ask for a new token \
+        (`stratavore token create --role user`) and run `stratavore login`",
+    )
 }
 
 /// Whether a node sent this status. tonic also creates statuses locally, from transport errors, but only those have a `source()`.

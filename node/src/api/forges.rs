@@ -44,7 +44,9 @@ pub(super) fn launch_note(spec: &stratavore_model::RunnerSpec) -> Option<String>
 
 fn refusal(error: Error) -> Rejected {
     let next = match error {
-        Error::Login(_) => "give a valid token of the bot's account, or the App's private key with --app-id",
+        Error::Login(_) => {
+            "give a valid token of the bot's account, or a GitHub App's private key with --app-id"
+        }
         Error::Gone(_) => "check the project's --repo, and give the bot's account write access there",
         Error::Limited { .. } => "try again later",
         Error::Unavailable(_) | Error::Failed(_) | Error::Refused(_) => {

@@ -81,7 +81,14 @@ impl Api {
         let respond = |state: &State, _reply: &_| {
             let record = state.user(&name)?;
             let note = record.sign_on.as_ref().map(|_| {
-                format!("{name} keeps the roles of their groups; change those at the identity provider")
+                record.suspension.as_ref().map_or_else(
+                    || {
+                        format!(
+                            "{name} keeps the roles of their groups; change those at the identity provider"
+                        )
+                    },
+                    |reason| format!("no role has an effect while {name} is suspended: {reason}"),
+                )
             });
             Some(SetRolesResponse {
                 user: Some(user::to_proto(record, caller.roles(state))),

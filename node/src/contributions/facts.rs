@@ -6,11 +6,13 @@ use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Question, Session,
 };
 use stratavore_journal::publishing::NOT_COMMITTED;
+use stratavore_model::identity::secret;
 use stratavore_model::inbox::OPTIONS;
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Period, Unit, Usage};
 use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
+use stratavore_proto::{GIT_TOKEN, is_placeholder_in_sandbox};
 
 use super::secrets::Secrets;
 
@@ -121,6 +123,17 @@ fn activity(state: &State, session: &SessionRecord) -> Activity {
     }
 }
 
+/// A coding agent then only asks for a login of its own, which nobody can give it on a forge.
+fn missing_key(state: &State, session: &SessionRecord) -> Option<String> {
+    let person @ Actor::User(name) = session.person(state) else { return None };
+    let secrets = secret::variables_for_runner(state, person, &session.project);
+    let mut variables = secrets.keys().chain(session.spec.env.iter().map(|(variable, _)| variable));
+    let is_key = |variable: &String| variable != GIT_TOKEN && is_placeholder_in_sandbox(variable);
+    (session.spec.is_guarded() && session.spec.has_coding_agent() && !variables.any(is_key)).then(|| {
+        format!("; neither {name} nor the project has a key for a model: store one under Settings on the cluster's page, or with `stratavore secrets set`")
+    })
+}
+
 /// Why the work of a session that has ended is unfinished. Work whose checks fail is published, as a draft, and so is a question.
 fn failure(state: &State, session: &SessionRecord) -> Option<String> {
     let name = &session.name;
@@ -137,9 +150,11 @@ fn failure(state: &State, session: &SessionRecord) -> Option<String> {
         Outcome::Stopped if counts => {
             Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))
         }
-        Outcome::Failed | Outcome::Skipped if counts => {
-            Some(format!("the session has failed: {}", result.reason.unwrap_or_default()))
-        }
+        Outcome::Failed | Outcome::Skipped if counts => Some(format!(
+            "the session has failed: {}{}",
+            result.reason.unwrap_or_default(),
+            missing_key(state, session).unwrap_or_default()
+        )),
         _ => (mailbox::waiting_count(state, session.id) > 0 && session.summary.closed)
             .then(|| "the session has ended before it has read its last message".into()),
     }

@@ -74,10 +74,9 @@ impl SignOnService {
         let results: Vec<_> = futures::stream::iter(checks).buffer_unordered(CHECKS_AT_ONCE).collect().await;
         let unconfirmed = Vec::from_iter(results.into_iter().flatten());
         let Some((name, reason)) = unconfirmed.iter().min() else {
-            return provider
-                .err()
-                .filter(|error| !matches!(error, SignOnError::Off))
-                .map(|error| format!("nobody can sign in: {error}"));
+            return provider.err().filter(|error| !matches!(error, SignOnError::Off)).map(|error| {
+                format!("nobody can sign in, and `stratavore users` shows who is suspended: {error}")
+            });
         };
         let others = if unconfirmed.len() > 1 {
             format!(" and {} more", unconfirmed.len() - 1)

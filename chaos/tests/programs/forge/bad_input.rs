@@ -57,6 +57,17 @@ fn a_pull_outlasts_a_protected_branch_a_revoked_token_a_rate_limit_and_a_rename(
 }
 
 #[test]
+fn a_session_that_fails_without_a_key_says_where_to_store_one() {
+    let farm =
+        ForgeFarm::start(SessionFarm::with_real_agents(Plan::default(), 1), TestForge::github(), &FILES);
+    for (name, _) in farm.login().into_iter().filter(|(name, _)| name.ends_with("_KEY")) {
+        farm.line(&format!("secrets remove {name} --project web"));
+    }
+    let (issue, _) = farm.assign("a wish", "");
+    farm.await_comment(issue, "neither web-bot nor the project has a key");
+}
+
+#[test]
 fn g7_an_app_connects_and_a_signed_webhook_only_makes_it_poll() {
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let plan = Plan::default().configured(&format!("web:\n  listen: {address}\n  url: http://{address}\n"));

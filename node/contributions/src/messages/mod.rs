@@ -57,7 +57,7 @@ pub(crate) const LOST_BEFORE_START: &str =
     "the cluster was restored before the session began; please ask again";
 pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request; please read it, and ask again";
 pub(crate) const CONFIDENTIAL: &str = "no session reads this issue while it is confidential, since more people would see its \
-    branch and pull request; ask in a private fork, or in a thread that is not confidential";
+    branch and pull request; ask in a private fork, or ask again once it is not confidential";
 pub(crate) const INTERNAL_NOTE: &str =
     "no session reads an internal note, since more people would see its answer; ask in an ordinary comment";
 pub(crate) const HAS_LEFT: &str = "nothing was done, because this account has lost its access to the cluster; sign in on the cluster's page, and ask again";
