@@ -151,6 +151,7 @@ fn a_colleague_with_only_gitea_and_a_browser_pays_for_a_pull_request_until_they_
     let (_, name) = farm.assign("their own wish", "run: echo made >new");
     farm.await_ready(&name);
     slack.accepted(&name);
+    slack.accepted(&format!("{}/#/sessions/", site.url));
     assert_eq!(farm.session(&name)["created_by"], "user/writer");
     assert!(
         farm.stub

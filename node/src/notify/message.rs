@@ -59,6 +59,8 @@ pub(crate) struct Message {
     pub(super) link: Option<String>,
     /// The address of the pull request or issue that the message is about.
     pub(super) pull_url: Option<String>,
+    /// Where the web page shows its session, for a person who may have no command line.
+    page_url: Option<String>,
 }
 
 /// The forge has supplied the address, so it is left out unless it is plainly one.
@@ -94,6 +96,7 @@ impl Message {
             reply_hint: None,
             link: None,
             pull_url: None,
+            page_url: None,
         }
     }
 
@@ -118,9 +121,14 @@ impl Message {
         if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }
     }
 
-    /// Returns the body followed by the pull's address and the footer.
+    /// Where its subject can be seen.
+    pub(super) fn subject_url(&self) -> Option<&str> {
+        self.pull_url.as_deref().or_else(|| self.page_url.as_deref().filter(|_| self.link.is_none()))
+    }
+
+    /// Returns the body followed by its subject's address and the footer.
     pub(super) fn text(&self) -> String {
-        let footer = self.pull_url.iter().fold(self.footer(), |footer, url| format!("{url}\n{footer}"));
+        let footer = self.subject_url().iter().fold(self.footer(), |footer, url| format!("{url}\n{footer}"));
         if self.body.is_empty() { footer } else { format!("{}\n\n{footer}", self.body) }
     }
 }
@@ -248,9 +256,18 @@ impl Composer<'_> {
         Message {
             hint: hint.filter(|_| pull.is_none()).unwrap_or_default(),
             pull_url,
+            page_url: runner.and_then(|runner| {
+                self.page_url(session::session_of_runner(self.state, runner)?.id, disclosure)
+            }),
             events: vec![fields],
             ..message
         }
+    }
+
+    fn page_url(&self, session: uuid::Uuid, disclosure: Disclosure) -> Option<String> {
+        self.web_url
+            .filter(|_| disclosure >= Disclosure::Names)
+            .map(|url| format!("{url}/#/sessions/{session}"))
     }
 
     /// Describes a question as JSON, for webhooks.
@@ -306,6 +323,7 @@ impl Composer<'_> {
             Message::new(kind.as_str(), question.asked_at, classify::priority(kind), &title, &body);
         let pull = self.state.session(question.session).and_then(|row| self.state.contribution_of(row));
         message.pull_url = pull.filter(|_| disclosure >= Disclosure::Names).and_then(url_of);
+        message.page_url = self.page_url(question.session, disclosure);
         let is_chat = matches!(self.channel.destination.service, Service::Ntfy | Service::Telegram);
         let body_bytes_max = if is_chat { CHAT_BYTES_MAX } else { usize::MAX };
         let is_complete = !asked.truncated && message.body.len() <= body_bytes_max;

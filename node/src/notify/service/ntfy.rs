@@ -141,7 +141,7 @@ pub(super) async fn send(
         // ntfy counts priorities from 1.
         "priority": message.priority as u8 + 1,
         "tags": [message.emoji],
-        "click": message.link.as_deref().or(message.pull_url.as_deref()).unwrap_or_default(),
+        "click": message.link.as_deref().or_else(|| message.subject_url()).unwrap_or_default(),
         "actions": actions,
     });
     publish(client, destination, body).await

@@ -47,7 +47,7 @@ pub(super) async fn send(
     }));
     blocks.extend(
         message
-            .pull_url
+            .subject_url()
             .iter()
             .map(|url| json!({"type": "section", "text": {"type": "mrkdwn", "text": format!("<{url}>")}})),
     );

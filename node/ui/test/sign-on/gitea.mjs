@@ -37,6 +37,7 @@ async function settle(page) {
   await press(page, "New channel");
   await page.getByLabel("Service").first().selectOption("slack");
   await page.getByLabel("Address of the incoming webhook").fill(facts.webhook);
+  await page.getByLabel("A turn has ended").check();
   await inspect(page, "settings-new-channel");
   await press(page, "Add channel");
   await press(page, "Test slack");
