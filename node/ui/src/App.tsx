@@ -139,7 +139,7 @@ function Account() {
       <a class="button plain" href="#/settings" title="Settings" aria-label="Settings">
         <Icon name="settings" />
       </a>
-      <button class="plain wide-only" title="Keys" aria-label="Keys" onClick={() => (showsKeys.value = true)}>
+      <button class="plain wide-only" title="Keyboard" aria-label="Keyboard" onClick={() => (showsKeys.value = true)}>
         <Icon name="keys" />
       </button>
       <button
@@ -214,9 +214,12 @@ function Gate() {
       <img src="icon.svg" alt="" width="44" height="44" />
       <h1>{refusal.value ? "This browser is not signed in" : "Waiting for the cluster"}</h1>
       {refusal.value && provider.value ? (
-        <a class="button primary" href={signInAddress()}>
-          Sign in with {new URL(provider.value.issuer).host}
-        </a>
+        <>
+          <p class="quiet">If you have lost access, signing in tells you why.</p>
+          <a class="button primary" href={signInAddress()}>
+            Sign in with {new URL(provider.value.issuer).host}
+          </a>
+        </>
       ) : refusal.value ? (
         <>
           <p class="quiet">{sentence(refusal.value.message)}</p>

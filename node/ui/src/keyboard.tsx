@@ -52,7 +52,7 @@ const KEYS = [
 export function Keys() {
   const close = () => (showsKeys.value = false);
   return (
-    <Dialog title="Keys" onClose={close}>
+    <Dialog title="Keyboard" onClose={close}>
       <dl class="keys">
         {KEYS.map(([keys, effect]) => (
           <div>

@@ -85,7 +85,8 @@ function BudgetCard({ budget }: { budget: Budget }) {
       />
       <p class="quiet">
         {isShort && `At this rate it is used up in ${span(endsAt - now.value)}. `}
-        Renews in {span(until - now.value)}. At the limit {ACTIONS[budget.action] ?? budget.action}.
+        {budget.period !== "total" && `Renews in ${span(until - now.value)}. `}At the limit{" "}
+        {ACTIONS[budget.action] ?? budget.action}.
       </p>
     </section>
   );

@@ -25,7 +25,7 @@ export function People() {
             label="People"
             columns={["Name", "Roles", "Signs in with", "Last confirmed", "Joined"]}
             rows={users.filter(matches).map((user) => [
-              <strong>{user.name}</strong>,
+              <strong class="unbroken">{user.name}</strong>,
               <Access {...user} />,
               user.account ? (
                 <div>

@@ -54,7 +54,11 @@ async function work(page) {
   await sees(page, "is no image");
   await paste(prompt);
   await page.getByAltText("Image 1").waitFor();
-  await page.getByLabel("Isolation").selectOption("SANDBOX");
+  await page.reload();
+  await page.getByAltText("Image 1").waitFor();
+  await page.getByLabel("Publish its work").check();
+  assert.equal(await page.getByLabel("Isolation").inputValue(), "SANDBOX");
+  await page.getByLabel("Publish its work").uncheck();
   await page.getByLabel("Do not ask for permissions").check();
   await inspect(page, "new-with-image");
   await press(page, "Start session");

@@ -4,11 +4,13 @@ import type { Project } from "../../api/types";
 import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
 import { withImages } from "../../images/upload";
 import { Heading, Loaded, Problem } from "../../parts/small";
+import { kept } from "../../state/kept";
 import { isDeveloper } from "../../state/me";
 import { isInstalled } from "../../state/programs";
 import { useAction, useQuery } from "../../state/query";
 import { go } from "../../state/route";
 import { store, stored } from "../../state/storage";
+import { Unkept } from "../session/Writing";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import {
   isAddress,
@@ -91,7 +93,10 @@ function firstChoice(projects: Project[]): string {
 }
 
 function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "profiles"> }) {
-  const [typed, setTyped] = useState<Typed>(() => ({ project: firstChoice(projects) }));
+  const [chosen, setChosen] = useState<Typed>(() => ({ project: firstChoice(projects) }));
+  const prompt = kept("new/prompt", "");
+  const keptImages = kept<string[]>("new/images", []);
+  const typed = { ...chosen, prompt: prompt.read() };
   const project = projects.find(({ name }) => name === typed.project);
   const listed = useQuery("ListProfiles", { project: project?.name ?? "" }, { topics: ["profile"] });
   // Of several with one name, a launch gets the first.
@@ -100,7 +105,10 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     .filter(({ name }, at, all) => all.findIndex((other) => other.name === name) === at);
   const farm = { ...found, profiles };
   const form = formOf(typed, project, farm);
-  const set = (changes: Typed) => setTyped((typed) => ({ ...typed, ...changes }));
+  const set = (changes: Typed) => {
+    prompt.change((text) => changes.prompt ?? text);
+    setChosen((chosen) => ({ ...chosen, ...changes }));
+  };
   const bind = (name: Text) => ({
     value: form[name],
     onInput: (event: Event) => set({ [name]: (event.currentTarget as HTMLInputElement).value }),
@@ -111,8 +119,8 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   const lacksLogin =
     secrets && logins.length > 0 && !secrets.some(({ name }) => logins.some((login) => name.startsWith(login)));
 
-  const [attached, setAttached] = useState<string[]>([]);
-  const images = useImages({ read: () => attached, change: setAttached }, form.mode !== "terminal");
+  const attached = keptImages.read();
+  const images = useImages(keptImages, form.mode !== "terminal");
   const action = useAction();
   const start = async () => {
     if (images.isBusy) throw new Failure("an image is still being stored", "wait a moment", "FAILED_PRECONDITION");
@@ -132,6 +140,8 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     const request = { project: name, name: form.name.trim(), ...launch };
     const runner = (await change("LaunchRunners", request, action.idFor(JSON.stringify(request)))).runners[0]!;
     store("project", name);
+    prompt.change(() => "");
+    keptImages.change(() => []);
     go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
   };
   return (
@@ -204,6 +214,7 @@ function What({ form: { program }, farm, set, bind, images }: Part & { images: R
           </Field>
           <AttachButton {...images} />
           <DraftImages {...images} />
+          <Unkept />
         </>
       )}
     </>
@@ -276,6 +287,9 @@ function ProfileChoice({ form, farm: { profiles }, set, chosen }: Part & { chose
 function How({ form, project, farm, set, bind }: Part) {
   const [usual, source] = usualIsolation(project, form.preset);
   const isolation = form.isolation || usual;
+  // Comments on a pull request reach only a session in a sandbox by themselves.
+  const wantsSandbox =
+    !form.isolation && !form.isSandboxed && farm.hosts.some(({ features }) => features.includes("isolation:sandbox"));
   const isOffered =
     isolation === "PROCESS" ||
     farm.hosts.some(({ features }) => features.includes(`isolation:${isolation.toLowerCase()}`));
@@ -322,7 +336,7 @@ function How({ form, project, farm, set, bind }: Part) {
           label="Publish its work as a pull request"
           checked={form.publishes}
           isFixed={form.preset?.pull_request}
-          onChange={(publishes) => set({ publishes })}
+          onChange={(publishes) => set({ publishes, ...(publishes && wantsSandbox && { isolation: "SANDBOX" }) })}
         />
       )}
     </>
