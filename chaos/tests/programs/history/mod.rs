@@ -5,7 +5,7 @@ mod audit;
 mod backlog;
 mod bad_servers;
 mod broker;
-mod checks;
+pub(crate) mod checks;
 mod cursor;
 mod database;
 mod direct;
