@@ -1,5 +1,7 @@
 //! Issues and pull requests, as they are on every forge.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::Time;
@@ -107,7 +109,7 @@ pub struct Thread {
     /// The oldest first.
     pub events: Vec<Event>,
     /// The ids of the comments of each *discussion*: a comment that is not on lines and invites replies, with those.
-    pub discussions: Vec<Vec<u64>>,
+    pub discussions: Vec<BTreeSet<u64>>,
     pub audience: Audience,
     pub pull_request: Option<PullRequest>,
 }

@@ -178,6 +178,7 @@ fn what_a_page_shows_is_found_and_a_loss_is_known() {
 
 #[test]
 fn repetition_blows_nothing_up() {
+    assert_eq!(Dialect::GitLab.closed_issues(&"fix#1 ".repeat(20_000)), ["#1", "fix#1"]);
     for piece in
         ["> ", "- ", "[", "![a", "<b hidden>", "<!--", "*a ", "fix:", "fix a://", "@bot_", "1.", "wip:"]
     {

@@ -9,6 +9,8 @@ use crate::{Place, Result, Side};
 
 /// Of a hunk, no more than this is kept before a comment's lines.
 const CONTEXT_LINES: usize = 20;
+/// Each reply has a copy.
+const HUNK_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Deserialize)]
 pub(super) struct Version {
@@ -96,7 +98,8 @@ impl Version {
         let (first, last) = place.lines?;
         let (_, hunk) = self.file(place)?.find(place.side, last)?;
         let wanted = ((last - first) as usize).saturating_mul(2).saturating_add(CONTEXT_LINES);
-        Some(hunk[hunk.len().saturating_sub(wanted)..].join("\n"))
+        let code = hunk[hunk.len().saturating_sub(wanted)..].join("\n");
+        Some(code[code.ceil_char_boundary(code.len().saturating_sub(HUNK_BYTES_MAX))..].into())
     }
 
     /// For a new discussion at the last of the lines. `None` if the diff does not show that.

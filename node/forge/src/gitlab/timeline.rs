@@ -125,7 +125,7 @@ async fn pull_request(api: &Api, request: &MergeRequest) -> Result<PullRequest> 
 }
 
 /// See [`Thread::discussions`]. The summary of a review counts as one.
-fn comment_groups(discussions: &[Discussion]) -> Vec<Vec<u64>> {
+fn comment_groups(discussions: &[Discussion]) -> Vec<BTreeSet<u64>> {
     let is_summary =
         |at: usize| match discussions.get(at..at + 2).map(|pair| Vec::from_iter(notes(pair))).as_deref() {
             Some([summary, next]) => {
@@ -136,7 +136,7 @@ fn comment_groups(discussions: &[Discussion]) -> Vec<Vec<u64>> {
     let chosen = discussions.iter().enumerate().filter(|(at, one)| !one.individual_note || is_summary(*at));
     let is_comment = |note: &&Note| !note.system && note.position.is_none();
     let groups =
-        chosen.map(|(_, one)| Vec::from_iter(one.notes.iter().filter(is_comment).map(|note| note.id)));
+        chosen.map(|(_, one)| BTreeSet::from_iter(one.notes.iter().filter(is_comment).map(|note| note.id)));
     groups.filter(|ids| !ids.is_empty()).collect()
 }
 

@@ -50,6 +50,7 @@ impl Dialect {
         let more_words = if self == Self::GitLab { &CLOSING_WORDS_OF_GITLAB[..] } else { &[] };
         let mut closed = Vec::new();
         let mut rest = text;
+        let mut after_list = text;
         while let Some(start) = rest.find(|c: char| c.is_ascii_alphanumeric()) {
             let word;
             (word, rest) = split_while(&rest[start..], |c| c.is_ascii_alphanumeric());
@@ -57,23 +58,27 @@ impl Dialect {
             if CLOSING_WORDS.iter().chain(more_words).any(|known| word.eq_ignore_ascii_case(known))
                 && (!gap.is_empty() || after.starts_with('#'))
             {
-                closed.extend(self.list(after).into_iter().map(|found| (text.len() - after.len(), found)));
+                // In `fixes fix#1 fix#2`, each word would read the rest of the list again.
+                let dialect = if after.len() > after_list.len() { Self::GitHub } else { self };
+                let (list, end) = dialect.list(after);
+                after_list = std::cmp::min_by_key(after_list, end, |rest| rest.len());
+                closed.extend(list.into_iter().map(|found| (text.len() - after.len(), found)));
             }
         }
         closed
     }
 
-    /// The references with which `text` begins.
-    fn list(self, mut text: &str) -> Vec<Reference> {
+    /// The references with which `text` begins, and the rest.
+    fn list(self, mut text: &str) -> (Vec<Reference>, &str) {
         if self == Self::GitHub {
-            return Vec::from_iter(reference(text).map(|(found, _)| found));
+            return reference(text).map_or((Vec::new(), text), |(found, rest)| (vec![found], rest));
         }
         let mut all = Vec::new();
         while let Some((found, rest)) = reference(after_word(after_word(text, "issues "), "issue ")) {
             all.push(found);
             text = after_word(rest.trim_start_matches([' ', ',']), "and ");
         }
-        all
+        (all, text)
     }
 }
 
