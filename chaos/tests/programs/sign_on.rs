@@ -104,7 +104,7 @@ fn the_check_of_the_configuration_asks_the_issuer() {
     let sign_on =
         json!({"issuer": issuer, "client_id": "farm", "roles": [{"group": "team", "role": "viewer"}]});
     let sections = format!("web: {{url: 'http://127.0.0.1:1'}}\nsign_on: {sign_on}\n");
-    crate::history::checks::config_check(&sections).exits(2).says(&["sign-on: ", "sign_on.issuer"]);
+    crate::history::checks::config_check(&sections).exits(2).says(&["does not answer", "sign_on.issuer"]);
 }
 
 /// Returns the path of the team's members.

@@ -197,9 +197,11 @@ fn check_provider(config: &Config) -> Result<Option<String>, Failure> {
     );
     match build_runtime()?.block_on(stratavore_signon::Provider::discover(registration)) {
         Ok(_) => Ok(Some(report)),
-        Err(error) => {
-            Err(Failure::from_message(Code::Usage, format!("sign-on: {error}"), "check sign_on.issuer"))
-        }
+        Err(error) => Err(Failure::from_message(
+            Code::Usage,
+            format!("nobody could sign in: {error}"),
+            "check sign_on.issuer",
+        )),
     }
 }
 
