@@ -140,8 +140,10 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     const request = { project: name, name: form.name.trim(), ...launch };
     const runner = (await change("LaunchRunners", request, action.idFor(JSON.stringify(request)))).runners[0]!;
     store("project", name);
-    prompt.change(() => "");
-    keptImages.change(() => []);
+    if (form.program !== SHELL) {
+      prompt.change(() => "");
+      keptImages.change(() => []);
+    }
     go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
   };
   return (
