@@ -449,7 +449,7 @@ fn p30_every_client_of_another_system_needs_a_permit_of_the_gate() {
     assert!(clients.len() >= 10, "the search has found only {clients:?}");
     clients.retain(|(_, has_permit)| !has_permit);
     assert_eq!(clients, [], "give each of these functions a `Permit` of node/src/gate.rs");
-    let allowed = ["node/src/gate.rs", "node/src/history/check.rs"];
+    let allowed = ["node/src/gate.rs", "node/src/history/check.rs", "node/src/program/sign_on_check.rs"];
     assert_eq!(files_with("without_cluster"), allowed.map(String::from).into());
 }
 

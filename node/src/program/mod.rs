@@ -17,6 +17,7 @@ pub mod restore;
 pub mod restored;
 mod restored_sessions;
 pub mod run;
+mod sign_on_check;
 mod web_check;
 
 use std::io::Write;
@@ -183,26 +184,11 @@ fn check_config(shared: &CommonOptions) -> Result<(), Failure> {
     loaded.warnings.extend(web_check::warnings(&loaded.value.web));
     let config = print_warnings(loaded).value;
     check_thread_limit()?;
-    let provider_report = check_provider(&config)?.unwrap_or_default();
+    let runtime = build_runtime()?;
+    let provider_report = runtime.block_on(sign_on_check::check_provider(&config))?.unwrap_or_default();
     // Also check the configured Postgres and RabbitMQ servers.
-    let servers_report = build_runtime()?.block_on(check::check_servers(&config))?;
+    let servers_report = runtime.block_on(check::check_servers(&config))?;
     print(&format!("the configuration is valid\n{servers_report}{provider_report}"))
-}
-
-fn check_provider(config: &Config) -> Result<Option<String>, Failure> {
-    let Some(registration) = config.sign_on.registration(&config.web) else { return Ok(None) };
-    let report = format!(
-        "sign-on: only a sign-in tries the client's id and secret, and the return address {}\n",
-        registration.redirect_url
-    );
-    match build_runtime()?.block_on(stratavore_signon::Provider::discover(registration)) {
-        Ok(_) => Ok(Some(report)),
-        Err(error) => Err(Failure::from_message(
-            Code::Usage,
-            format!("nobody could sign in: {error}"),
-            "check sign_on.issuer",
-        )),
-    }
 }
 
 /// Loads the configuration and sets up logging from it.
