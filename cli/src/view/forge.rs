@@ -220,14 +220,20 @@ fn or_dash(text: &str) -> &str {
     if text.is_empty() { "-" } else { text }
 }
 
+/// As its forge writes it. On GitLab, `#7` would name an issue.
+pub(super) fn reference(pull: &Pull) -> String {
+    let sign = if pull.url.contains("/-/merge_requests/") { '!' } else { '#' };
+    format!("{sign}{}", pull.number)
+}
+
 pub(crate) fn print_pulls(output: Output, pulls: &[Pull]) -> Result<()> {
     super::print_list(output, "PullList", pulls.iter().map(PullJson::from).collect(), || {
         let mut table = Table::new(&["SESSION", "ISSUE", "PR", "STATE", "CI", "REVIEW", "URL", "ABOUT"])
             .with_wide_only_columns(&["URL"])
             .wrap_last_column();
         for pull in pulls {
-            let [issue, number] = [pull.issue, pull.number]
-                .map(|number| if number > 0 { format!("#{number}") } else { String::new() });
+            let issue = if pull.issue > 0 { format!("#{}", pull.issue) } else { String::new() };
+            let number = if pull.number > 0 { reference(pull) } else { String::new() };
             let about =
                 Vec::from_iter([&pull.title, &pull.detail].into_iter().filter_map(|text| non_empty(text)))
                     .join(": ");

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
 
-use super::forge::PullJson;
+use super::forge::{PullJson, reference};
 use super::json::non_empty;
 
 #[derive(Debug, Serialize)]
@@ -98,10 +98,10 @@ fn checks(session: &Session) -> Option<&CheckReport> {
 /// A few words for a list, such as `#12 draft, CI failed`. Empty if there is nothing to say.
 pub(crate) fn brief(session: &Session) -> String {
     let (pull, mut words) = (session.pull.as_ref(), Vec::new());
-    words.extend(pull.map(|Pull { number, issue, state, .. }| match (number, issue) {
+    words.extend(pull.map(|pull @ Pull { number, issue, state, .. }| match (number, issue) {
         (0, 0) => format!("PR {state}"),
         (0, _) => format!("issue #{issue} {state}"),
-        _ => format!("#{number} {state}"),
+        _ => format!("{} {state}", reference(pull)),
     }));
     // A pull's state already says that all is well.
     let result = session.result.as_ref();

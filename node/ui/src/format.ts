@@ -64,3 +64,8 @@ export function rolesText(roles?: Roles): string {
   const inProjects = Object.entries(roles?.projects ?? {}).map(([project, role]) => `${role} in ${project}`);
   return [roles?.global, ...inProjects].filter(Boolean).join(", ") || "no role";
 }
+
+/** A pull request as its forge writes it. On GitLab, `#7` would name an issue. */
+export function reference({ number, url }: { number: number; url: string }): string {
+  return `${url.includes("/-/merge_requests/") ? "!" : "#"}${number}`;
+}

@@ -87,6 +87,10 @@ fn an_issue_and_a_merge_request_with_one_number_stay_apart() {
     assert_eq!(repo.open_issue("writer", "a title", "@bot first wish, like !1"), 1);
     let pull = farm.await_ready("web-issue-1");
     farm.await_comment(1, "Its pull request is !2.");
+    for command in ["pr", "sessions"] {
+        let shown = farm.line(command).stdout;
+        assert!(shown.contains("!2") && !shown.contains("#2"), "{shown}");
+    }
     let copied = repo.file(&pull.branch, "copied").unwrap();
     assert!(
         copied.contains("Issue #1: a title") && copied.contains("Pull request !1: their title"),

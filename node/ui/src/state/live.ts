@@ -3,6 +3,7 @@
 import { batch, computed, signal, type Signal } from "@preact/signals";
 import { call, Failure, refusal, sleep } from "../api/http";
 import type { GetOverviewResponse, OverviewRow } from "../api/types";
+import { reference } from "../format";
 
 const WAIT_MS = 10_000;
 const GRACE_MS = 8000;
@@ -61,7 +62,7 @@ export function topic(name: string): Signal<number> {
 
 function itemOf(row: OverviewRow): Item {
   const { pull, overlaps } = row;
-  const work = `${pull ? `#${pull.number} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps" : ""}`;
+  const work = `${pull ? `${reference(pull)} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps" : ""}`;
   const words = `${row.name} project:${row.project} host:${row.host} ${row.state} ${row.title} ${row.detail} ${row.created_by} ${row.id} ${work} ${row.attempt_of ?? ""} ${row.after ?? ""}`;
   return { ...row, words: words.toLowerCase(), order: row.name.replace(/\d+/g, (digits) => digits.padStart(9, "0")) };
 }

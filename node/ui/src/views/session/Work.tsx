@@ -1,6 +1,6 @@
 // What has become of a session's work: its issue, pull request, checks and overlaps.
 
-import { revealed } from "../../format";
+import { reference, revealed } from "../../format";
 import { Badge } from "../../parts/small";
 import type { Group } from "../../state/groups";
 import type { Item } from "../../state/live";
@@ -61,7 +61,7 @@ export function WorkMarks({ row }: { row: Item }) {
       {edited_tests && <Badge tone="waiting">edited tests</Badge>}
       {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}
       {pull && (
-        <Mark of={pull.number ? `#${pull.number}` : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
+        <Mark of={pull.number ? reference(pull) : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
       )}
       {overlaps.length > 0 && <Badge tone="waiting">overlaps</Badge>}
       {!(pull && checks === "passed") && <Mark of="checks" state={checks} />}
@@ -82,7 +82,7 @@ export function Work({ row, onlyOverlaps }: { row: Item; onlyOverlaps: boolean }
           {pull && pull.issue > 0 && pull.issue !== pull.number && (
             <Link url={pull.issue_url} text={`Issue #${pull.issue}`} />
           )}
-          {pull && <Link url={pull.url} text={pull.number ? `Pull request #${pull.number}` : "No pull request"} />}
+          {pull && <Link url={pull.url} text={pull.number ? `Pull request ${reference(pull)}` : "No pull request"} />}
           <Mark of="" state={pull?.state} />
           <Mark of="checks" state={checks} />
           <Mark of="CI" state={pull?.ci} />

@@ -3,7 +3,7 @@
 import { useState } from "preact/hooks";
 import { change } from "../../../api/http";
 import type { Pull, Session } from "../../../api/types";
-import { count, revealed } from "../../../format";
+import { count, reference, revealed } from "../../../format";
 import { Dialog } from "../../../parts/Dialog";
 import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
@@ -43,7 +43,7 @@ export function Checks({ row, session }: { row: Item; session?: Session }) {
 function PullFacts({ pull }: { pull: Pull }) {
   return (
     <>
-      {pull.number > 0 && <Link url={pull.url} text={`#${pull.number} ${revealed(pull.title)}`} />}
+      {pull.number > 0 && <Link url={pull.url} text={`${reference(pull)} ${revealed(pull.title)}`} />}
       {pull.branch && (
         <p class="quiet">
           <code>{pull.branch}</code> into <code>{pull.base}</code>
