@@ -11,7 +11,7 @@ use super::{Body, full_response};
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error(
-        "the proxy takes CONNECT HOST:PORT and http:// URLs, with a plain name of at most 180 characters"
+        "the proxy takes CONNECT NAME:PORT and http:// URLs, with a plain name of at most 180 characters"
     )]
     Malformed,
     #[error("{0} is refused, because the host cannot store this sandbox's list; is its disk full?")]

@@ -67,14 +67,15 @@ impl Description<'_> {
     }
 
     fn network(&self) -> String {
-        let asking = "A connection to any other host asks a person, and waits a minute for the answer. A refusal is the status 403, \
-            the TLS alert \"access denied\" or a closed connection. Then say which host you need and why, and do not look for a way around it.";
+        let asking = "A connection to any other destination asks a person, and waits a minute for the answer. A refusal is the status 403, \
+            the TLS alert \"access denied\" or a closed connection. Then say which destination you need and why, and do not look for a way around it.";
         let hosts = match self.rules.network.as_str() {
-            "open" => "you can reach all public hosts over TCP.".into(),
+            "open" => "you can reach all public destinations over TCP.".into(),
             "listed" if self.rules.hosts.is_empty() => format!("you can reach localhost. {asking}"),
             "listed" => format!("over TCP you can reach localhost, {}. {asking}", list(&self.rules.hosts)),
             _ => {
-                return "Network: there is none but localhost. If you need a host, say which and why.".into();
+                return "Network: there is none but localhost. If you need a destination, say which and why."
+                    .into();
             }
         };
         match self.is_redirected {
@@ -120,16 +121,14 @@ impl Description<'_> {
         };
         let mut text = format!(
             "Docker: you have a rootless engine of your own, {} `docker compose`. Published ports are on localhost. Pulls and containers \
-             reach the same hosts as you. Containers can mount only {}. Their root is you, so remove the files of their other users from a \
+             reach the same destinations as you. Containers can mount only {}. Their root is you, so remove the files of their other users from a \
              container. They stop with the session, and images and volumes stay on this host.",
             if docker.has_compose() { "with" } else { "without" },
             list(SESSION_DIRS)
         );
         if let Some(sidecars) = &self.file.sidecars {
-            text += &format!(
-                " The devcontainer's services run under these host names: {}.",
-                list(sidecars.names())
-            );
+            text +=
+                &format!(" The devcontainer's services run under these names: {}.", list(sidecars.names()));
         }
         if let Some(services) = self.services {
             let command = compose_command(services, "up -d").replace(char::is_control, "?");

@@ -64,7 +64,7 @@ pub enum Error {
 impl Error {
     #[must_use]
     pub fn next_step(&self) -> String {
-        const REFUSED_HOSTS: &str = "`stratavore sessions network` lists the hosts that were refused";
+        const REFUSED_HOSTS: &str = "`stratavore sessions network` lists the refused destinations";
         let registry_of = |image: &str| image.split('/').next().unwrap_or_default().to_owned();
         match self {
             Self::Io(_) | Self::Docker(_) | Self::Bubblewrap { .. } | Self::Commit(_) | Self::Cache(_) => "stratavore doctor".into(),

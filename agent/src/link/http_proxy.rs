@@ -94,7 +94,7 @@ impl HttpProxy {
             200..300 => return Ok(stream),
             401 | 407 if self.credentials.is_some() => "check the user and password in the proxy's URL",
             401 | 407 => "add USER:PASSWORD@ to the proxy's URL",
-            400..500 => "ask its administrator to allow CONNECT to that host and port",
+            400..500 => "ask its administrator to allow CONNECT to that address and port",
             _ => "check that the node runs, and that the proxy can reach that port over TCP",
         };
         Err(self.failure(&format!("refused a tunnel to {target} with status {status}; {advice}")))

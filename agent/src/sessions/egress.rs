@@ -127,7 +127,7 @@ impl Asker<'_> {
                 continue;
             }
             let text = format!(
-                "{target}\nThis host is not on the list.\nallow: for this session. always: for all sessions of {}.",
+                "{target}\nThis destination is not on the list.\nallow: for this session. always: for all sessions of {}.",
                 plan.project
             );
             let (kind, tool, choices) = (KIND.into(), "the network".into(), CHOICES.map(Into::into).into());

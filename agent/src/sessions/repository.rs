@@ -88,7 +88,7 @@ impl Sessions {
             }
             url = path.into();
         } else if url.starts_with("file:") {
-            return Err(Error::Failed(format!("{url} names a host; next: write it as file:///PATH")));
+            return Err(Error::Failed(format!("{url} names a server; next: write it as file:///PATH")));
         } else if login.is_some() {
             url = crate::egress::git::over_http(&url, listed).unwrap_or(url);
         }

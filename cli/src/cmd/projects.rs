@@ -111,8 +111,8 @@ struct SandboxArgs {
     /// What sandboxes and containers reach: nothing, the list and what people allow when asked, or every public address.
     #[arg(long, ignore_case = true, value_parser = ["none", "listed", "open"], help_heading = heading::SANDBOX)]
     network: Option<String>,
-    /// Add to the list: a host like example.com, *.example.com or example.com:8443, a preset like @npm or @github, or @docker.
-    #[arg(long, value_name = "HOST", value_delimiter = ',', help_heading = heading::SANDBOX)]
+    /// Add to the list: a destination like example.com, *.example.com or example.com:8443, a preset like @npm or @github, or @docker.
+    #[arg(long, value_name = "ENTRY", value_delimiter = ',', help_heading = heading::SANDBOX)]
     allow: Vec<String>,
     /// Add a git repository to the list. Git in a sandbox reaches it with the secret GIT_TOKEN.
     #[arg(long, value_name = "URL", help_heading = heading::SANDBOX)]

@@ -150,7 +150,7 @@ fn remote_of(entry: &str) -> Option<&str> {
 fn full_error() -> Rejected {
     let next =
         "remove entries with `stratavore projects set --disallow`, or use a pattern like *.example.com";
-    Rejected::new(Code::TooMany, format!("a list of allowed hosts has at most {ENTRIES_MAX} entries"), next)
+    Rejected::new(Code::TooMany, format!("a list of destinations has at most {ENTRIES_MAX} entries"), next)
 }
 
 fn add(list: &mut Vec<String>, entry: String) -> Result<(), Rejected> {
@@ -198,7 +198,7 @@ fn parse_entry(typed: &str, version: u32) -> Result<String, Rejected> {
     let host = without_scheme(&lower).unwrap_or(lower).trim_end_matches(['/', '.']).to_owned();
     let is_valid = host.len() <= ENTRY_BYTES_MAX && is_host(host.strip_prefix("*.").unwrap_or(&host));
     let next = "write it like example.com, *.example.com or example.com:8443, without a path";
-    is_valid.then_some(host).ok_or_else(|| refuse("a host", next))
+    is_valid.then_some(host).ok_or_else(|| refuse("a destination", next))
 }
 
 /// Whether the text is a name or an address in lower case, with or without a port.

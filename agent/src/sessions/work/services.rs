@@ -37,7 +37,7 @@ const USUAL_MOUNTS: [&str; 4] =
 /// The remedies for words in Compose's output.
 const ADVICE: [(&str, &str); 5] = [
     ("setting rlimit", "a rootless engine cannot raise `ulimits`; reset them in a further Compose file"),
-    ("Stratavore: registry-1.docker.io", "@docker-hub allows all hosts of Docker Hub"),
+    ("Stratavore: registry-1.docker.io", "@docker-hub allows all destinations of Docker Hub"),
     (
         "mount source path",
         "a container can mount only the session's own directories, and nothing of the host",

@@ -79,7 +79,7 @@ enum Action {
         stratavore sessions messages web-1\n  \
         stratavore sessions messages web-1 --withdraw 3f2a")]
     Messages(messages::MessagesArgs),
-    /// List the hosts that a session's sandbox has reached, or was refused.
+    /// List the destinations that a session's sandbox has reached, or was refused.
     #[command(after_help = "Example:\n  stratavore sessions network web-1")]
     Network(network::NetworkArgs),
     /// List the live sessions whose changes conflict with each other, or with their project's base branch.

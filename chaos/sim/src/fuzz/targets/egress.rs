@@ -7,7 +7,7 @@ use crate::fuzz::{Form, Target};
 
 pub(super) const TARGET: Target = Target {
     name: "egress",
-    about: "the host that a sandbox asks for: one spelling, and allowed only if it is listed",
+    about: "the destination that a sandbox asks for: one spelling, and allowed only if it is listed",
     #[rustfmt::skip]
     form: Form::Text(&[
         "http://", "https://", "example.com", "pypi.org", ".", ":", "@", "/", "[", "]", "::1", "443", "80", "8443", "65536", "%2e",
