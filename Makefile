@@ -50,7 +50,7 @@ SECONDS ?= 10
 DEV_NODE ?= target/dev-node
 ARGS ?=
 
-.PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
+.PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual site stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
 .PHONY: advisories check-forge lint-python optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
@@ -190,6 +190,9 @@ record: packages cargo ## keep what a release promises and stores, for the tests
 manual: ## write the manual's lists, its examples' output and the page's types; ONLY='test(/^manual::lists::/)' for the lists alone
 	STRATAVORE_WRITE_MANUAL=1 $(MAKE) test ONLY='$(or $(ONLY),test(/^manual::/) - test(/^manual::text::/) + test(/::page_types::/))'
 
+site: ## build the manual as a site with search into target/site, and check its links
+	@chaos/tools/site.sh
+
 page: ## build the web page into node/ui/dist, after a change of its sources
 	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh build
@@ -204,10 +207,12 @@ doc: cargo ## build the documentation of the code, and fail on a broken link in 
 	$(WITH_ROCKSDB) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
 lint-python:
-	@chaos/tools/venv.sh ruff
-	"$(CACHE)/ruff/bin/ruff" check --quiet --no-cache chaos/forge
+	@chaos/tools/venv.sh ruff && chaos/tools/venv.sh mypy
+	"$(CACHE)/ruff/bin/ruff" check --quiet --no-cache chaos/forge chaos/tools/site
+	"$(CACHE)/ruff/bin/ruff" format --diff --quiet --no-cache --line-length 120 chaos/tools/site
+	"$(CACHE)/mypy/bin/mypy" --strict --no-error-summary --cache-dir "$(CACHE)/mypy/cache" chaos/tools/site
 
-lint: packages cargo deny lint-python ## format and lints
+lint: packages cargo deny lint-python site ## format and lints
 	chaos/tools/toolchain.sh cargo fmt --all --check
 	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh lint

@@ -1,8 +1,11 @@
 #!/usr/bin/env bash
 # Installs conda-forge's build of a program into ~/.cache/stratavore/PROGRAM/bin. Without micromamba, one on PATH will do.
-# Usage: conda.sh actionlint|docker-compose|gh|gitea|glab|gradle|ntfy
+# Usage: conda.sh actionlint|docker-compose|gh|gitea|glab|gradle|lychee|mdbook|ntfy
 set -euo pipefail
-declare -A pinned=([actionlint]=1.7.12 [docker-compose]=5.5.1 [gh]=2.102.0 [gitea]=1.25.5 [glab]=1.91.0 [gradle]=9.3.1 [ntfy]=2.21.0)
+declare -A pinned=(
+  [actionlint]=1.7.12 [docker-compose]=5.5.1 [gh]=2.102.0 [gitea]=1.25.5 [glab]=1.91.0 [gradle]=9.3.1
+  [lychee]=0.23.0 [mdbook]=0.5.2 [ntfy]=2.21.0
+)
 program=$1
 version=${pinned[$program]}
 prefix=$HOME/.cache/stratavore/$program

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Python packages for the tests into an environment of their own, ~/.cache/stratavore/NAME. Does nothing when they are there.
-# Usage: venv.sh generator|embedder|python-gitlab|ruff
+# Usage: venv.sh generator|embedder|python-gitlab|ruff|mypy
 # generator = what makes a client from the OpenAPI document; embedder = what runs a model of embeddings, and that model.
 set -euo pipefail
 
@@ -9,7 +9,8 @@ case "${1:-}" in
   embedder) packages=(onnxruntime==1.31.1 tokenizers==0.23.3) ;;
   python-gitlab) packages=(python-gitlab==7.1.0) ;;
   ruff) packages=(ruff==0.14.0) ;;
-  *) echo "usage: $0 generator|embedder|python-gitlab|ruff" >&2; exit 2 ;;
+  mypy) packages=(mypy==1.18.2) ;;
+  *) echo "usage: $0 generator|embedder|python-gitlab|ruff|mypy" >&2; exit 2 ;;
 esac
 home=$HOME/.cache/stratavore/$1
 
