@@ -12,7 +12,8 @@ const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetCon
     GetRunner GetScreen GetSession GetSessionCosts GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
-    AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore";
+    AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
+    ClearEnvironments ListEnvironments ListPools ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

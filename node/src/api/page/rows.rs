@@ -88,6 +88,10 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
         edited_tests: !record.edited_tests().is_empty(),
+        attempt_group: record.attempt().map(|attempt| attempt.task.to_string()).unwrap_or_default(),
+        builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),
+        parent: record.spec.ancestors().first().map(Uuid::to_string).unwrap_or_default(),
+        reason: truncate(&record.task_result(state).and_then(|result| result.reason).unwrap_or_default()),
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.

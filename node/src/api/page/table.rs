@@ -104,7 +104,7 @@ impl Table {
             if let Some(title) = &entry.title_for_viewers
                 && !roles.has(UserRole::Developer, Some(&entry.project))
             {
-                (row.title, row.detail) = (title.clone(), String::new());
+                (row.title, row.detail, row.reason) = (title.clone(), String::new(), String::new());
                 row.pull.iter_mut().for_each(|pull| (pull.title, pull.detail) = Default::default());
             }
             response.rows.push(row);
@@ -145,6 +145,7 @@ mod tests {
             id: number.to_string(),
             title: "conversation text".into(),
             detail: "conversation text".into(),
+            reason: "conversation text".into(),
             ..Default::default()
         };
         Some(Entry { project: project.parse().unwrap(), row, title_for_viewers: Some("claude".into()) })

@@ -98,6 +98,14 @@ export interface Answers {
   RemoveDevice: RemoveDeviceResponse;
   TestChannel: TestChannelResponse;
   UseStore: StoreResponse;
+  ClearEnvironments: ClearEnvironmentsResponse;
+  ListEnvironments: ListEnvironmentsResponse;
+  ListPools: ListPoolsResponse;
+  ListPulls: ListPullsResponse;
+  ListSchedules: ListSchedulesResponse;
+  RemoveSchedule: RemoveScheduleResponse;
+  ResolveLaunch: ResolveLaunchResponse;
+  UpdateProject: UpdateProjectResponse;
 }
 
 export interface Assessment {
@@ -207,6 +215,19 @@ export interface ChooseAttemptRequest {
 export interface ChooseAttemptResponse {
 }
 
+export interface ClearEnvironmentsRequest {
+  all: boolean;
+  host: string;
+  id: string;
+  project: string;
+  request_id: string;
+}
+
+export interface ClearEnvironmentsResponse {
+  environments: Environment[];
+  silent_hosts: string[];
+}
+
 export interface CodingAgent {
   agent: string;
   command: string[];
@@ -274,6 +295,22 @@ export interface Device {
 export interface EnvVar {
   name: string;
   value: string;
+}
+
+export interface Environment {
+  build_ms: number;
+  bytes: number;
+  cleared: boolean;
+  created_at_unix_ms: number;
+  files: number;
+  host: string;
+  id: string;
+  image: string;
+  person: string;
+  project: string;
+  sessions: number;
+  setup: string;
+  used_at_unix_ms: number;
 }
 
 export interface Epoch {
@@ -681,6 +718,17 @@ export interface ListDevicesResponse {
   devices: Device[];
 }
 
+export interface ListEnvironmentsRequest {
+  host: string;
+  project: string;
+}
+
+export interface ListEnvironmentsResponse {
+  environments: Environment[];
+  problems: WarmProblem[];
+  silent_hosts: string[];
+}
+
 export interface ListForgesRequest {
 }
 
@@ -714,6 +762,13 @@ export interface ListMessagesResponse {
   messages: WaitingMessage[];
 }
 
+export interface ListPoolsRequest {
+}
+
+export interface ListPoolsResponse {
+  pools: Pool[];
+}
+
 export interface ListProfilesRequest {
   project: string;
 }
@@ -734,6 +789,17 @@ export interface ListProjectsResponse {
   projects: Project[];
 }
 
+export interface ListPullsRequest {
+  all: boolean;
+  page_token: string;
+  project: string;
+}
+
+export interface ListPullsResponse {
+  next_page_token: string;
+  pulls: Pull[];
+}
+
 export interface ListQuestionsRequest {
   all: boolean;
   project: string;
@@ -743,6 +809,14 @@ export interface ListQuestionsRequest {
 export interface ListQuestionsResponse {
   more: number;
   questions: Question[];
+}
+
+export interface ListSchedulesRequest {
+  project: string;
+}
+
+export interface ListSchedulesResponse {
+  schedules: Schedule[];
 }
 
 export interface ListSecretsRequest {
@@ -800,6 +874,13 @@ export interface NotifyChannel {
   wake_priority: string;
 }
 
+export interface Obstacle {
+  kind: ("OBSTACLE_KIND_UNSPECIFIED" | "OBSTACLE_KIND_HOST" | "OBSTACLE_KIND_PROGRAM" | "OBSTACLE_KIND_ISOLATION" | "OBSTACLE_KIND_DOCKER" | "OBSTACLE_KIND_LOGIN");
+  next: string;
+  secret?: string;
+  what: string;
+}
+
 export interface Opinion {
   findings: string[];
   problem?: string;
@@ -835,7 +916,9 @@ export interface Overlap {
 export interface OverviewRow {
   active_at_unix_ms: number;
   after: string[];
+  attempt_group: string;
   attempt_of: string;
+  builds_on: string[];
   checks: string;
   chosen: boolean;
   created_by: string;
@@ -848,15 +931,48 @@ export interface OverviewRow {
   name: string;
   outcome: string;
   overlaps: Overlap[];
+  parent: string;
   priority: number;
   project: string;
   pull?: Pull;
+  reason: string;
   runner: string;
   session: boolean;
   state: string;
   title: string;
   tokens: number;
   turns: number;
+}
+
+export interface Pool {
+  closing: boolean;
+  command: string[];
+  idle_ms: number;
+  join_timeout_ms: number;
+  labels: Record<string, string>;
+  max: number;
+  min: number;
+  name: string;
+  orders: PoolOrder[];
+  slots: number;
+  trouble?: PoolTrouble;
+  webhook_origin: string;
+}
+
+export interface PoolOrder {
+  detail: string;
+  host: string;
+  id: string;
+  ordered_at_unix_ms: number;
+  state: string;
+  trouble?: PoolTrouble;
+}
+
+export interface PoolTrouble {
+  failures: number;
+  output: string;
+  problem: string;
+  retry_at_unix_ms: number;
 }
 
 export interface Profile {
@@ -1050,6 +1166,20 @@ export interface RemoveDeviceRequest {
 export interface RemoveDeviceResponse {
 }
 
+export interface RemoveScheduleRequest {
+  request_id: string;
+  schedule: string;
+}
+
+export interface RemoveScheduleResponse {
+}
+
+export interface RepositoryChange {
+  branch?: string;
+  keep_warm?: number;
+  url?: string;
+}
+
 export interface Requests {
   AnswerQuestion: AnswerQuestionRequest;
   CreateProject: CreateProjectRequest;
@@ -1094,6 +1224,33 @@ export interface Requests {
   RemoveDevice: RemoveDeviceRequest;
   TestChannel: TestChannelRequest;
   UseStore: StoreRequest;
+  ClearEnvironments: ClearEnvironmentsRequest;
+  ListEnvironments: ListEnvironmentsRequest;
+  ListPools: ListPoolsRequest;
+  ListPulls: ListPullsRequest;
+  ListSchedules: ListSchedulesRequest;
+  RemoveSchedule: RemoveScheduleRequest;
+  ResolveLaunch: ResolveLaunchRequest;
+  UpdateProject: UpdateProjectRequest;
+}
+
+export interface ResolveLaunchRequest {
+  agent: string;
+  command: string[];
+  host: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  profile: string;
+  project: string;
+  unattended?: boolean;
+  variables: string[];
+}
+
+export interface ResolveLaunchResponse {
+  agent: string;
+  command: string[];
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  obstacles: Obstacle[];
+  unattended: boolean;
 }
 
 export interface ResourceUse {
@@ -1184,10 +1341,30 @@ export interface RunnerSpec {
   workdir: string;
 }
 
+export interface SandboxChange {
+  allow: string[];
+  disallow: string[];
+  image?: string;
+  network?: string;
+}
+
 export interface SandboxRules {
   allowed: string[];
   image: string;
   network: string;
+}
+
+export interface Schedule {
+  command: string[];
+  count: number;
+  created_by: string;
+  cron: string;
+  id: string;
+  next_at_unix_ms: number;
+  project: string;
+  skipped: string;
+  tasks: number;
+  time_zone: string;
 }
 
 export interface Secret {
@@ -1404,6 +1581,27 @@ export interface TestChannelResponse {
   failure: string;
 }
 
+export interface UpdateProjectRequest {
+  agent: string;
+  command: string[];
+  gathers_evidence?: boolean;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  path?: string;
+  project: string;
+  repository?: RepositoryChange;
+  request_id: string;
+  reviewer?: string;
+  sandbox?: SandboxChange;
+  sets_command: boolean;
+  tells_overlaps?: boolean;
+  time_zone?: string;
+  weight?: number;
+}
+
+export interface UpdateProjectResponse {
+  project?: Project;
+}
+
 export interface Usage {
   cache_read: number;
   cache_write: number;
@@ -1428,6 +1626,12 @@ export interface WaitingMessage {
   sent_at_unix_ms: number;
   state: string;
   text: string;
+}
+
+export interface WarmProblem {
+  host: string;
+  problem: string;
+  project: string;
 }
 
 export interface WindowSize {
