@@ -20,6 +20,8 @@ export interface Commenting {
 interface Props {
   path: string;
   lines: Line[];
+  /** The same diff with all unchanged lines, for the colours. */
+  whole?: Line[];
   split?: boolean;
   commenting?: Commenting;
 }
@@ -47,9 +49,9 @@ function chooseSide({ target, currentTarget }: PointerEvent): void {
   (currentTarget as HTMLElement).dataset.side = half ? (half.previousSibling ? "after" : "before") : "";
 }
 
-export function Lines({ path, lines, split, commenting }: Props) {
+export function Lines({ path, lines, whole, split, commenting }: Props) {
   const ready = hasColours();
-  const pieces = useMemo(() => piecesOf(lines, languageOf(path)), [lines, path, ready]);
+  const pieces = useMemo(() => piecesOf(lines, languageOf(path), whole), [lines, whole, path, ready]);
   return useMemo(() => {
     const first = lines.findIndex(({ kind }) => kind !== "hunk");
     const isNumbered = lines.some(({ before, after }) => before ?? after);

@@ -2,8 +2,9 @@
 
 import { diffWordsWithSpace } from "diff";
 import { revealed } from "../format";
-import { colour, type Piece } from "../text/colours";
+import type { Piece } from "../text/colours";
 import type { Line } from "./patch";
+import { syntaxOf } from "./syntax";
 
 /** Lines that have less than this in common are different lines, and marks in them would only be noise. */
 const COMMON_MIN = 0.4;
@@ -89,22 +90,10 @@ function differences(before: string, after: string): [number, number][][] | unde
   return common > 0 && common >= COMMON_MIN * Math.min(before.trim().length, after.trim().length) ? ranges : undefined;
 }
 
-/** The pieces of each line. Each side of a hunk is coloured as one text, so that comments and strings can span lines. */
-export function piecesOf(lines: Line[], language: string): Piece[][] {
+/** The pieces of each line, with syntax colours and with marks on the words that differ. */
+export function piecesOf(lines: Line[], language: string, whole?: Line[]): Piece[][] {
   const texts = lines.map(({ text }) => revealed(text));
-  const pieces = texts.map((text) => [{ text, style: "" }]);
-  const hunks: number[][] = [[]];
-  lines.forEach(({ kind }, at) => (kind === "hunk" ? hunks.push([]) : hunks.at(-1)!.push(at)));
-  for (const hunk of hunks) {
-    for (const other of ["added", "removed"]) {
-      const side = hunk.filter((at) => lines[at]!.kind !== other);
-      const coloured = colour(
-        side.map((at) => texts[at]!),
-        language,
-      );
-      side.forEach((at, row) => (pieces[at] = coloured[row]!));
-    }
-  }
+  const pieces = syntaxOf(lines, language, whole);
   for (const [before, after] of pairs(lines)) {
     if (before === undefined || after === undefined || before === after) continue;
     differences(texts[before]!, texts[after]!)?.forEach((ranges, side) => {

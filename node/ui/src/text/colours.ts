@@ -28,10 +28,14 @@ export function hasColours(): boolean {
 /** The ending of the file's name, or a name such as Makefile. */
 export const languageOf = (path: string): string => path.split(/[./]/).at(-1)!;
 
+export function isColourable(lines: string[], language: string): boolean {
+  const isKnown = Boolean(grammars.peek()?.lowlight.registered(language.toLowerCase()));
+  return isKnown && lines.join("\n").length <= TEXT_MAX && lines.every((line) => line.length <= LINE_MAX);
+}
+
 export function colour(lines: string[], language: string): Piece[][] {
-  const [lowlight, text, name] = [grammars.peek()?.lowlight, lines.join("\n"), language.toLowerCase()];
-  if (!lowlight?.registered(name) || text.length > TEXT_MAX || lines.some((line) => line.length > LINE_MAX))
-    return lines.map((text) => [{ text, style: "" }]);
+  if (!isColourable(lines, language)) return lines.map((text) => [{ text, style: "" }]);
+  const [lowlight, text, name] = [grammars.peek()!.lowlight, lines.join("\n"), language.toLowerCase()];
   const coloured: Piece[][] = [[]];
   const walk = (node: RootContent, style: string): void => {
     if (node.type === "element") {

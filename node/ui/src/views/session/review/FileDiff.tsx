@@ -2,12 +2,13 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { uuid, type Failure } from "../../../api/http";
 import { Lines, Sums, type Commenting } from "../../../diff/Lines";
-import type { File } from "../../../diff/patch";
+import type { File, Line } from "../../../diff/patch";
 import { count, fileName } from "../../../format";
 import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
 import { CommentBox, newest } from "./CommentBox";
 import { placeOf, update, type Comment, type Comments } from "./comments";
+import { useWhole } from "./whole";
 
 /** Files are open until so many lines are shown, and a file shows so many at a time. */
 export const LINES_STEP = 1500;
@@ -27,6 +28,8 @@ export interface Reviewed {
   setViewed(isViewed: boolean): void;
   /** Absent once its lines are here. */
   load?(): void;
+  /** Its diff with the unchanged lines; nothing if the file has changed again. */
+  readWhole(signal: AbortSignal): Promise<Line[] | undefined>;
   context?: { label: string; change(): void };
   isBusy?: boolean;
   isCut?: boolean;
@@ -55,6 +58,7 @@ function begin({ file, turn }: Props, comments: Comments, at: number, extend: bo
 export function FileDiff(props: Props) {
   const { file, anchor, isOpen, isViewed, placed, turn, split, comments, load, context, isBusy } = props;
   useEffect(() => void (isOpen && !isBusy && load?.()), [isOpen, props.mark, !load]);
+  const whole = useWhole(props);
   const [steps, setSteps] = useState(1);
   const limit = Math.max(steps * LINES_STEP, ...placed.map(([, at]) => at + 1));
   const lines = useMemo(() => file.lines.slice(0, limit), [file, limit]);
@@ -99,6 +103,7 @@ export function FileDiff(props: Props) {
         <Lines
           path={file.path}
           lines={lines}
+          whole={whole}
           commenting={commenting}
           split={split && !file.notes.some((note) => note === "new" || note === "deleted")}
         />

@@ -14,6 +14,8 @@ const VIEWED_MAX = 2000;
 const PENDING_MS = 1000;
 /** Lines around each change. The last is the whole file. */
 const CONTEXTS = [3, 25, 1_000_000];
+/** About as many lines as can get colours. */
+const COLOURED_CONTEXT = 10_000;
 
 /** A file that was asked for by itself. */
 interface Fetched {
@@ -116,6 +118,11 @@ export function useFiles(
         setOpen(!isViewed);
       },
       load: loaded ? undefined : () => load(listed, 0),
+      async readWhole(signal) {
+        const { path, contents } = listed;
+        const answer = await call("GetDiff", { session, turn, path, context_lines: COLOURED_CONTEXT }, { signal });
+        return answer.files[0]?.contents === contents ? filesOf(answer.patch).get(path)?.lines : undefined;
+      },
       context: hasContext
         ? {
             label: ["More context", "Whole file", "Only the changes"][width]!,
