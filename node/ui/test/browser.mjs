@@ -105,11 +105,13 @@ export async function newContext(options = {}) {
     page.on("requestfailed", (request) => lost(request, request.failure().errorText));
     page.on("response", (response) => response.status() >= 400 && lost(response.request(), response.status()));
     page.on("dialog", (dialog) => (faults.push(`a dialog: ${dialog.message()}`), dialog.dismiss()));
-    // Refused and broken requests are part of the scenarios.
+    // Refused and broken requests are part of the scenarios. Gitea's own page complains when the machine is slow.
     page.on(
       "console",
       (line) =>
-        line.type() === "error" && !/Failed to load resource|WebSocket/.test(line.text()) && faults.push(line.text()),
+        line.type() === "error" &&
+        !/Failed to load resource|WebSocket|^slow init functions/.test(line.text()) &&
+        faults.push(line.text()),
     );
   });
   return context;
@@ -129,6 +131,15 @@ export const follow = (page, name) => page.getByRole("link", { name }).first().c
 
 export const confirm = (page, name) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
 export const texts = (within, selector) => within.locator(selector).allTextContents();
+
+/** Lets `edit` change the node's answers to a method. */
+export const rewrite = (page, method, edit) =>
+  page.route(`**/rpc/${method}`, async (route) => {
+    const response = await route.fetch();
+    const json = await response.json();
+    if (response.ok()) edit(json);
+    await route.fulfill({ response, json });
+  });
 
 /** Waits until the diffs in sight have exactly these lines of a kind. */
 export const showsLines = (page, kind, lines) =>
@@ -157,6 +168,13 @@ export async function inspect(page, name, { hasScript = true } = {}) {
       mkdirSync(pictures, { recursive: true });
       await sleep(800);
       await page.screenshot({ path: `${pictures}/${where}.png` });
+      const below = await page.locator("main").evaluate((main) => main.scrollHeight - main.clientHeight);
+      if (below > 0) {
+        await page.setViewportSize({ ...size, height: size.height + Math.min(below, 2000) });
+        await sleep(300);
+        await page.screenshot({ path: `${pictures}/${where}-whole.png` });
+        await page.setViewportSize(size);
+      }
     }
     const { violations } = await page.evaluate("axe.run({ resultTypes: ['violations'] })");
     faults.push(...violations.map(({ id, nodes }) => `${where}: ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`));

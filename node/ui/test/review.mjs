@@ -35,6 +35,7 @@ async function start(page) {
     .fill(
       String.raw`run: sed -i 's/"Hi"/"Helo, " + name/' greet.py; printf 'Be kind.\nBe brief.\n' >notes.txt ;; say: It greets by name.`,
     );
+  await page.getByLabel("Runs as").selectOption("chat");
   await page.getByText("More options").click();
   await page.getByRole("textbox", { name: "Command" }).fill("claude --allowedTools=Bash");
   await press(page, "Start session");

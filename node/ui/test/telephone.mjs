@@ -51,6 +51,7 @@ await scenario(async () => {
   const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
   await follow(page, "New session");
   await page.getByLabel("Shell").check();
+  await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Works in").selectOption("WORKTREE");
   await press(page, "Start session");
   await enter(
@@ -85,6 +86,7 @@ await scenario(async () => {
   await follow(page, "New session");
   await page.getByLabel("Project").first().selectOption("app");
   await page.getByLabel("Shell").check();
+  await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByRole("textbox", { name: "Branch" }).fill("next");
   await inspect(page, "new-from-repository");
   await press(page, "Start session");

@@ -1,11 +1,15 @@
 // What is left to do between an installation and its first session.
 
 import type { ComponentChildren } from "preact";
+import type { CodingAgent, Host } from "../api/types";
 import { count } from "../format";
 import { Icon } from "../parts/Icon";
 import { Loaded } from "../parts/small";
-import { isInstalled } from "../state/programs";
 import { useQuery } from "../state/query";
+
+function isInstalled({ command: [program] }: CodingAgent, hosts: Host[]): boolean {
+  return hosts.some(({ features }) => features.some((feature) => feature.split(/[=@ ]/)[0] === `program:${program}`));
+}
 
 export function FirstSteps() {
   const hosts = useQuery("ListHosts", {}, { topics: ["host"], every: 5000 });
@@ -54,8 +58,8 @@ export function FirstSteps() {
               <Step number={3} next={next} title="Give it something to do">
                 <p>
                   {key
-                    ? `Your ${key.name} is stored. The form asks for a repository and a first message.`
-                    : "The form asks for a repository, your API key and a first message."}{" "}
+                    ? `Your ${key.name} is stored. The form asks for a repository and a task.`
+                    : "The form asks for a repository, your API key and a task."}{" "}
                   You then read the changes here, and comment on their lines.
                 </p>
                 <a class={`button ${next === 3 ? "primary" : ""}`} href="#/new">

@@ -56,10 +56,7 @@ async function work(page) {
   await page.getByAltText("Image 1").waitFor();
   await page.reload();
   await page.getByAltText("Image 1").waitFor();
-  await page.getByLabel("Publish its work").check();
-  assert.equal(await page.getByLabel("Isolation").inputValue(), "SANDBOX");
-  await page.getByLabel("Publish its work").uncheck();
-  await page.getByLabel("Do not ask for permissions").check();
+  await page.getByLabel("Runs as").selectOption("chat");
   await inspect(page, "new-with-image");
   await press(page, "Start session");
   await page.locator(".agent-said", { hasText: "Mended." }).waitFor();

@@ -6,47 +6,28 @@ import { withImages } from "../../images/upload";
 import { Heading, Loaded, Problem } from "../../parts/small";
 import { kept } from "../../state/kept";
 import { isDeveloper } from "../../state/me";
-import { isInstalled } from "../../state/programs";
 import { useAction, useQuery } from "../../state/query";
-import { go } from "../../state/route";
+import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
 import { Unkept } from "../session/Writing";
 import { Field, Options, Tick, VERBATIM } from "./Field";
-import {
-  isAddress,
-  launchOf,
-  SHELL,
-  usualIsolation,
-  formOf,
-  type Farm,
-  type Text,
-  type Typed,
-  type LaunchForm,
-} from "./launchForm";
+import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
+import { isAddress, launchOf, SHELL, formOf, type Farm, type Text, type Typed, type LaunchForm } from "./launchForm";
+import { Obstacles, useObstacles } from "./Obstacles";
+import { useResolution } from "./resolution";
 
 const WORKSPACES = {
   UNSPECIFIED: "The project's directory, if it is free",
   WORKTREE: "A clone on a branch of its own",
   SCRATCH: "A new, empty directory",
 };
+const ISOLATED_WORKSPACES = { ...WORKSPACES, UNSPECIFIED: "A copy of the project's directory" };
 const REPOSITORY_WORKSPACES = { UNSPECIFIED: "A clone of the repository", SCRATCH: WORKSPACES.SCRATCH };
-const MODES = { chat: "A chat", task: "A task", terminal: "The program's own terminal" };
+const MODES = { task: "A task", chat: "A chat", terminal: "The program's own terminal" };
 const MODE_HINTS: Record<string, string> = {
   chat: "It stays for your next message.",
   task: "It ends when it is done. A message resumes it.",
   terminal: "With its own menus and slash commands.",
-};
-const ISOLATIONS: Record<string, string> = {
-  PROCESS: "None",
-  USER: "Your own Unix account",
-  SANDBOX: "A sandbox",
-  CONTAINER: "A container",
-};
-const ISOLATION_HINTS: Record<string, string> = {
-  PROCESS: "It runs as the host agent's user.",
-  USER: "Other people's sessions cannot read its files.",
-  SANDBOX: "It has files and a network of its own.",
-  CONTAINER: "A sandbox in the project's image or devcontainer.",
 };
 
 export function Start() {
@@ -89,7 +70,8 @@ interface Part {
 /** The project `demo` of `make up` is in the person's home directory, where a coding agent should not work unasked. */
 function firstChoice(projects: Project[]): string {
   const names = projects.map(({ name }) => name);
-  return names.find((name) => name === stored("project")) ?? names.find((name) => name !== "demo") ?? "";
+  const wanted = parameter("project") || stored("project");
+  return names.find((name) => name === wanted) ?? names.find((name) => name !== "demo") ?? "";
 }
 
 function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "profiles"> }) {
@@ -104,31 +86,31 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     .filter(({ scope }) => project || scope !== "project")
     .filter(({ name }, at, all) => all.findIndex((other) => other.name === name) === at);
   const farm = { ...found, profiles };
-  const form = formOf(typed, project, farm);
+  const resolution = useResolution(typed, project, projects);
+  const obstacles = useObstacles(resolution.shown?.obstacles ?? []);
+  const form = formOf(typed, project, farm, resolution);
   const set = (changes: Typed) => {
     prompt.change((text) => changes.prompt ?? text);
-    setChosen((chosen) => ({ ...chosen, ...changes }));
+    // Half a command must not turn the form into that of another program.
+    const pinned = changes.command !== undefined && form.agent ? { agent: form.agent } : {};
+    setChosen((chosen) => ({ ...chosen, ...pinned, ...changes }));
   };
   const bind = (name: Text) => ({
     value: form[name],
     onInput: (event: Event) => set({ [name]: (event.currentTarget as HTMLInputElement).value }),
   });
   const part = { form, project, farm, set, bind };
-  const { logins, label } = form.program;
-  const secrets = useQuery("ListSecrets", {}).data?.secrets;
-  const lacksLogin =
-    secrets && logins.length > 0 && !secrets.some(({ name }) => logins.some((login) => name.startsWith(login)));
 
   const attached = keptImages.read();
   const images = useImages(keptImages, form.mode !== "terminal");
   const action = useAction();
   const start = async () => {
     if (images.isBusy) throw new Failure("an image is still being stored", "wait a moment", "FAILED_PRECONDITION");
-    if (attached.length > 0 && form.program !== SHELL && form.mode === "terminal") throw needsChat();
-    if (typed.profile && !form.profile)
-      throw new Failure(`this project has no profile ${typed.profile}`, "choose another profile, or none", "NOT_FOUND");
-    const launch = launchOf({ ...form, prompt: withImages(form.prompt, attached) }, project);
+    if (attached.length > 0 && !form.isShell && form.mode === "terminal") throw needsChat();
     const [name, source] = [project?.name ?? form.newName.trim(), form.source.trim()];
+    const resolved = await resolution.confirm(name);
+    const launch = launchOf({ ...form, prompt: withImages(form.prompt, attached) }, resolved);
+    await obstacles.overcome(resolved.obstacles);
     if (!project) {
       await change("CreateProject", {
         name,
@@ -136,39 +118,34 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
       });
       set({ project: name });
     }
-    if (lacksLogin && form.secret.trim()) await change("SetSecret", { name: logins[0], value: form.secret.trim() });
     const request = { project: name, name: form.name.trim(), ...launch };
     const runner = (await change("LaunchRunners", request, action.idFor(JSON.stringify(request)))).runners[0]!;
     store("project", name);
-    if (form.program !== SHELL) {
+    if (!form.isShell) {
       prompt.change(() => "");
       keptImages.change(() => []);
     }
     go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
   };
   return (
-    <form class="card padded form" onSubmit={(event) => (event.preventDefault(), action.run(start))}>
+    <form
+      class="card padded form"
+      onSubmit={(event) => (event.preventDefault(), resolution.isCurrent && action.run(start))}
+    >
       <What {...part} images={images} />
-      {lacksLogin && (
-        <Field
-          label="API key"
-          hint={`Kept as your secret ${logins[0]}, for all your sessions. Leave it empty if ${label} is logged in on the hosts.`}
-        >
-          <input type="password" {...VERBATIM} {...bind("secret")} />
-        </Field>
-      )}
       <div class="pair">
         <Where {...part} projects={projects} />
-        <ProfileChoice {...part} chosen={typed.profile ?? ""} />
+        <ProfileChoice {...part} />
       </div>
       <How {...part} />
       <More {...part} />
-      <Problem failure={action.failure} />
+      <Obstacles {...obstacles} />
+      <Problem failure={resolution.failure ?? action.failure} />
       <div class="buttons">
-        <a class="button" href="#/sessions">
+        <a class="button" href="#/">
           Cancel
         </a>
-        <button class="primary" aria-disabled={action.busy}>
+        <button class="primary" aria-disabled={action.busy || !resolution.isCurrent}>
           {action.busy ? "Starting…" : "Start session"}
         </button>
       </div>
@@ -176,7 +153,7 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   );
 }
 
-function What({ form: { program }, farm, set, bind, images }: Part & { images: ReturnType<typeof useImages> }) {
+function What({ form, farm, set, bind, images }: Part & { images: ReturnType<typeof useImages> }) {
   return (
     <>
       <fieldset>
@@ -187,20 +164,15 @@ function What({ form: { program }, farm, set, bind, images }: Part & { images: R
               <input
                 type="radio"
                 name="agent"
-                checked={it === program}
+                checked={it.agent === form.agent}
                 onChange={() => set({ agent: it.agent, command: undefined })}
               />
               {it.label}
             </label>
           ))}
         </div>
-        {!isInstalled(program, farm.hosts) && (
-          <p class="note waiting">
-            No host reports this program. The session waits in the queue until one has it installed.
-          </p>
-        )}
       </fieldset>
-      {program === SHELL ? (
+      {form.isShell ? (
         <Field label="Command" hint="Leave it empty for a shell to type into.">
           <input class="code" {...VERBATIM} {...bind("command")} />
         </Field>
@@ -249,13 +221,21 @@ function Where({ form, project, projects, bind }: Part & { projects: Project[] }
       <Field
         label="Works in"
         hint={
-          !form.hasRepository && form.workspace === "UNSPECIFIED"
+          !form.hasRepository && form.isolation === "PROCESS" && form.workspace === "UNSPECIFIED"
             ? "In a clone, if another session works there."
             : undefined
         }
       >
         <select {...bind("workspace")}>
-          <Options choices={form.hasRepository ? REPOSITORY_WORKSPACES : WORKSPACES} />
+          <Options
+            choices={
+              form.hasRepository
+                ? REPOSITORY_WORKSPACES
+                : form.isolation === "PROCESS"
+                  ? WORKSPACES
+                  : ISOLATED_WORKSPACES
+            }
+          />
         </select>
       </Field>
       {form.hasBranch && (
@@ -267,8 +247,9 @@ function Where({ form, project, projects, bind }: Part & { projects: Project[] }
   );
 }
 
-/** `chosen` stays in the list when another project lacks it, so that it is not dropped unseen. */
-function ProfileChoice({ form, farm: { profiles }, set, chosen }: Part & { chosen: string }) {
+/** The chosen one stays in the list when another project lacks it, so that it is not dropped unseen. */
+function ProfileChoice({ form, farm: { profiles }, set }: Part) {
+  const chosen = form.profile;
   const checks = form.preset?.checks?.commands ?? [];
   const about = [
     profiles.find(({ name }) => name === chosen)?.description,
@@ -286,46 +267,30 @@ function ProfileChoice({ form, farm: { profiles }, set, chosen }: Part & { chose
   );
 }
 
-function How({ form, project, farm, set, bind }: Part) {
-  const [usual, source] = usualIsolation(project, form.preset);
-  const isolation = form.isolation || usual;
-  // Comments on a pull request reach only a session in a sandbox by themselves.
-  const wantsSandbox =
-    !form.isolation && !form.isSandboxed && farm.hosts.some(({ features }) => features.includes("isolation:sandbox"));
-  const isOffered =
-    isolation === "PROCESS" ||
-    farm.hosts.some(({ features }) => features.includes(`isolation:${isolation.toLowerCase()}`));
+function How({ form, set, bind }: Part) {
   return (
     <>
       <div class="pair">
-        {form.program !== SHELL && (
+        {!form.isShell && (
           <Field label="Runs as" hint={MODE_HINTS[form.mode]}>
             <select {...bind("mode")}>
               <Options choices={MODES} />
             </select>
           </Field>
         )}
-        <Field label="Isolation" hint={ISOLATION_HINTS[isolation]}>
+        <Field label="Isolation" hint={form.isRaised ? "The project allows no less." : ISOLATION_HINTS[form.isolation]}>
           <select {...bind("isolation")}>
-            <Options
-              choices={{
-                "": `As in the ${source}: ${ISOLATIONS[usual]!.replace(/./, (first) => first.toLowerCase())}`,
-                ...ISOLATIONS,
-              }}
-            />
+            <Options choices={form.isolation ? ISOLATIONS : { "": "Not known yet", ...ISOLATIONS }} />
           </select>
         </Field>
       </div>
-      {!isOffered && (
-        <p class="note waiting">No host offers this isolation. The session waits in the queue until one does.</p>
-      )}
       <Field
         label="Checks"
         hint="One command a line. They run when a task ends, with those of .stratavore.yaml, and failures go back to the agent."
       >
         <textarea class="code" rows={2} placeholder="npm test" {...VERBATIM} {...bind("checks")} />
       </Field>
-      {form.isSandboxed && form.program !== SHELL && (
+      {form.isSandboxed && !form.isShell && (
         <Tick
           label="Do not ask for permissions"
           checked={form.unattended}
@@ -338,7 +303,7 @@ function How({ form, project, farm, set, bind }: Part) {
           label="Publish its work as a pull request"
           checked={form.publishes}
           isFixed={form.preset?.pull_request}
-          onChange={(publishes) => set({ publishes, ...(publishes && wantsSandbox && { isolation: "SANDBOX" }) })}
+          onChange={(publishes) => set({ publishes })}
         />
       )}
     </>
@@ -350,7 +315,7 @@ function More({ form, farm, bind }: Part) {
     <details>
       <summary>More options</summary>
       <div class="form">
-        {form.program !== SHELL && (
+        {!form.isShell && (
           <Field label="Command" hint="With the program's own options, such as --model.">
             <input class="code" {...VERBATIM} {...bind("command")} />
           </Field>
