@@ -1,6 +1,8 @@
 const PATHS = {
   sessions: "M4 5h16v14H4zM8 10l3 2.5L8 15M13 15h3",
   inbox: "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5",
+  projects: "M3.5 5.5h6l2 2.5h9v11h-17z",
+  more: "M4 7h16M4 12h16M4 17h16",
   hosts: "M4 4.5h16v6H4zM4 13.5h16v6H4zM7.5 7.5h.01M7.5 16.5h.01",
   queue: "M12 4a8 8 0 1 0 0 16 8 8 0 0 0 0-16M12 8v4.5l3 1.5",
   budgets: "M4 20h16M7 16v-4M12 16V5M17 16V9",

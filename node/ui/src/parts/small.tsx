@@ -2,9 +2,10 @@
 
 import type { ComponentChildren } from "preact";
 import type { Failure } from "../api/http";
-import { moment, sentence, span } from "../format";
+import { moment, number, sentence, span } from "../format";
 import { groupOf, stateOf, type Group } from "../state/groups";
 import { now, type Item } from "../state/live";
+import { isDeveloper } from "../state/me";
 import type { Query } from "../state/query";
 import { parameter, setParameter } from "../state/route";
 import { Icon, type IconName } from "./Icon";
@@ -20,6 +21,41 @@ export function Heading({ title, children }: Children & { title: string }) {
       {children}
     </div>
   );
+}
+
+export function Section({
+  title,
+  total,
+  action,
+  children,
+}: Children & { title: string; total?: number; action?: ComponentChildren }) {
+  return (
+    <section class="section" aria-label={title}>
+      <div class="heading">
+        <h2>
+          {title} {total ? <span class="count">{number(total)}</span> : null}
+        </h2>
+        {action}
+      </div>
+      {children}
+    </section>
+  );
+}
+
+export function NewSession({ project }: { project?: string }) {
+  if (!isDeveloper(project)) return null;
+  return (
+    <a aria-label="New session" class="button primary" href={project ? `#/new?project=${project}` : "#/new"}>
+      <Icon name="plus" />
+      <span>
+        New<span class="wide-only"> session</span>
+      </span>
+    </a>
+  );
+}
+
+export function NeedsDeveloper({ what }: { what: string }) {
+  return <p class="note">{what} are shown only to developers of this project.</p>;
 }
 
 export function Badge({ tone, children }: Children & { tone: Group | "good" }) {

@@ -19,11 +19,14 @@ export const me = signal<Me | undefined>(undefined);
 export const startFailure = signal<Failure | undefined>(undefined);
 
 /** In this project, or in any. */
-export function isDeveloper(project?: string): boolean {
+function hasRole(wanted: string[], project?: string): boolean {
   const { global = "", projects = {} } = me.value?.roles ?? {};
-  const roles = Object.entries(projects).filter(([name]) => project === undefined || name === project);
-  return [global, ...roles.map(([, role]) => role)].some((role) => ["developer", "operator", "admin"].includes(role));
+  const roles = project === undefined ? Object.values(projects) : [projects[project] ?? ""];
+  return [global, ...roles].some((role) => wanted.includes(role));
 }
+
+export const isDeveloper = (project?: string): boolean => hasRole(["developer", "operator", "admin"], project);
+export const isOperator = (project: string): boolean => hasRole(["operator", "admin"], project);
 
 export async function readMe(): Promise<void> {
   me.value = await request<Me>("whoami");

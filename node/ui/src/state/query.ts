@@ -1,7 +1,7 @@
 // Reads and changes for views.
 
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
-import { call, Failure, uuid, type Sparse } from "../api/http";
+import { call, Failure, uuid, type Options, type Sparse } from "../api/http";
 import type { Answers, Requests } from "../api/types";
 import { topic, visible } from "./live";
 import { refresher } from "./refresher";
@@ -29,6 +29,7 @@ export function useQuery<M extends keyof Answers>(
   method: M,
   request: Sparse<Requests[M]> | undefined,
   when: When = {},
+  read = (request: Sparse<Requests[M]>, options: Options) => call(method, request, options),
 ): Query<Answers[M]> {
   const key = JSON.stringify(request);
   const [, redraw] = useState({});
@@ -39,7 +40,7 @@ export function useQuery<M extends keyof Answers>(
       refresh: refresher(async () => {
         if (!request || abort.signal.aborted) return;
         try {
-          query.data = await call(method, request, { signal: abort.signal });
+          query.data = await read(request, { signal: abort.signal });
           query.failure = undefined;
         } catch (error) {
           query.failure = Failure.of(error);

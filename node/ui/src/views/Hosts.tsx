@@ -6,6 +6,7 @@ import { grouped, groupOf, stateOf } from "../state/groups";
 import type { Item } from "../state/live";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
+import { Pools } from "./Pools";
 
 const STEP = 48;
 const RUNNERS_MAX = 24;
@@ -62,6 +63,7 @@ export function Hosts() {
       {hosts.length > limit && (
         <button onClick={() => setLimit(limit + STEP)}>Show more ({number(hosts.length - limit)} left)</button>
       )}
+      <Pools />
     </div>
   );
 }

@@ -1,0 +1,100 @@
+// The list of projects, or with a name in the address that one project.
+
+import { computed } from "@preact/signals";
+import { count, number } from "../../format";
+import { Paged } from "../../parts/Paged";
+import { Badge, Empty, Filter, Heading, Loaded, NewSession } from "../../parts/small";
+import { groupOf, GROUPS, type Group } from "../../state/groups";
+import { loaded, rows } from "../../state/live";
+import { me } from "../../state/me";
+import { useQuery } from "../../state/query";
+import { parameter, route } from "../../state/route";
+import { ProjectView, sourceOf } from "./Project";
+import "../../style/projects.css";
+
+/** How many rows each project has in each group. */
+const totals = computed(() => {
+  const totals = new Map<string, Partial<Record<Group, number>>>();
+  for (const row of rows.value.values()) {
+    const [own, group] = [totals.get(row.project) ?? {}, groupOf(row)];
+    own[group] = (own[group] ?? 0) + 1;
+    totals.set(row.project, own);
+  }
+  return totals;
+});
+
+export function Projects() {
+  const name = route.value.path[1];
+  return name ? (
+    <ProjectView key={name} name={name}>
+      <Activity project={name} />
+    </ProjectView>
+  ) : (
+    <List />
+  );
+}
+
+function List() {
+  const query = useQuery("ListProjects", {}, { topics: ["project"], every: 30_000 });
+  const filter = parameter("q").trim().toLowerCase();
+  const found = (query.data?.projects ?? []).filter((project) =>
+    [project.name, project.description, sourceOf(project)].join(" ").toLowerCase().includes(filter),
+  );
+  return (
+    <div class="view">
+      <Heading title="Projects">
+        <Filter label="Filter projects" />
+      </Heading>
+      <Loaded query={query}>
+        {({ projects }) =>
+          projects.length === 0 ? (
+            <Empty icon="projects" title={me.value?.roles.global ? "No projects yet" : "You have a role in no project"}>
+              <p>A project is a repository or a directory in which sessions work. Its first session makes it.</p>
+              <NewSession />
+            </Empty>
+          ) : found.length === 0 ? (
+            <Empty icon="search" title={`Nothing matches among ${count(projects.length, "project")}`} />
+          ) : (
+            <Paged items={found} first={48}>
+              {(shown) => (
+                <div class="grid">
+                  {shown.map((project) => (
+                    <section key={project.name} class="card padded project">
+                      <h2>
+                        <a href={`#/projects/${project.name}`}>{project.name}</a>
+                      </h2>
+                      <bdi class="line quiet">{project.description || sourceOf(project)}</bdi>
+                      <Activity project={project.name} />
+                    </section>
+                  ))}
+                </div>
+              )}
+            </Paged>
+          )
+        }
+      </Loaded>
+    </div>
+  );
+}
+
+function Activity({ project }: { project: string }) {
+  const own = totals.value.get(project);
+  if (!own)
+    return (
+      <p class="chips">
+        <Badge tone="resting">{loaded.value ? "no sessions" : "loading"}</Badge>
+      </p>
+    );
+  return (
+    <p class="chips">
+      {(Object.keys(GROUPS) as Group[]).map(
+        (group) =>
+          own[group] && (
+            <a key={group} class={`badge ${group}`} href={`#/sessions?q=project:${project}&state=${group}`}>
+              {number(own[group])} {group}
+            </a>
+          ),
+      )}
+    </p>
+  );
+}
