@@ -73,6 +73,37 @@ fn a_newcomer_starts_claude_code_answers_it_reads_its_diff_and_sees_the_farm() {
     );
 }
 
+/// Drives `script` in a project with a forge. Its arguments are the contexts of a developer and of a viewer.
+fn drive_with_team(script: &str) {
+    let files = [("README", "first\n"), (".stratavore.yaml", "workspace:\n  setup: mkdir -p deps\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    let colleague = crate::roles::person(&farm, "colleague", "--as developer");
+    let viewer = crate::roles::person(&farm, "guest", "--as viewer");
+    drive(&farm, &farm.endpoints(), script, &[&colleague.to_string_lossy(), &viewer.to_string_lossy()]);
+}
+
+#[test]
+fn the_inbox_has_reviews_and_failures_until_they_are_settled_or_dismissed() {
+    drive_with_team("inbox");
+}
+
+#[test]
+fn projects_and_pools_are_shown_and_the_unknown_never_looks_empty() {
+    drive_with_team("projects");
+}
+
+#[test]
+fn the_form_launches_what_the_node_has_resolved_and_names_obstacles_first() {
+    drive_with_team("form");
+}
+
+#[test]
+fn a_hunk_that_begins_inside_a_string_or_comment_has_its_colours() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    drive(&farm, &farm.endpoints(), "colours", &[]);
+}
+
 #[test]
 fn nothing_is_answered_by_accident() {
     let farm = LocalFarm::start();

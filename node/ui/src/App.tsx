@@ -2,27 +2,23 @@
 
 import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { Failure, outdated, refusal, request } from "./api/http";
-import { capital, compact, sentence, span } from "./format";
-import { Keys, PLACES, showsKeys } from "./keyboard";
+import { capital, sentence, span } from "./format";
+import { Keys, showsKeys } from "./keyboard";
+import { More, Navigation } from "./Navigation";
 import { Dialog } from "./parts/Dialog";
 import { Icon } from "./parts/Icon";
 import { lazy } from "./parts/lazy";
 import { Empty, Loading, Problem, Prose } from "./parts/small";
-import { grouped } from "./state/groups";
+import { inboxCount } from "./state/inbox";
 import { forgetKept } from "./state/kept";
 import { loaded, rows, staleness } from "./state/live";
-import { me, startFailure } from "./state/me";
+import { isDeveloper, me, startFailure } from "./state/me";
 import { useAction } from "./state/query";
-import { openQuestions } from "./state/questions";
 import { route } from "./state/route";
 import { dark, toggleTheme } from "./state/screen";
 import { provider, setWaitsForPress, signInAddress } from "./state/signOn";
-import { Audit } from "./views/Audit";
-import { Budgets } from "./views/Budgets";
 import { Cluster } from "./views/Cluster";
-import { Hosts } from "./views/Hosts";
-import { Inbox } from "./views/Inbox";
-import { Outcomes } from "./views/Outcomes";
+import { Inbox } from "./views/inbox/Inbox";
 import { Queue } from "./views/Queue";
 import { Sessions } from "./views/Sessions";
 
@@ -30,12 +26,19 @@ const Session = lazy(() => import("./views/session/Session").then((module) => mo
 const Start = lazy(() => import("./views/start/Start").then((module) => module.Start));
 const Settings = lazy(() => import("./views/settings/Settings").then((module) => module.Settings));
 const Login = lazy(() => import("./views/settings/Login").then((module) => module.Login));
+const Audit = lazy(() => import("./views/Audit").then((module) => module.Audit));
+const Budgets = lazy(() => import("./views/Budgets").then((module) => module.Budgets));
+const Outcomes = lazy(() => import("./views/Outcomes").then((module) => module.Outcomes));
+const Projects = lazy(() => import("./views/projects/Projects").then((module) => module.Projects));
+const Hosts = lazy(() => import("./views/Hosts").then((module) => module.Hosts));
 const People = lazy(() => import("./views/People").then((module) => module.People));
 
 const VIEWS = new Map(
   Object.entries({
     sessions: Sessions,
     inbox: Inbox,
+    projects: Projects,
+    more: More,
     hosts: Hosts,
     queue: Queue,
     budgets: Budgets,
@@ -50,19 +53,20 @@ const VIEWS = new Map(
 );
 
 export function App() {
-  const [place = "sessions", id] = route.value.path;
+  // Nothing needs a viewer.
+  const [place = isDeveloper() ? "inbox" : "sessions", id] = route.value.path;
   const session = place === "sessions" ? id : undefined;
   const main = useRef<HTMLElement>(null);
   // As after a page load, Tab and screen readers go on from the new content.
   useLayoutEffect(() => {
     if (!main.current?.contains(document.activeElement)) main.current?.focus();
-  }, [place, session]);
+  }, [place, id]);
   if (refusal.value || !me.value) return <Gate />;
   return (
     <div class={`frame ${session ? "in-session" : ""}`}>
       <Title place={place} session={session} />
       <header class="brand">
-        <a href="#/sessions">
+        <a href="#/">
           <img src="icon.svg" alt="" width="24" height="24" />
           <span>Stratavore</span>
         </a>
@@ -95,28 +99,10 @@ function View({ place, session }: { place: string; session?: string }) {
 }
 
 function Title({ place, session }: { place: string; session?: string }) {
-  const waiting = openQuestions.value.length;
+  const waiting = inboxCount.value;
   const name = (session && rows.value.get(session)?.name) || (place === "new" ? "New session" : capital(place));
   useEffect(() => void (document.title = `${waiting ? `(${waiting}) ` : ""}${name} · Stratavore`), [waiting, name]);
   return null;
-}
-
-function Navigation({ place }: { place: string }) {
-  const counts: Record<string, number> = { inbox: openQuestions.value.length, queue: grouped.value.queued.length };
-  return (
-    <nav aria-label="Main">
-      {[...PLACES, ...(me.value?.roles.global === "admin" ? (["people"] as const) : [])].map((name) => (
-        <a key={name} href={`#/${name}`} title={capital(name)} aria-current={name === place ? "page" : undefined}>
-          <Icon name={name} />
-          <span>{capital(name)}</span>
-          {Boolean(counts[name]) && <span class={`count ${name}`}>{compact(counts[name]!)}</span>}
-        </a>
-      ))}
-      <span class="unseen" role="status">
-        {counts.inbox ? `Open questions: ${counts.inbox}` : ""}
-      </span>
-    </nav>
-  );
 }
 
 function Account() {
@@ -136,7 +122,7 @@ function Account() {
         <span>{stale ? stale.what : loaded.value ? "Live" : "Connecting"}</span>
       </span>
       <span class="name">{me.value?.name}</span>
-      <a class="button plain" href="#/settings" title="Settings" aria-label="Settings">
+      <a class="button plain wide-only" href="#/settings" title="Settings" aria-label="Settings">
         <Icon name="settings" />
       </a>
       <button class="plain wide-only" title="Keyboard" aria-label="Keyboard" onClick={() => (showsKeys.value = true)}>

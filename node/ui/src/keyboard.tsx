@@ -4,7 +4,17 @@ import { signal } from "@preact/signals";
 import { Dialog } from "./parts/Dialog";
 import { go } from "./state/route";
 
-export const PLACES = ["sessions", "inbox", "hosts", "queue", "budgets", "outcomes", "cluster", "audit"] as const;
+export const PLACES = [
+  "inbox",
+  "sessions",
+  "projects",
+  "hosts",
+  "queue",
+  "budgets",
+  "outcomes",
+  "cluster",
+  "audit",
+] as const;
 export const showsKeys = signal(false);
 
 let leaderAt = -Infinity;

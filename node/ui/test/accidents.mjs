@@ -10,7 +10,7 @@ await scenario(async () => {
   const idOf = (text) => card(text).getAttribute("data-question");
   const open = async () => (await items("inbox")).filter(({ state }) => state === "open").map(({ id }) => id);
   await go(page, "#/inbox");
-  await sees(page, "Nobody waits for you");
+  await sees(page, "No sessions yet");
 
   // A finger that was already on its way when the first card came.
   await page.evaluate(() => {
@@ -77,6 +77,6 @@ await scenario(async () => {
     .getByText(/^Closed without an answer/)
     .waitFor();
   await press(page, "Clear answered");
-  await sees(page, "Nobody waits for you");
+  await sees(page, "Nothing needs you");
   await until("the earlier ones", async () => (await page.locator(".earlier li").count()) === 3);
 });

@@ -8,13 +8,13 @@ const ui = serve();
 
 const median = (values) => values.toSorted((a, b) => a - b)[values.length >> 1];
 
-/** From the link to the first row, with an empty cache; and the bytes on the wire. */
+/** From the link to the inbox with all rows read, with an empty cache; and the bytes on the wire. */
 async function firstPage() {
   const page = await (await newContext()).newPage();
   await page.addInitScript(() => {
     window.shown = new Promise((done) =>
       new MutationObserver(
-        () => document.querySelector(".row") && requestAnimationFrame(() => done(performance.now())),
+        () => document.querySelector(".empty, .entries") && requestAnimationFrame(() => done(performance.now())),
       ).observe(document, { childList: true, subtree: true }),
     );
   });

@@ -11,6 +11,9 @@ await scenario(async () => {
     await go(page, `#/sessions/${name}/conversation`);
     await page.getByRole("heading", { name, exact: true }).waitFor();
   };
+  await page.locator(".entries").first().waitFor();
+  await inspect(page, "results-inbox");
+  await go(page, "#/sessions");
   await page.locator(".row").first().waitFor();
   await inspect(page, "results-list");
   for (const { name, result } of (await items("sessions")).filter(({ after }) => after.length === 0)) {

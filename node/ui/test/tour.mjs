@@ -44,6 +44,7 @@ async function start(page) {
   await page.getByLabel("Name of the project").fill("not a name");
   await page.getByLabel("Its repository or directory").fill(directory);
   await page.getByLabel("Runs as").selectOption("terminal");
+  await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByText("More options").click();
   await page.getByRole("textbox", { name: "Command" }).fill("claude --permission-mode manual");
   await press(page, "Start session");
@@ -136,7 +137,7 @@ async function farm(page) {
   const keys = async (...keys) => {
     for (const key of keys) await page.keyboard.press(key);
   };
-  await follow(page, "All sessions");
+  await follow(page, "Sessions");
   await sees(page, "exited with code 3");
   await inspect(page, "sessions");
   await keys("/", ..."watch");
@@ -180,7 +181,7 @@ async function others(spentLink) {
   await sees(page, "runner.started");
   assert.deepEqual(await page.locator(".tabs a").allTextContents(), ["Details"]);
   await go(page, "#/inbox");
-  await sees(page, "Questions are for developers");
+  await sees(page, "The inbox is for developers");
   await press(page, "Sign out");
   await page.getByRole("dialog").getByRole("button", { name: "Sign out" }).click();
   await sees(page, "This browser is not signed in");

@@ -35,6 +35,7 @@ async function launch() {
 }
 
 async function order(page) {
+  await follow(page, "Sessions");
   await page.locator(".row", { hasText: "after-fix" }).getByText("after fix", { exact: true }).waitFor();
   await inspect(page, "workflow-list");
   await follow(page, "after-fix");
@@ -70,6 +71,7 @@ async function profile(page) {
   await sees(page, "Checks its work");
   assert.equal(await page.getByLabel("Runs as").inputValue(), "task");
   await page.getByLabel("What shall it do?").fill("run: touch made");
+  await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Works in").selectOption("SCRATCH");
   await inspect(page, "start-with-profile");
   await press(page, "Start session");

@@ -1,7 +1,7 @@
 // Rows by what they mean to a person.
 
 import { computed } from "@preact/signals";
-import { rows, type Item } from "./live";
+import { loaded, rows, type Item } from "./live";
 import { openQuestions } from "./questions";
 
 export const GROUPS = {
@@ -48,6 +48,11 @@ export const grouped = computed(() => {
   groups.failed.sort(newestFirst);
   return groups;
 });
+
+/** `make up` leaves a shell running, which is no session. */
+export const isNewFarm = computed(
+  () => loaded.value && rows.value.size <= 1 && ![...rows.value.values()].some((row) => row.session),
+);
 
 /** Every word must occur; `host:NAME` and `project:NAME` mean the whole name. */
 export function matcher(filter: string): (row: Item) => boolean {

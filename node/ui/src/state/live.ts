@@ -4,6 +4,7 @@ import { batch, computed, signal, type Signal } from "@preact/signals";
 import { call, Failure, refusal, sleep } from "../api/http";
 import type { GetOverviewResponse, OverviewRow } from "../api/types";
 import { reference } from "../format";
+import { plain } from "../text/plain";
 
 const WAIT_MS = 10_000;
 const GRACE_MS = 8000;
@@ -64,7 +65,13 @@ function itemOf(row: OverviewRow): Item {
   const { pull, overlaps } = row;
   const work = `${pull ? `${reference(pull)} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps" : ""}`;
   const words = `${row.name} project:${row.project} host:${row.host} ${row.state} ${row.title} ${row.detail} ${row.created_by} ${row.id} ${work} ${row.attempt_of ?? ""} ${row.after ?? ""}`;
-  return { ...row, words: words.toLowerCase(), order: row.name.replace(/\d+/g, (digits) => digits.padStart(9, "0")) };
+  const title = row.session ? plain(row.title) : row.title;
+  return {
+    ...row,
+    title,
+    words: words.toLowerCase(),
+    order: row.name.replace(/\d+/g, (digits) => digits.padStart(9, "0")),
+  };
 }
 
 let cursor = "";

@@ -9,13 +9,17 @@ import { refresher } from "./refresher";
 
 /** Oldest first; absent until the first answer. */
 export const questions = signal<Question[] | undefined>(undefined);
+/** How many more there are than one answer holds. */
+export const unlistedQuestions = signal(0);
 export const questionsFailure = signal<Failure | undefined>(undefined);
 export const openQuestions = computed(() => (questions.value ?? []).filter((question) => question.state === "open"));
 
 export const refreshQuestions = refresher(async () => {
   if (refusal.peek()) return;
   try {
-    questions.value = (await call("ListQuestions", {})).questions;
+    const answer = await call("ListQuestions", {});
+    questions.value = answer.questions;
+    unlistedQuestions.value = answer.more;
     questionsFailure.value = undefined;
   } catch (error) {
     questionsFailure.value = Failure.of(error);

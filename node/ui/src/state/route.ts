@@ -8,7 +8,14 @@ function read() {
 }
 
 export const route = signal(read());
-addEventListener("hashchange", () => (route.value = read()));
+/** The path of the last view that was not a session. */
+export const cameFrom = signal(["sessions"]);
+
+addEventListener("hashchange", () => {
+  const { path } = route.value;
+  if (path[0] !== "sessions" || !path[1]) cameFrom.value = path;
+  route.value = read();
+});
 
 export function go(hash: string): void {
   location.hash = hash;

@@ -1,15 +1,17 @@
 import { useCallback, useMemo } from "preact/hooks";
 import { compact, count, number } from "../format";
-import { Icon } from "../parts/Icon";
-import { Age, Empty, Filter, Heading, Loading, State } from "../parts/small";
+import { lazy } from "../parts/lazy";
+import { Age, Empty, Filter, Heading, Loading, NewSession, State } from "../parts/small";
 import { VirtualList } from "../parts/VirtualList";
-import { grouped, GROUPS, matcher, type Group } from "../state/groups";
+import { grouped, GROUPS, isNewFarm, matcher, type Group } from "../state/groups";
 import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
-import { FirstSteps } from "./FirstSteps";
+import { plainDetail } from "../text/plain";
 import { WorkMarks } from "./session/Work";
+
+const FirstSteps = lazy(() => import("./FirstSteps").then((module) => module.FirstSteps));
 
 type Line = Item | Group;
 
@@ -26,21 +28,14 @@ export function Sessions() {
     return ([] as Line[]).concat(...shown.flatMap(([group, items]) => [[group], items]));
   }, [found, only]);
   const height = useCallback((line: Line) => (typeof line === "string" ? 34 : narrow.value ? 64 : 58), [narrow.value]);
-  const start = isDeveloper() && (
-    <a class="button primary" href="#/new">
-      <Icon name="plus" />
-      New session
-    </a>
-  );
-  // `make up` leaves a shell running, which is no session.
-  const isNew = start && loaded.value && rows.value.size <= 1 && ![...rows.value.values()].some((row) => row.session);
+  const isNew = isDeveloper() && isNewFarm.value;
   return (
     <div class={`view ${isNew ? "" : "fills"}`}>
       <Heading title="Sessions">
         {rows.value.size > 0 && (
           <>
             <Filter label="Filter sessions" />
-            {start}
+            <NewSession />
           </>
         )}
       </Heading>
@@ -55,7 +50,7 @@ export function Sessions() {
         )
       ) : (
         <>
-          <div hidden={Boolean(isNew)} class="tiles" role="group" aria-label="Show only">
+          <div hidden={isNew} class="tiles" role="group" aria-label="Show only">
             {NAMES.map((group) => (
               <button
                 key={group}
@@ -107,7 +102,7 @@ function SessionRow({ row }: { row: Item }) {
           <strong>{row.name}</strong> <WorkMarks row={row} />
           <bdi class="quiet">{row.detail && row.title}</bdi>
         </span>
-        <bdi class="line quiet">{row.detail || row.title || "shell"}</bdi>
+        <bdi class="line quiet">{plainDetail(row) || row.title || "shell"}</bdi>
       </span>
       <span class="where wide-only">
         <span class="line">{row.project}</span>

@@ -14,7 +14,7 @@ import { loaded, rows, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
 import { useAction, useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
-import { route } from "../../state/route";
+import { cameFrom, route } from "../../state/route";
 import { narrow } from "../../state/screen";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
@@ -82,9 +82,7 @@ function Known({ row }: { row: Item }) {
   return (
     <div class="view fills one-session">
       <div class="heading">
-        <a class="button plain" href="#/sessions" aria-label="All sessions">
-          <Icon name="back" />
-        </a>
+        <Back />
         <div class="titles">
           <div>
             <h1 class="line">{row.name}</h1>
@@ -138,6 +136,22 @@ function Known({ row }: { row: Item }) {
       {tab === "costs" && <Costs row={row} query={query} />}
       {tab === "details" && <Details row={row} session={session} />}
     </div>
+  );
+}
+
+/** On a phone a session hides the navigation, so this leads back to the list that the person works through. */
+function Back() {
+  const [place = isDeveloper() ? "inbox" : "sessions", project] = cameFrom.value;
+  const [path, label] =
+    place === "inbox"
+      ? [place, "Back to the inbox"]
+      : place === "projects" && project
+        ? [`projects/${project}`, "Back to the project"]
+        : ["sessions", "All sessions"];
+  return (
+    <a class="button plain" href={`#/${path}`} aria-label={label}>
+      <Icon name="back" />
+    </a>
   );
 }
 

@@ -1,5 +1,6 @@
 // What has become of a session's work: its issue, pull request, checks and overlaps.
 
+import type { OverviewRow } from "../../api/types";
 import { reference, revealed } from "../../format";
 import { Badge } from "../../parts/small";
 import type { Group } from "../../state/groups";
@@ -44,7 +45,7 @@ export function Link({ url, text }: { url: string; text: string }) {
 }
 
 /** For a row of the list, where a pull's state already says that all is well. */
-export function WorkMarks({ row }: { row: Item }) {
+export function WorkMarks({ row }: { row: OverviewRow }) {
   const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests } = row;
   // The state and the checks say the others.
   const outcome = pull || ["failed", "checks_failed"].includes(row.outcome) ? "" : row.outcome;

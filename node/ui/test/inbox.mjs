@@ -1,0 +1,146 @@
+// The page opens on reviews and failures, which stay until they are settled or dismissed.
+// Arguments: the contexts of another developer and of a viewer.
+
+import assert from "node:assert/strict";
+import {
+  cli,
+  confirm,
+  follow,
+  go,
+  inspect,
+  MARKUP,
+  NARROW,
+  press,
+  rewrite,
+  run,
+  scenario,
+  sees,
+  serve,
+  texts,
+  until,
+  visit,
+} from "./browser.mjs";
+
+const [colleague, viewer] = process.argv.slice(2).map((file) => ["--context", file]);
+const [REVIEW, FAILED] = ["Ready for review", "Failed or stuck"];
+
+const task = (words, script, context) =>
+  run(
+    [...`launch web --detach --name ${words} --task`.split(" "), script, "--", "claude", "--allowedTools=Bash"],
+    context,
+  );
+const entry = (page, name) => page.locator(".entries > li", { has: page.getByRole("link", { name, exact: true }) });
+const lists = (page, name, wanted) =>
+  until(
+    `${name}: ${wanted}`,
+    async () => (await texts(page.getByRole("region", { name }), ".name")).sort().join(" ") === wanted,
+  );
+
+async function fill(page) {
+  await page.getByRole("heading", { name: "Inbox" }).waitFor();
+  await sees(page, "No sessions yet");
+  await task("nothing", "say: All is well.");
+  await sees(page, "Nothing needs you");
+  await inspect(page, "inbox-calm");
+  await task("parser", "run: echo a >a ;; say: - **Fixed** `__init__.py`, see [the notes](https://example.invalid).");
+  await task("docs --pr", "run: echo b >b ;; say: The guide is written.");
+  await task("speed --attempts 2 --choose manual", "run: echo c >c");
+  await task("unsure", "say: Which database shall I use?");
+  await task("flaky --check false --check-rounds 0", "run: echo d >d");
+  await task("late --max-runtime 5s", "run: sleep 600");
+  await task("killed", "run: sleep 600");
+  await cli("kill killed");
+  await task("theirs", "run: echo e >e", colleague);
+  await lists(page, REVIEW, "docs parser speed");
+  await lists(page, FAILED, "flaky late unsure");
+  await entry(page, "parser").getByText("Fixed __init__.py, see the notes.", { exact: true }).waitFor();
+  await sees(page, "Other people have 1 open item");
+  assert.match(await page.title(), /^\(6\) Inbox/);
+  await inspect(page, "inbox-work");
+  await follow(page, "Sessions");
+  await sees(page.locator(".list"), "Fixed __init__.py, see the notes.");
+  await follow(page, "Inbox");
+  await press(page, "Show everybody's");
+  await lists(page, REVIEW, "docs parser speed theirs");
+  await page.getByLabel("Whose work").selectOption("mine");
+}
+
+async function dismiss(page) {
+  await press(page, "Dismiss parser");
+  await press(page, "Dismiss docs");
+  await page.reload();
+  await lists(page, REVIEW, "speed");
+  await page.getByText("Dismissed, or older").click();
+  await press(page, "Restore docs");
+  await cli("resume parser --detach -m", "run: echo more >>a");
+  await lists(page, REVIEW, "docs parser speed");
+}
+
+async function settle(page) {
+  await press(entry(page, "unsure"), "Answer");
+  await page.getByLabel("Your answer").fill("run: echo postgres >db");
+  await inspect(page, "inbox-answer");
+  await confirm(page, "Answer");
+  await press(entry(page, "flaky"), "Continue");
+  await inspect(page, "inbox-continue");
+  await confirm(page, "Continue");
+  await page.getByRole("dialog").waitFor({ state: "detached" });
+  await go(page, "#/sessions/flaky/conversation");
+  await sees(page, "Continue the task. It has not succeeded");
+  await press(page, "Accept");
+  await confirm(page, "Accept");
+  await follow(page, "Back to the inbox");
+  await follow(entry(page, "speed"), "Choose");
+  await page
+    .getByRole("button", { name: /^Choose/ })
+    .first()
+    .click();
+  await confirm(page, "Choose");
+  await follow(page, "Back to the inbox");
+  await task("next --after parser", "run: echo f >f");
+  await lists(page, REVIEW, "docs flaky next speed-1 unsure");
+  await lists(page, FAILED, "late");
+}
+
+/** What would take days, or thousands of agents, is made from the real row of a pull request. */
+async function madeUp(page) {
+  await rewrite(page, "GetOverview", (answer) => {
+    const real = answer.rows.find(({ name }) => name === "docs");
+    const row = (name, more) => ({ ...real, id: name, name, pull: undefined, ...more });
+    const pull = (state) => row(state, { pull: { ...real.pull, state, detail: MARKUP }, active_at_unix_ms: 1 });
+    const many = Array.from({ length: 5000 }, (_, at) => row(`many-${at}`));
+    const lost = row("lost", { state: "lost", live: true, outcome: "" });
+    answer.rows = answer.reset
+      ? [...["merged", "closed", "draft", "stuck"].map(pull), row("old", { active_at_unix_ms: 1 }), lost, ...many]
+      : [];
+  });
+  await page.reload();
+  await sees(page, "Show more (4,992 left)");
+  await sees(page, "older than a week (1)");
+  await press(page.getByRole("region", { name: REVIEW }), "Dismiss all");
+  await lists(page, REVIEW, "");
+  await lists(page, FAILED, "lost stuck");
+  await inspect(page, "inbox-stuck");
+  await press(page, "Dismiss all");
+  await sees(page, "Nothing needs you");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await page.context().setOffline(true);
+  await sees(page, "It is not known whether something needs you");
+}
+
+async function viewerOnPhone() {
+  const page = await visit(await serve(viewer).link(), { viewport: NARROW });
+  await page.locator(".row", { hasText: "parser" }).waitFor();
+  assert.equal(await page.title(), "Sessions · Stratavore");
+  assert.deepEqual(await texts(page, ".frame > nav a"), ["Inbox", "Sessions", "Projects", "Hosts", "More"]);
+  await follow(page, "More");
+  await follow(page, "Cluster");
+  await sees(page, "leader");
+  await page.locator("[aria-current]", { hasText: "More" }).click();
+  await inspect(page, "more");
+}
+
+await scenario(async () => {
+  const page = await visit(await serve().link());
+  for (const step of [fill, dismiss, settle, madeUp, viewerOnPhone]) await step(page);
+});
