@@ -8,12 +8,13 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use stratavore_adapter::{CODING_AGENTS, CodingAgent};
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tracing::warn;
 
 use super::run_blocking;
-use crate::runner::search_path;
+use crate::runner::{base_environment, search_path};
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
 const OUTPUT_BYTES_MAX: u64 = 4096;
@@ -37,18 +38,29 @@ fn find_executable(program: &str) -> Option<Executable> {
 
 /// Returns the features that can be determined without running a program. Some are always present. For example, `sessions` says that the host
 /// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
-/// name the installed coding agents, without their versions.
-pub(crate) fn basic_features() -> Vec<String> {
-    let installed = stratavore_adapter::CODING_AGENTS
-        .iter()
-        .map(|agent| &agent.program)
-        .filter(|program| find_executable(program).is_some());
+/// name the installed coding agents, without their versions, and the logins that they lack.
+pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
+    let installed =
+        Vec::from_iter(CODING_AGENTS.iter().filter(|agent| find_executable(agent.program).is_some()));
     ["sessions", "project-file", "messages", "repositories", "environments", "pause"]
         .map(str::to_owned)
         .into_iter()
-        .chain(installed.map(|program| format!("program:{program}")))
+        .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
+        .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
         .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
         .collect()
+}
+
+fn missing_logins(agent: &CodingAgent, data_dir: &Path) -> Vec<String> {
+    if agent.logins.is_empty() {
+        return Vec::new();
+    }
+    let mut keys = data_dir.join(super::proxy::KEYS_DIRECTORY).read_dir().into_iter().flatten().flatten();
+    let has_key = keys.any(|file| agent.is_login_variable(&file.file_name().to_string_lossy()));
+    let is_logged_in =
+        base_environment().iter().any(|var| var.name == "HOME" && agent.is_logged_in(var.value.as_ref()));
+    let features = [(has_key, agent.no_key_feature()), (is_logged_in, agent.no_login_feature())];
+    features.into_iter().filter(|(is_there, _)| !is_there).map(|(_, feature)| feature).collect()
 }
 
 /// Caches versions, so that each executable is run with `--version` only once.
@@ -61,12 +73,12 @@ pub(super) struct VersionCache {
 impl VersionCache {
     /// Returns [`basic_features`], plus the name and version of each installed program in `configured`. That string holds program
     /// names, separated by commas or spaces.
-    pub(super) async fn all_features(&mut self, configured: &str) -> Vec<String> {
+    pub(super) async fn all_features(&mut self, configured: &str, data_dir: PathBuf) -> Vec<String> {
         let configured: Vec<_> =
             configured.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
         let search = move || {
             let installed = configured.into_iter().filter_map(|name| Some((find_executable(&name)?, name)));
-            Ok((basic_features(), installed.collect::<Vec<_>>()))
+            Ok((basic_features(&data_dir), installed.collect::<Vec<_>>()))
         };
         let (mut features, installed) = run_blocking(search).await.unwrap_or_default();
         for (executable, name) in installed {

@@ -37,7 +37,7 @@ use crate::shim::exit;
 pub(crate) const DIRECTORY: &str = crate::data_dir::PROXY_DIR;
 /// A directory within the host agent's data directory. It holds the host's own API keys, in one file for each environment
 /// variable.
-const KEYS_DIRECTORY: &str = "keys";
+pub(super) const KEYS_DIRECTORY: &str = "keys";
 /// The name prefix of routes for `stratavore exec`, which runs a command in a session's working directory. Such a route is valid
 /// while the host agent holds a lock on the route's directory.
 const EXEC_ROUTE_PREFIX: &str = "exec-";

@@ -63,7 +63,9 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         // `config.programs` names the coding agents to look for. `Call::Programs` reports the features to the cluster, and
         // `Words` is a protobuf list of strings.
-        let mut features = program_versions.all_features(&sessions.config.programs).await;
+        let mut features = program_versions
+            .all_features(&sessions.config.programs, sessions.registry.data_dir().root().into())
+            .await;
         features.extend(sessions.environment_features().await);
         if features != reported_features
             && gateway.call_once(Call::Programs(Words { words: features.clone() })).await.is_ok()

@@ -1,5 +1,6 @@
 //! The scopes of the store that hold the images of messages.
 
+use stratavore_adapter::images::BYTES_MAX;
 use stratavore_journal::names;
 use stratavore_model::apply::dedup::uuid_creation_time;
 use stratavore_model::{DAY_MS, Millis, Rejected};
@@ -7,8 +8,6 @@ use stratavore_proto::v1::StoreKey;
 
 /// Once a message is delivered, the conversation has its own copy.
 const KEPT_MS: u64 = 30 * DAY_MS;
-/// In base64 that is the 5 MB which Anthropic takes.
-const BYTES_MAX: u64 = 3_750_000;
 
 fn uploaded_at(scope: &str) -> Option<Millis> {
     uuid_creation_time(&scope.strip_prefix(names::IMAGE_PREFIX)?.split_once('.')?.0.parse().ok()?)

@@ -8,6 +8,8 @@ use crate::mail::NOTICE_MARK;
 
 /// Of one message.
 pub const COUNT_MAX: usize = 20;
+/// Of one image. In Base64 that is 5 MB, the most that providers take.
+pub const BYTES_MAX: u64 = 3_750_000;
 const UUID_LENGTH: usize = 36;
 
 #[derive(Debug)]

@@ -24,6 +24,7 @@ pub mod gaps;
 mod git;
 mod home;
 pub mod images;
+mod login;
 pub mod mail;
 pub mod questions;
 mod reader;

@@ -254,7 +254,9 @@ impl Reader {
             return if is_silent_codex { Activity::Idle } else { status.activity.clone() };
         };
         match (&status.activity, &thread.error) {
-            (Activity::Unknown | Activity::Idle, Some(error)) => Activity::Failed { error: error.clone() },
+            (Activity::Unknown | Activity::Idle, Some(error)) => {
+                Activity::Failed { error: crate::login::with_cluster_advice(error) }
+            }
             (Activity::Unknown, None) if thread.in_turn => Activity::Working,
             (Activity::Unknown, None) => Activity::Idle,
             (Activity::Waiting { what }, _)

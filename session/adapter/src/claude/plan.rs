@@ -24,7 +24,7 @@ const STATE_FILE: &str = ".claude.json";
 /// Names the folder of [`CREDENTIALS_FILE`], if that is not Claude Code's home.
 const LOGIN_FOLDER_VARIABLE: &str = "CLAUDE_SECURESTORAGE_CONFIG_DIR";
 /// Each of these environment variables provides or selects a login.
-const LOGIN_VARIABLES: [&str; 6] = [
+pub(crate) const LOGIN_VARIABLES: [&str; 6] = [
     "ANTHROPIC_API_KEY",
     "ANTHROPIC_AUTH_TOKEN",
     "CLAUDE_CODE_OAUTH_TOKEN",
@@ -232,6 +232,16 @@ fn configure(
 fn has_login(settings: &Value) -> bool {
     settings["apiKeyHelper"].is_string()
         || LOGIN_VARIABLES.iter().any(|name| !settings["env"][name].is_null())
+}
+
+/// Whether [`use_host_login`] would find a login of the user with this home directory.
+pub(crate) fn is_logged_in(home: &Path) -> bool {
+    let read = |file: &str| -> Value {
+        serde_json::from_slice(&std::fs::read(home.join(file)).unwrap_or_default()).unwrap_or_default()
+    };
+    home.join(".claude").join(CREDENTIALS_FILE).exists()
+        || has_login(&read(".claude/settings.json"))
+        || !read(STATE_FILE)["primaryApiKey"].is_null()
 }
 
 /// Falls back to the login of the Unix user that the host agent runs as. That login can be in the user's credentials file, state

@@ -105,8 +105,10 @@ impl Dialogue for StreamJsonDialogue {
                 // If the turn failed, the first of these texts that is not empty becomes the error.
                 let error_texts =
                     [line["result"].content_text(), line["errors"].content_text(), subtype.to_owned()];
-                self.error =
-                    error_texts.into_iter().find(|text| line["is_error"] == true && !text.is_empty());
+                self.error = error_texts
+                    .into_iter()
+                    .find(|text| line["is_error"] == true && !text.is_empty())
+                    .map(|text| crate::login::with_cluster_advice(&text));
                 self.error = self.blocked.take().or_else(|| self.error.take());
                 let mut effects =
                     Vec::from_iter(line["session_id"].as_identifier().map(Effect::SetConversationId));

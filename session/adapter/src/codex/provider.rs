@@ -23,6 +23,11 @@ const STRATAVORE_PROVIDER: &str = "stratavore";
 const KEY_FILE: &str = "run/auth.json";
 /// The provider setting that makes Codex use its login file instead of a key from the environment.
 const USE_LOGIN_FILE: &str = "requires_openai_auth=true";
+pub(crate) const KEY_VARIABLES: [&str; 2] = ["CODEX_API_KEY", "OPENAI_API_KEY"];
+
+pub(crate) fn is_logged_in(home: &std::path::Path) -> bool {
+    home.join(".codex").join(CREDENTIALS_FILE).exists()
+}
 
 /// Returns the settings that select the provider, as values for Codex's `-c` option, and adds the login to `launch`.
 ///
@@ -35,8 +40,7 @@ pub(super) fn configure_provider(
     user_config: &str,
     launch: &mut Launch,
 ) -> Vec<String> {
-    let key_variable =
-        ["CODEX_API_KEY", "OPENAI_API_KEY"].into_iter().find(|name| (host.env)(name).is_some());
+    let key_variable = KEY_VARIABLES.into_iter().find(|name| (host.env)(name).is_some());
     // The default home is the directory that Codex uses when the user runs it without Stratavore.
     let default_login_file =
         Codex.properties().default_home(host.env).map(|home| home.join(CREDENTIALS_FILE));

@@ -1,0 +1,75 @@
+//! Whether a coding agent would have a login, as far as that can be told before it starts.
+
+use std::path::Path;
+
+use crate::{CodingAgent, Kind, claude, codex};
+
+/// Replaces Claude Code's own advice, which needs its terminal and would log in only one session.
+pub(crate) fn with_cluster_advice(error: &str) -> String {
+    error.replace("Please run /login", "Run `stratavore secrets set ANTHROPIC_API_KEY`")
+}
+
+impl CodingAgent {
+    /// Whether this variable logs it in, alone or as a member of a pool such as `ANTHROPIC_API_KEY__A`.
+    pub fn is_login_variable(&self, name: &str) -> bool {
+        let name = name.split_once("__").map_or(name, |(pool, _)| pool);
+        match self.kind {
+            Kind::Claude => claude::LOGIN_VARIABLES.contains(&name),
+            Kind::Codex => codex::KEY_VARIABLES.contains(&name),
+            Kind::Acp | Kind::Command => false,
+        }
+    }
+
+    /// False if nothing is known of its logins, or if these options may bring a provider of their own.
+    pub fn needs_known_login(&self, command: &[String]) -> bool {
+        let selects_provider = |word: &String| {
+            ["--settings", "--oss", "--profile", "model_provider="].iter().any(|option| word.contains(option))
+        };
+        !self.logins.is_empty() && !command.iter().take_while(|word| *word != "--").any(selects_provider)
+    }
+
+    /// Whether the Unix user with this home directory has logged it in.
+    pub fn is_logged_in(&self, home: &Path) -> bool {
+        match self.kind {
+            Kind::Claude => claude::is_logged_in(home),
+            Kind::Codex => codex::is_logged_in(home),
+            Kind::Acp | Kind::Command => false,
+        }
+    }
+
+    /// The feature of a host that has no API key for it. A host of an earlier release does not say.
+    pub fn no_key_feature(&self) -> String {
+        format!("program:no-key:{}", self.program)
+    }
+
+    /// The feature of a host whose Unix user has not logged it in.
+    pub fn no_login_feature(&self) -> String {
+        format!("program:no-login:{}", self.program)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_of_a_users_own_login_is_found() {
+        for (program, file, content, expected) in [
+            ("claude", ".claude/.credentials.json", "{}", true),
+            ("claude", ".claude.json", r#"{"primaryApiKey": "k"}"#, true),
+            ("claude", ".claude.json", r#"{"theme": "dark"}"#, false),
+            ("claude", ".claude/settings.json", r#"{"apiKeyHelper": "pass key"}"#, true),
+            ("claude", ".claude/settings.json", r#"{"env": {"CLAUDE_CODE_USE_BEDROCK": "1"}}"#, true),
+            ("claude", ".claude/settings.json", "not JSON", false),
+            ("claude", ".codex/auth.json", "{}", false),
+            ("codex", ".codex/auth.json", "{}", true),
+        ] {
+            let home = tempfile::tempdir().unwrap();
+            let path = home.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+            let agent = CodingAgent::of_program(program).unwrap();
+            assert_eq!(agent.is_logged_in(home.path()), expected, "{program}, {file}: {content}");
+        }
+    }
+}
