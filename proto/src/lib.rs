@@ -39,6 +39,9 @@ pub const CLUSTER_TIME: &str = "cluster_time_unix_ms";
 /// A header of the API's responses to people: the API addresses of all nodes, separated by commas.
 pub const NODES_HEADER: &str = "stratavore-nodes";
 
+/// Begins the first note of a start whose setup has failed. The session starts anyway, so its result does not tell.
+pub const SETUP_FAILURE_NOTE: &str = "incomplete setup: ";
+
 /// The ALPN name of the agent protocol. It changes only with an incompatible protocol.
 pub const AGENT_ALPN: &[u8] = b"stratavore-agent/1";
 

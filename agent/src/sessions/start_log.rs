@@ -28,6 +28,13 @@ impl StartLog {
     }
 
     pub(super) fn to_proto(&self, plan: &RunPlan, secrets: &[String], has_ended: bool) -> v1::SessionStart {
+        let mut notes = self.notes.clone();
+        let failure =
+            self.setup_failure.as_ref().and_then(|why| notes.iter().position(|note| note.starts_with(why)));
+        // The cluster keeps only the beginnings of the first notes.
+        if let Some(note) = failure.map(|at| notes.remove(at)) {
+            notes.insert(0, format!("{}{note}", stratavore_proto::SETUP_FAILURE_NOTE));
+        }
         v1::SessionStart {
             phases: self
                 .phases
@@ -35,7 +42,7 @@ impl StartLog {
                 .map(|(phase, ms)| v1::StartPhase { name: phase.words().0.into(), ms: *ms })
                 .collect(),
             waits_for: self.current.filter(|_| !has_ended).map_or("", |phase| phase.words().1).into(),
-            notes: self.notes.iter().map(|note| super::journal::redact(secrets, note.clone())).collect(),
+            notes: notes.into_iter().map(|note| super::journal::redact(secrets, note)).collect(),
             inputs: plan.recipe.inputs.clone(),
         }
     }

@@ -101,7 +101,7 @@ fn build() -> io::Result<Result<Contents, String>> {
     for command in &order.commands {
         if let Err(what) = run_command(command, order.timeout) {
             let more = if command.trim().chars().count() > 80 { "…" } else { "" };
-            return Ok(Err(format!("the setup `{:.80}{more}` {what}", command.trim())));
+            return Ok(Err(format!("the setup `{:.80}{more}` {what}", command.trim().replace('\n', "; "))));
         }
     }
     // A daemon would go on writing.

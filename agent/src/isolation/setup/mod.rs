@@ -138,7 +138,7 @@ pub(crate) fn compose_command(services: &Services, action: &str) -> String {
 
 /// Runs a shell command in the current directory. An error continues "the command …".
 pub(crate) fn run_command(command: &str, timeout: Duration) -> Result<(), String> {
-    say(&format!("setting up: {}", command.trim()));
+    say(&format!("setting up: {}", command.trim().replace('\n', "; ")));
     let child =
         Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).stdout(std::io::stderr()).spawn();
     let mut child = child.map_err(|error| format!("has failed to start ({error})"))?;
