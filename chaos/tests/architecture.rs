@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 27] = [
+const EDGES: [(&str, &[&str]); 28] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -37,6 +37,7 @@ const EDGES: [(&str, &[&str]); 27] = [
     ("proxy", &["proto", "settings"]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
+    ("proposal", &["settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
     (
@@ -69,6 +70,7 @@ const EDGES: [(&str, &[&str]); 27] = [
             "join",
             "journal",
             "launch",
+            "proposal",
             "proto",
             "screen",
             "servers",
@@ -92,6 +94,7 @@ const EDGES: [(&str, &[&str]); 27] = [
             "journal",
             "model",
             "node",
+            "proposal",
             "proto",
             "proxy",
             "raft",

@@ -17,6 +17,7 @@ mod markup;
 mod memo;
 mod peer;
 mod project;
+mod proposal;
 mod push;
 mod record;
 mod remote;
@@ -30,7 +31,7 @@ mod token;
 use super::Target;
 
 /// Every target.
-pub const ALL: [Target; 25] = [
+pub const ALL: [Target; 26] = [
     frame::TARGET,
     gateway::TARGET,
     agent::TARGET,
@@ -56,4 +57,5 @@ pub const ALL: [Target; 25] = [
     sandbox::TARGET,
     tasks::TARGET,
     machine::TARGET,
+    proposal::TARGET,
 ];

@@ -1,0 +1,215 @@
+use super::*;
+
+const PACKAGE: (&str, &str) = ("package.json", r#"{"scripts": {"test": "jest"}}"#);
+const PYTEST: (&str, &str) = ("tests/test_a.py", "def test_a(): pass");
+const UNITTEST: &str = "class A(unittest.TestCase): pass";
+const PROJECT: (&str, &str) = ("pyproject.toml", "[project]\nname = 'a'");
+const WORKFLOW: &str = ".github/workflows/ci.yml";
+
+type Files<'a> = &'a [(&'a str, &'a str)];
+
+fn saved_as(files: Files<'_>, save: impl Fn(&str) -> Vec<u8>) -> Proposal {
+    let files = BTreeMap::from_iter(files.iter().copied());
+    Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])))
+}
+
+/// Also checks that the way in which the files are saved changes nothing.
+fn of(files: Files<'_>) -> Proposal {
+    let clean = saved_as(files, |text| text.into());
+    let windows = |text: &str| format!("\u{feff}{}\r\n\r\n", text.replace('\n', "\r\n"));
+    assert_eq!(saved_as(files, |text| windows(text).into()), clean);
+    assert_eq!(
+        saved_as(files, |text| windows(text).encode_utf16().flat_map(u16::to_le_bytes).collect()),
+        clean
+    );
+    clean
+}
+
+fn checks(proposal: &Proposal) -> Vec<&str> {
+    proposal.checks.iter().map(|check| check.command.as_str()).collect()
+}
+
+fn workflow(commands: &[&str]) -> String {
+    let steps = String::from_iter(commands.iter().map(|command| format!("      - run: {command}\n")));
+    format!("on: [push]\njobs:\n  test:\n    steps:\n{steps}")
+}
+
+#[test]
+fn the_lock_file_chooses_the_package_manager() {
+    let pinned = ("package.json", r#"{"packageManager": "pnpm@9.1.0+sha", "scripts": {"test": "x"}}"#);
+    let cases: [(Files<'_>, &str, &str); 13] = [
+        (&[PACKAGE], "npm install --no-package-lock", "npm test"),
+        (&[PACKAGE, ("package-lock.json", "")], "npm ci", "npm test"),
+        (&[PACKAGE, ("yarn.lock", "")], "yarn install --frozen-lockfile", "yarn test"),
+        (&[PACKAGE, ("yarn.lock", ""), (".yarnrc.yml", "")], "yarn install --immutable", "yarn test"),
+        (
+            &[PACKAGE, ("pnpm-lock.yaml", "lockfileVersion: '6.0'")],
+            "pnpm@8\npnpm install --frozen-lockfile",
+            "pnpm test",
+        ),
+        (&[pinned, ("package-lock.json", "")], "pnpm@9.1.0\npnpm install --no-lockfile", "pnpm test"),
+        (&[PACKAGE, ("bun.lock", "")], "bun install --frozen-lockfile", "bun run test"),
+        (&[PROJECT, PYTEST, ("uv.lock", "pytest")], "uv sync --frozen", "uv run --frozen python -m pytest"),
+        (&[PROJECT, PYTEST, ("poetry.lock", "")], "poetry install", "poetry run python -m pytest"),
+        (
+            &[("Cargo.toml", "[workspace]"), ("Cargo.lock", "")],
+            "cargo fetch --locked",
+            "cargo test --workspace",
+        ),
+        (&[("go.mod", "require a"), ("go.sum", "")], "go mod download", "go test ./..."),
+        (
+            &[("my app/go.mod", ""), ("docs/package.json", "")],
+            "(cd './my app' && go mod download)",
+            "cd './my app' && go test ./...",
+        ),
+        (&[("package.json", "{}"), ("Makefile", "test: all")], "--no-package-lock", "make test"),
+    ];
+    for (files, setup, test) in cases {
+        let proposal = of(files);
+        assert!(proposal.setup.join("\n").ends_with(setup), "{files:?}: {proposal:?}");
+        assert_eq!(checks(&proposal), [test], "{files:?}");
+    }
+}
+
+#[test]
+fn the_needs_of_python_tests_are_found_wherever_they_are_declared() {
+    let ci = workflow(&["python -m pip install -U pip tox pytest mock"]);
+    for (file, arguments) in [
+        (PROJECT, "-e . pytest"),
+        (("pyproject.toml", "[project.optional-dependencies]\ntest = ['pytest']\ndev = []"), "-e '.[test]'"),
+        (("pyproject.toml", "[project]\n[dependency-groups]\ndev = ['pytest']"), "-e . --group dev"),
+        (
+            ("pyproject.toml", "[project]\n[tool.hatch.envs.test]\ndependencies = ['pytest>7']"),
+            "-e . 'pytest>7'",
+        ),
+        (("setup.py", "setup(extras_require={'docs': [], 'tests': []})"), "-e '.[tests]' pytest"),
+        (("setup.cfg", "[options.extras_require]\ntesting =\n  mock"), "-e '.[testing]' pytest"),
+        (("tox.ini", "[testenv]\ndeps =\n  pytest # new\n  py27: mock\nextras = a, b"), "-e '.[a,b]' pytest"),
+        (("requirements/test.txt", "pytest"), "-e . -r requirements/test.txt"),
+        (("pytest.ini", "addopts = --cov"), "-e . pytest pytest-cov"),
+        ((WORKFLOW, &ci), "-e . pytest mock"),
+    ] {
+        let setup = of(&[PROJECT, PYTEST, file]).setup;
+        assert_eq!(setup.last().unwrap(), &format!(".venv/bin/pip install {arguments}"), "{file:?}");
+    }
+}
+
+#[test]
+fn unittest_is_chosen_only_where_it_finds_every_test() {
+    let cases: [(Files<'_>, &str); 6] = [
+        (&[("test_a.py", UNITTEST)], "unittest"),
+        (&[("tests/test_a.py", UNITTEST)], "unittest discover -s tests"),
+        (&[("tests/test_b.py", UNITTEST), PYTEST], "pytest"),
+        (&[("a_test.py", UNITTEST)], "pytest"),
+        (&[("a/test_a.py", UNITTEST), ("b/test_b.py", UNITTEST)], "pytest"),
+        (&[("tests.py", PYTEST.1)], "pytest tests.py"),
+    ];
+    for (files, runner) in cases {
+        assert_eq!(checks(&of(&[files, &[PROJECT]].concat())), [format!(".venv/bin/python -m {runner}")]);
+    }
+}
+
+#[test]
+fn ci_adds_its_lints_and_nothing_that_publishes_or_rewrites() {
+    let package = r#"{"scripts": {"test": "jest", "build": "tsc", "lint": "eslint", "lint:fix": "eslint --fix", "release": "np"}}"#;
+    let commands = [
+        "npm run lint:fix",
+        "npm run lint && npm run build",
+        "npm run release",
+        "npm publish",
+        "cargo publish",
+        "cargo fmt",
+        "cargo clippy ${{ matrix.flags }}",
+        "cargo clippy -- -D warnings",
+        "cargo test --all-features",
+    ];
+    let gitlab = format!("test:\n  script:\n    - {}\n", commands.join("\n    - "));
+    for ci in [(WORKFLOW, &*workflow(&commands)), (".gitlab-ci.yml", &gitlab)] {
+        assert_eq!(
+            checks(&of(&[("package.json", package), ("Cargo.toml", ""), ci])),
+            [
+                "npm run build",
+                "npm run lint",
+                "npm test",
+                "cargo clippy -- -D warnings",
+                "cargo test --all-features"
+            ]
+        );
+    }
+    let lint = workflow(&["cargo clippy"]);
+    for other in [
+        lint.replace("[push]", "[release]"),
+        lint.replace("test:", "windows:"),
+        lint.replace("[push]", "{push: {tags: [v1]}}"),
+    ] {
+        assert_eq!(checks(&of(&[("Cargo.toml", ""), (WORKFLOW, &other)])), ["cargo test"], "{other}");
+    }
+}
+
+#[test]
+fn a_failing_lint_is_given_up_and_the_tests_never() {
+    let first =
+        of(&[("Cargo.toml", ""), (WORKFLOW, &workflow(&["cargo clippy", "cargo test --features a"]))]);
+    let second = first.without(&["cargo clippy".into(), "cargo test --features a".into()]).unwrap();
+    assert!(second.render("").ends_with("  - cargo test\n  # These fail in a fresh sandbox without any change:\n  # - cargo clippy\n  # - cargo test --features a\n"));
+    assert_eq!(second.without(&["cargo test".into()]), None);
+    assert_eq!(second.without(&["the services".into()]), None);
+}
+
+#[test]
+fn services_come_from_a_compose_file_or_else_from_ci() {
+    let compose = "services:\n  app: {build: ., image: a, ports: ['80:80']}\n  db: {image: 'quay.io/db', ports: ['1:1']}";
+    let ci = workflow(&["npm test"])
+        + "    env: {DB: 'a b', KEY: '${{ secrets.KEY }}'}\n    services:\n      db:\n        image: postgres:16\n        ports: [5432]\n        options: --health-cmd \"pg_isready -q\"\n";
+    let both = of(&[PACKAGE, ("docker-compose.yml", compose), (WORKFLOW, &ci)]);
+    assert!(both.render("").contains("  services: {file: docker-compose.yml, only: [db]}\n"));
+    assert!(both.services.unwrap().destinations.keys().eq(["@docker", "quay.io"]));
+
+    let from_ci = of(&[PACKAGE, (WORKFLOW, &ci)]);
+    assert_eq!(checks(&from_ci), ["export DB='a b'; npm test"]);
+    let services = from_ci.services.unwrap();
+    assert!(services.destinations.keys().eq(["@docker", "@docker-hub"]));
+    let written: serde_json::Value = serde_saphyr::from_str(&services.new_content.unwrap()).unwrap();
+    assert_eq!(written["services"]["db"]["ports"][0], "5432:5432");
+    assert_eq!(written["services"]["db"]["healthcheck"]["test"], "pg_isready -q");
+}
+
+#[test]
+fn destinations_are_the_sources_of_packages_without_their_logins() {
+    let lock = "\"resolved\": \"git+ssh://git@github.com/a/b\"\n\"url\": \"https://sponsor.example/\"\n\"resolved\": \"https://*.com/\"";
+    let proposal = of(&[
+        PACKAGE,
+        ("package-lock.json", lock),
+        (".npmrc", "@a:registry=https://me:secret@NPM.example:8443/"),
+    ]);
+    assert_eq!(Vec::from_iter(proposal.destinations.keys()), ["@github", "@npm", "npm.example:8443"]);
+    let project = "[project]\nurls.Home = 'https://home.example'\n[[tool.uv.index]]\nurl = 'https://index.example/simple'";
+    assert!(of(&[("pyproject.toml", project)]).destinations.keys().eq(["@pypi", "index.example"]));
+}
+
+#[test]
+fn an_existing_file_keeps_every_line_and_gets_the_sections_that_it_lacks() {
+    let proposal = of(&[PACKAGE, ("package-lock.json", "")]);
+    for (existing, added) in [
+        ("", "workspace:\n  setup: npm ci\nchecks:\n  - npm test\n"),
+        ("# ours\nChecks: make", "\nworkspace:\n  setup: npm ci\n"),
+        ("workspace:\r\n  setup: make\r\n", "checks:\r\n  - npm test\r\n"),
+        ("{workspace: {}, checks: make}", ""),
+    ] {
+        assert_eq!(proposal.render(existing), [existing, added].concat());
+    }
+}
+
+#[test]
+fn a_file_that_cannot_be_read_is_named() {
+    let deep = "[".repeat(100_000);
+    for name in ["package.json", "pyproject.toml", "compose.yaml", WORKFLOW, ".devcontainer.json"] {
+        for content in ["{ \"a\": [", &deep, &"#".repeat(2 << 20)] {
+            let notes = saved_as(&[(name, content)], |text| text.into()).notes;
+            assert!(
+                notes.iter().any(|note| note.starts_with(&format!("{name} cannot be read"))),
+                "{name}: {notes:?}"
+            );
+        }
+    }
+}
