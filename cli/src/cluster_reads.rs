@@ -137,3 +137,20 @@ pub(crate) async fn fetch_pools(app: &App) -> Result<Vec<stratavore_proto::v1::P
         async |channel| client::pools(channel).list_pools(stratavore_proto::v1::ListPoolsRequest {}).await;
     Ok(app.client()?.read("list the pools", call).await?.pools)
 }
+
+pub(crate) async fn fetch_last_output(app: &App, runner: &str, lines: u64) -> Result<String> {
+    let call = async |channel| {
+        let request = stratavore_proto::v1::ReadLogsRequest {
+            runner: runner.to_owned(),
+            tail_lines: Some(lines),
+            ..Default::default()
+        };
+        let mut chunks = client::terminal(channel).read_logs(request).await?.into_inner();
+        let mut output = Vec::new();
+        while let Some(chunk) = chunks.message().await? {
+            output.extend(chunk.data);
+        }
+        Ok(tonic::Response::new(String::from_utf8_lossy(&output).into_owned()))
+    };
+    app.client()?.read("read the session's output", call).await
+}

@@ -195,26 +195,12 @@ async fn await_end(app: &App, launched: &Runner, host: &Host) -> Result<Tested> 
             sleep(POLL_PAUSE).await;
             continue;
         };
-        let output = Box::pin(last_output(app, &runner.id)).await.unwrap_or_default();
+        let output = Box::pin(cluster_reads::fetch_last_output(app, &runner.id, 3)).await.unwrap_or_default();
         let mut causes = vec![summary, exit.detail, report.problem];
         causes.extend(output.lines().map(|line| line.trim().to_owned()));
         causes.retain(|cause| !cause.is_empty());
         return Ok(Tested::failed(causes.join("; ")));
     }
-}
-
-async fn last_output(app: &App, runner: &str) -> Result<String> {
-    let call = async |channel| {
-        let request =
-            v1::ReadLogsRequest { runner: runner.to_owned(), tail_lines: Some(3), ..Default::default() };
-        let mut chunks = client::terminal(channel).read_logs(request).await?.into_inner();
-        let mut output = Vec::new();
-        while let Some(chunk) = chunks.message().await? {
-            output.extend(chunk.data);
-        }
-        Ok(tonic::Response::new(String::from_utf8_lossy(&output).into_owned()))
-    };
-    app.client()?.read("read the test session's output", call).await
 }
 
 /// Removes what interrupted commands have left. If the projects cannot be listed, the test that follows says why.
@@ -258,12 +244,7 @@ async fn try_to_remove(app: &App, project: &str) -> Result<()> {
             };
             app.client()?.mutate("stop the test session", None, kill).await?;
         }
-        let delete = async |channel, request_id| {
-            client::sessions(channel)
-                .delete_session(v1::DeleteSessionRequest { request_id, session_id: session.id.clone() })
-                .await
-        };
-        app.client()?.mutate("delete the test session", None, delete).await?;
+        session::delete(app, session).await?;
     }
     let call = async |channel, request_id| {
         client::projects(channel)

@@ -68,7 +68,9 @@ impl ProjectFile {
         self.quotas[quota as usize].unwrap_or(0)
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn parse(text: &str) -> Result<Self, String> {
         let leaves = yaml::leaves(text).map_err(|((line, _), why)| {
             format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
         })?;

@@ -18,14 +18,14 @@ pub(crate) enum Isolation {
 pub(crate) struct IsolationArgs {
     /// `user`: under your own Unix account. `sandbox`: with files and a network of its own. `container`: the same, in an image.
     /// The default is what the session had, or the project's setting.
-    #[arg(long, value_enum, ignore_case = true, help_heading = heading::SESSION)]
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL")]
     pub(crate) isolation: Option<Isolation>,
     /// Run in a container of this image; by default the project's image, or the repository's devcontainer.json.
     #[arg(long, value_name = "REF", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(help_heading = heading::SESSION)]
     pub(crate) image: Option<String>,
     /// Turn the coding agent's permission prompts off. It needs a sandbox or container.
-    #[arg(long, help_heading = heading::SESSION)]
+    #[arg(long)]
     pub(crate) unattended: bool,
 }
 
@@ -54,6 +54,10 @@ pub(crate) fn to_proto(isolation: Option<Isolation>) -> i32 {
         Some(Isolation::Container) => v1::Isolation::Container,
     }
     .into()
+}
+
+pub(crate) fn from_proto(isolation: v1::Isolation) -> Option<Isolation> {
+    Isolation::value_variants().iter().copied().find(|level| to_proto(Some(*level)) == i32::from(isolation))
 }
 
 pub(crate) fn is_sandboxed(isolation: v1::Isolation) -> bool {

@@ -40,6 +40,21 @@ pub(crate) struct UpArgs {
     pub(crate) listen: std::net::IpAddr,
 }
 
+impl Default for UpArgs {
+    fn default() -> Self {
+        Self {
+            nodes: None,
+            agents: None,
+            allow_even: false,
+            foreground: false,
+            with_postgres: false,
+            with_rabbitmq: false,
+            ports: PortArgs::default(),
+            listen: std::net::Ipv4Addr::LOCALHOST.into(),
+        }
+    }
+}
+
 // The ports of the first node. Without a flag, `up` uses the default port, or a higher one if the default is taken.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Args)]
 pub(crate) struct PortArgs {

@@ -27,6 +27,7 @@ use stratavore_proto::v1::history_service_client::HistoryServiceClient;
 use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::inbox_service_client::InboxServiceClient;
 use stratavore_proto::v1::notify_service_client::NotifyServiceClient;
+use stratavore_proto::v1::page_service_client::PageServiceClient;
 use stratavore_proto::v1::pool_service_client::PoolServiceClient;
 use stratavore_proto::v1::profile_service_client::ProfileServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
@@ -497,4 +498,5 @@ services! {
     secrets: SecretServiceClient,
     budgets: BudgetServiceClient,
     inbox: InboxServiceClient,
+    page: PageServiceClient,
 }

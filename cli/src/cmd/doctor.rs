@@ -3,7 +3,7 @@
 
 mod bundle;
 mod collect;
-mod isolation;
+pub(super) mod isolation;
 mod mask;
 mod sessions;
 
@@ -200,6 +200,7 @@ async fn check_cluster(app: &App) -> Vec<Check> {
     checks.extend(sessions::check_coding_agents(&status.hosts));
     checks.extend(isolation::checks(&status.hosts));
     if status.quorum {
+        checks.extend(Box::pin(sessions::check_login(app)).await);
         checks.extend(check_prices(app).await);
     }
     checks

@@ -26,6 +26,7 @@ mod help;
 mod history;
 mod hosts;
 mod inbox;
+mod init;
 mod kill;
 mod launch;
 mod limits;
@@ -49,6 +50,7 @@ mod resources;
 mod restart;
 mod resume;
 mod rewind;
+mod run;
 mod runners;
 mod salvage;
 mod schedules;
@@ -87,6 +89,17 @@ use crate::errors::{Exit, Failure, Result};
 #[derive(Debug, Clone, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
+    /// Make this repository ready: find its setup and checks, and prove them in a sandbox.
+    #[command(
+        after_help = "Examples:\n  stratavore init\n  stratavore init --dry-run   # only print the proposal"
+    )]
+    Init(init::InitArgs),
+    /// Give a coding agent a task in this repository, and see what comes of it.
+    #[command(after_help = "Examples:\n  \
+        stratavore run 'fix the flaky test'\n  \
+        stratavore run --continue web-1 'now update the changelog'\n  \
+        make 2>&1 | stratavore run 'fix this error' -")]
+    Run(Box<run::RunArgs>),
     /// Start or restart a cluster on this machine.
     #[command(
         after_help = "Examples:\n  stratavore up\n  stratavore up --nodes 3 --agents 2 --with-postgres"
@@ -111,8 +124,8 @@ pub(crate) enum Command {
     /// Start runners of a project.
     #[command(after_help = "Examples:\n  \
         stratavore launch --from . -- claude   # on the farm, with the files of this directory\n  \
-        stratavore launch web --count 3 --detach -- claude -p 'fix the flaky tests'\n  \
-        stratavore launch web --restart on-failure -- ./watch.sh")]
+        stratavore launch web --restart on-failure -- ./watch.sh\n  \
+        stratavore run 'fix the flaky tests'   # the short way to a task in a sandbox")]
     Launch(Box<launch::LaunchArgs>),
     /// Show or remove scheduled launches (launch --at, --cron).
     #[command(after_help = "Example:\n  stratavore schedules --project web")]
@@ -350,6 +363,8 @@ pub(crate) enum Action {
     Command(Command),
     /// `stratavore PROJECT …` without a command name, which attaches, resumes or launches as needed.
     Smart(Box<smart::SmartArgs>),
+    /// A line that earlier releases took for `stratavore PROJECT …`. It still means that if the project exists.
+    SmartOr(Box<smart::SmartArgs>, Result<Command>),
 }
 
 /// Runs the action, and afterwards renews the user's certificate if that is due.
@@ -360,7 +375,11 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
     crate::view::format::set_for_process(app.globals.output.unwrap_or(crate::args::Format::Table));
     let result = match action {
         Action::Smart(smart) => Box::pin(smart::run(app, *smart)).await,
-        Action::Command(command) => dispatch(app, command).await,
+        Action::SmartOr(smart, _) if Box::pin(smart::hides_command(app, &smart)).await => {
+            Box::pin(smart::run(app, *smart)).await
+        }
+        Action::SmartOr(_, Err(failure)) => Err(failure),
+        Action::Command(command) | Action::SmartOr(_, Ok(command)) => dispatch(app, command).await,
     };
     // The certificate is stored in the context.
     renew::update_context_if_due(app).await;
@@ -372,6 +391,8 @@ pub(crate) async fn run(app: &App, action: Action) -> Result<ExitCode> {
 
 async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
     match command {
+        Command::Init(args) => Box::pin(init::run(app, args)).await,
+        Command::Run(args) => Box::pin(run::run(app, *args)).await,
         Command::Launch(args) => Box::pin(launch::run(app, *args)).await,
         Command::Inbox(args) => Box::pin(inbox::run(app, args)).await,
         Command::Schedules(args) => Box::pin(schedules::run(app, args)).await,
@@ -441,12 +462,15 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         #[cfg(target_os = "linux")]
         Command::Supervise(args) => crate::local::supervisor::run(&args.state).await,
         #[cfg(not(target_os = "linux"))]
-        Command::Up(_) | Command::Down(_) | Command::Supervise(_) => {
-            Err(Failure::usage("a local cluster needs Linux")
-                .cause("nodes and hosts run on Linux only")
-                .advise("run `stratavore login` with a token for a remote cluster"))
-        }
+        Command::Up(_) | Command::Down(_) | Command::Supervise(_) => Err(needs_linux()),
         // This cannot happen, because the parser turns this variant into `Action::Smart`.
         Command::Smart(_) => Err(Failure::new(Exit::Usage, "no command")),
     }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn needs_linux() -> Failure {
+    Failure::usage("a local cluster needs Linux")
+        .cause("nodes and hosts run on Linux only")
+        .advise("run `stratavore login` with a token for a remote cluster")
 }

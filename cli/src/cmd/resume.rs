@@ -166,6 +166,15 @@ pub(super) async fn resume_for(app: &App, name: &str, message: Option<&str>, sen
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
+/// Resumes a session as a task, and prints nothing. Without a message it takes those that wait.
+pub(super) async fn resume_as_task(app: &App, session: &Session, message: Option<&str>) -> Result<()> {
+    let options =
+        ResumeOptions { message: message.map(String::from), task: true, detach: true, ..Default::default() };
+    let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(session) };
+    let request = Box::pin(build_request(app, session, session_spec, &options)).await?;
+    launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
+}
+
 /// Launches a runner for `session_spec`, then attaches to the runner or prints it. An empty id in `session_spec` means a fork.
 async fn launch_runner(
     app: &App,

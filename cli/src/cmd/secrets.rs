@@ -83,19 +83,14 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         Some(Action::List) | None => None,
     };
     if let Some((value, name)) = &change {
-        let call = async |channel, request_id| {
-            client::secrets(channel)
-                .set_secret(SetSecretRequest {
-                    request_id,
-                    project: project.clone(),
-                    name: name.clone(),
-                    value: value.clone(),
-                    plain,
-                })
-                .await
+        let request = SetSecretRequest {
+            request_id: String::new(),
+            project: project.clone(),
+            name: name.clone(),
+            value: value.clone(),
+            plain,
         };
-        // A `request_id` keeps a retry from taking effect twice. Passing `None` makes the client generate one.
-        client.mutate("change the secret", None, call).await?;
+        set(app, request).await?;
     }
     // Every action ends by listing the secrets.
     let call = async |channel| {
@@ -131,6 +126,13 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         table
     })?;
     OK
+}
+
+pub(super) async fn set(app: &App, request: SetSecretRequest) -> Result<()> {
+    let call = async |channel, request_id| {
+        client::secrets(channel).set_secret(SetSecretRequest { request_id, ..request.clone() }).await
+    };
+    app.client()?.mutate("change the secret", None, call).await.map(drop)
 }
 
 /// A guard that keeps the terminal's echo off. It holds the terminal's previous settings and restores them when it is dropped,

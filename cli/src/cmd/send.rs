@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::process::ExitCode;
 
 use clap::Args;
+use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{SendInputRequest, SendInputResponse};
 use tonic::Status;
@@ -18,7 +19,7 @@ use crate::app::App;
 use crate::client;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
-use crate::{keys, view};
+use crate::{keys, session, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SendArgs {
@@ -56,7 +57,15 @@ enum EarlierAttempts {
 /// Fails when a key name is unknown, when another user controls the keyboard, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     let name = args.runner.clone();
-    let sent = Box::pin(send(app, args)).await?;
+    let sent = match Box::pin(send(app, args)).await {
+        Err(failure) if failure.exit_status() == Exit::Conflict && is_resting_agent(app, &name).await => {
+            let next = format!("`stratavore run --continue {name} TEXT` resumes it with that message");
+            return Err(failure
+                .cause(format!("{name} has ended, so the text was not delivered"))
+                .advise(next));
+        }
+        sent => sent?,
+    };
     // The message is stored, so a failure of this look must not fail the command.
     if sent.stored
         && let Ok(found) = Box::pin(super::describe::fetch_runner(app, &name)).await
@@ -68,10 +77,16 @@ pub(crate) async fn run(app: &App, args: SendArgs) -> Result<ExitCode> {
     }
     if sent.unfinished {
         view::print_message(&format!(
-            "the message waits for its line end; to finish it, run `stratavore send {name} --key enter`"
+            "the message waits for its line end; to finish it, run `stratavore send {name} --key enter`. \
+             `stratavore run --continue {name} TEXT` sends a whole message, and shows the answer"
         ));
     }
     OK
+}
+
+async fn is_resting_agent(app: &App, name: &str) -> bool {
+    let found = session::get(app, name).await;
+    found.is_ok_and(|found| !found.live && session::coding_agent_kind(&found) != Kind::Command)
 }
 
 pub(super) async fn send(app: &App, args: SendArgs) -> Result<SendInputResponse> {

@@ -60,6 +60,19 @@ pub(crate) async fn run(app: &App, args: SmartArgs) -> Result<ExitCode> {
     }
 }
 
+/// Whether the project exists, which is named like a command. If so, this says how to reach the command.
+pub(super) async fn hides_command(app: &App, args: &SmartArgs) -> bool {
+    let name = &args.launch.project;
+    let exists = !super::shared::preflight::lacks_local_cluster(app)
+        && crate::cluster_reads::fetch_project_for_launch(app, name).await.is_ok_and(|found| found.is_some());
+    if exists {
+        view::print_message(&format!(
+            "note: this means the project {name}; the command {name} needs its argument here, which `stratavore help {name}` shows"
+        ));
+    }
+    exists
+}
+
 /// Whether the failure means that the project does not exist, or that no cluster is configured or reachable. In these cases, a
 /// name that resembles a subcommand was probably meant as a subcommand.
 fn might_be_mistyped_command(failure: &Failure) -> bool {

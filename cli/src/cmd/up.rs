@@ -32,6 +32,18 @@ const THREADS_MIN: usize = 32;
 /// # Errors
 /// Fails when the number of nodes is invalid, a port is taken, a program is missing, or a process dies while starting.
 pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
+    match (Box::pin(start(app, args)).await?, app.output()) {
+        (None, _) => {}
+        (Some(record), Output::Json) => json::print(&Object::new("LocalCluster", &record))?,
+        (Some(_), Output::Table) => view::print_message(
+            "next: in a repository, run `stratavore init`, then `stratavore run TASK`; to stop, run `stratavore down`",
+        ),
+    }
+    OK
+}
+
+/// Returns `None` when a cluster in the foreground has been stopped.
+pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalClusterRecord>> {
     let layout = Layout::for_current_user()?;
     // Refuse invalid numbers of nodes and agents before anything is created. The numbers themselves are not needed yet.
     start::resolve_member_counts(&args, LocalClusterRecord::load(&layout)?.as_ref())?;
@@ -48,7 +60,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     if args.foreground {
         // `run_in_foreground` handles Ctrl-C and SIGTERM itself.
         crate::signals::disable_default_handling();
-        return run_in_foreground(&local_app, &layout, &programs, record).await;
+        return run_in_foreground(&local_app, &layout, &programs, record).await.map(|_| None);
     }
     start::ensure_supervisor(&layout, &record).await?;
     start::wait_until_ready(&local_app, &layout, &programs).await?;
@@ -59,13 +71,7 @@ pub(crate) async fn run(app: &App, args: UpArgs) -> Result<ExitCode> {
     if let Some(Check { detail, next: Some(advice), .. }) = logout_check::logout_warning(&record) {
         view::print_message(&format!("warning: {detail}; to prevent that: {advice}"));
     }
-    match app.output() {
-        Output::Json => json::print(&Object::new("LocalCluster", &record))?,
-        Output::Table => view::print_message(
-            "next: run `stratavore new NAME`, then `stratavore NAME`; to stop, run `stratavore down`",
-        ),
-    }
-    OK
+    Ok(Some(record))
 }
 
 /// Runs the supervisor in this process and prints the members' logs. Stops the cluster on Ctrl-C or SIGTERM.

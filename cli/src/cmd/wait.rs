@@ -5,11 +5,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::v1::{Attempt, ListAttemptsRequest, ListAttemptsResponse, Runner, RunnerFilter};
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{
+    Attempt, ListAttemptsRequest, ListAttemptsResponse, Runner, RunnerFilter, Session,
+};
 
 use super::describe;
-use super::shared::chat;
 use super::shared::next_start::has_session;
+use super::shared::{chat, report};
 use super::watch::RunnerChanges;
 use crate::app::App;
 use crate::args::State;
@@ -120,7 +123,7 @@ async fn await_choice(app: &App, attempt: String) -> Result<Runner> {
 }
 
 /// The chosen attempt, or the first if all have failed. `None` while that is open.
-fn deciding_attempt(task: &ListAttemptsResponse) -> Result<Option<&Attempt>> {
+pub(super) fn deciding_attempt(task: &ListAttemptsResponse) -> Result<Option<&Attempt>> {
     let chosen = task.attempts.iter().find(|attempt| attempt.chosen);
     if chosen.is_some() || task.attempts.iter().any(|attempt| attempt.outcome.is_empty()) {
         return Ok(chosen);
@@ -165,11 +168,19 @@ async fn announce_result(app: &App, runner: &Runner) {
             runner.name
         )),
         outcome => match session::get(app, &runner.id).await {
+            Ok(session) if session.runner == runner.id && is_read_by_person(app, &session) => {
+                view::print(&format!("\n{}", report::gather(app, &session, &[&session]).await.text())).ok();
+            }
             Ok(session) if session.runner == runner.id => view::result::announce(&session),
             // Viewers may not read sessions.
             _ => view::print_message(&format!("{}: {}", runner.name, outcome.replace('_', " "))),
         },
     }
+}
+
+/// Scripts keep the output of earlier releases.
+fn is_read_by_person(app: &App, session: &Session) -> bool {
+    super::launch::is_interactive_output(app) && session::coding_agent_kind(session) != Kind::Command
 }
 
 /// Keeps `runner` up to date until it reaches the state `wanted` or ends. If `wanted` is `None`, this waits until the runner

@@ -20,8 +20,11 @@ pub(crate) mod heading {
 
 /// Every visible command, under its heading. clap itself has only one heading for commands.
 const GROUPS: [(&str, &[&str]); 8] = [
-    ("Daily", &["launch", "sessions", "attach", "send", "inbox", "resume", "pull", "kill", "top", "ui"]),
-    ("Session", &["pr", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
+    (
+        "Daily",
+        &["init", "run", "pull", "sessions", "inbox", "launch", "attach", "resume", "kill", "top", "ui"],
+    ),
+    ("Session", &["pr", "send", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
     (
         "Runner",
         &["runners", "describe", "explain", "screen", "logs", "pause", "unpause", "restart", "wait", "watch"],

@@ -41,6 +41,9 @@ struct Cli {
 /// The words after `daemon`, and the commands that they stand for.
 const DAEMON_COMMANDS: [(&str, &str); 3] = [("start", "up"), ("stop", "down"), ("status", "status")];
 
+/// The commands that would do something quite different with a script's `stratavore PROJECT …`, and not just refuse it.
+const FORMER_PROJECT_NAMES: [&str; 2] = ["init", "run"];
+
 /// A parsed command line.
 #[derive(Debug, Clone)]
 pub(crate) struct Invocation {
@@ -90,7 +93,31 @@ pub(crate) fn command_names() -> Vec<String> {
 /// Returns clap's error if the command line is invalid. clap also reports `--help` and `--version` as errors.
 pub(crate) fn parse(line: impl IntoIterator<Item = OsString>) -> Result<Invocation, clap::Error> {
     let line = reorder_quotas_set(join_god_reason(line));
-    let Cli { globals, command } = Cli::try_parse_from(&line)?;
+    let parsed = parse_plainly(&line);
+    let Some((globals, smart)) = parse_as_project(&line) else { return parsed };
+    let command = match parsed {
+        Ok(Invocation { action: Action::Command(command), .. }) => Ok(command),
+        Ok(other) => return Ok(other),
+        Err(error) => Err(usage::failure_from_clap(&error, &line).ok_or(error)?),
+    };
+    Ok(Invocation { globals, action: Action::SmartOr(smart, command) })
+}
+
+/// What a line with one of [`FORMER_PROJECT_NAMES`] has meant in earlier releases, if it was valid.
+fn parse_as_project(line: &[OsString]) -> Option<(Globals, Box<SmartArgs>)> {
+    // No real argument can have this character.
+    const NO_COMMAND: &str = "\0";
+    line.iter().enumerate().find_map(|(at, word)| {
+        let name = FORMER_PROJECT_NAMES.into_iter().find(|name| word == name)?;
+        let Invocation { globals, action } =
+            parse_plainly(&[&line[..at], &[NO_COMMAND.into()], &line[at + 1..]].concat()).ok()?;
+        let Action::Smart(mut smart) = action else { return None };
+        (std::mem::replace(&mut smart.launch.project, name.into()) == NO_COMMAND).then_some((globals, smart))
+    })
+}
+
+fn parse_plainly(line: &[OsString]) -> Result<Invocation, clap::Error> {
+    let Cli { globals, command } = Cli::try_parse_from(line)?;
     let Command::Smart(unparsed_words) = command else {
         return Ok(Invocation { globals, action: Action::Command(command) });
     };

@@ -46,10 +46,14 @@ fn former_command(name: &str) -> Option<[&'static str; 3]> {
 }
 
 /// Words that users often try as commands, each with the real command.
-const COMMON_GUESSES: [(&str, &str); 10] = [
+const COMMON_GUESSES: [(&str, &str); 14] = [
     ("ls", "stratavore runners"),
     ("list", "stratavore runners"),
-    ("run", "stratavore launch"),
+    ("diff", "stratavore sessions diff"),
+    ("show", "stratavore sessions show"),
+    ("result", "stratavore sessions show"),
+    ("accept", "stratavore sessions accept"),
+    ("answer", "stratavore inbox answer"),
     ("start", "stratavore launch"),
     ("stop", "stratavore kill"),
     ("export", "stratavore cluster export"),
@@ -159,6 +163,16 @@ pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Optio
         .filter(|(kind, _)| !is_misleading(*kind))
         .map(|(kind, label)| (label, detail(kind)));
     causes.extend(hints.filter(|(_, text)| !text.is_empty()).map(|(label, text)| format!("{label}: {text}")));
+    let is_sentence =
+        error.kind() == ErrorKind::UnknownArgument && !argument.starts_with('-') && argument.contains(' ');
+    if is_sentence
+        && first_word(line).is_some_and(|word| {
+            word == "launch" || (!is_meant_as_command(&word) && similar_command(&word).is_none())
+        })
+    {
+        let cause = "a task for a coding agent follows --task, and a program to run follows two hyphens";
+        return Some(Failure::usage(message).cause(cause).advise(run_command(&argument)));
+    }
     if let Some(word) = first_word(line).filter(|word| super::clap_command().find_subcommand(word).is_none())
     {
         if let Some(mistyped) = mistyped_command(&word) {
@@ -189,6 +203,10 @@ pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Optio
     }
     let next = format!("{} --help", command.get_bin_name().unwrap_or("stratavore"));
     Some(Failure::usage(message).cause(causes.join("; ")).advise(next))
+}
+
+fn run_command(task: &str) -> String {
+    format!("stratavore run {}", crate::suggested_commands::shell_quote(task))
 }
 
 /// The first word that is neither an option nor an option's value: a command or a project.
@@ -257,6 +275,9 @@ pub(crate) fn mistyped_command(name: &str) -> Option<Failure> {
         return Some(Failure::usage(error).cause(cause).advise(next));
     }
     let failure = Failure::usage(format!("unrecognized command or project \"{}\"", filter::one_line(name)));
+    if name.trim().contains(' ') {
+        return Some(failure.cause("it looks like a task").advise(run_command(name)));
+    }
     if let Some((_, command)) = COMMON_GUESSES.iter().find(|(word, _)| *word == name) {
         return Some(
             failure.cause(format!("a similar command exists: {command}")).advise(format!("{command} --help")),

@@ -12,8 +12,8 @@ pub(crate) mod tunnel;
 use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
-    AdoptSessionRequest, GetSessionRequest, ListAttemptsRequest, ListAttemptsResponse, ListSessionsRequest,
-    Session, SessionSpec, SessionSummary,
+    AdoptSessionRequest, DeleteSessionRequest, GetSessionRequest, ListAttemptsRequest, ListAttemptsResponse,
+    ListSessionsRequest, Session, SessionSpec, SessionSummary,
 };
 
 use crate::app::App;
@@ -64,6 +64,15 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
 pub(crate) async fn attempts(app: &App, request: ListAttemptsRequest) -> Result<ListAttemptsResponse> {
     let call = async |channel| client::workflows(channel).list_attempts(request.clone()).await;
     Box::pin(app.client()?.read(&format!("list the attempts at {}", request.session), call)).await
+}
+
+pub(crate) async fn delete(app: &App, session: &Session) -> Result<()> {
+    let call = async |channel, request_id| {
+        client::sessions(channel)
+            .delete_session(DeleteSessionRequest { request_id, session_id: session.id.clone() })
+            .await
+    };
+    Box::pin(app.client()?.mutate(&format!("delete session {}", session.name), None, call)).await.map(drop)
 }
 
 /// Returns the session-specific part of the settings with which the session was launched.

@@ -22,6 +22,40 @@ pub(crate) fn ask_yes_no(question: &str) -> Result<bool> {
     Ok(matches!(ask_for_line(question)?.to_ascii_lowercase().as_str(), "y" | "yes"))
 }
 
+pub(crate) fn can_ask(app: &App) -> bool {
+    !app.globals.no_input && super::is_interactive()
+}
+
+/// What was typed before a question appeared is no answer to it.
+pub(crate) fn discard_typed_input() {
+    rustix::termios::tcflush(std::io::stdin(), rustix::termios::QueueSelector::IFlush).ok();
+}
+
+/// What Enter alone means.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usually {
+    Yes,
+    No,
+}
+
+/// Asks until the reply is yes or no. Where nobody can be asked, it is no.
+pub(crate) fn offer(app: &App, question: &str, usually: Usually) -> Result<bool> {
+    let choices = if usually == Usually::Yes { "[Y/n]" } else { "[y/N]" };
+    while can_ask(app) {
+        discard_typed_input();
+        match ask_for_line(&format!("{} {choices} ", crate::filter::one_line(question)))?
+            .to_lowercase()
+            .as_str()
+        {
+            "" => return Ok(usually == Usually::Yes),
+            "y" | "yes" => return Ok(true),
+            "n" | "no" => break,
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
 /// Asks for a line, and returns it without surrounding whitespace.
 ///
 /// # Errors

@@ -104,7 +104,7 @@ pub(crate) fn describe_outcome(question: &Question) -> String {
 
 /// Formats a question. Every line of the coding agent's text is prefixed with `|`, so that it cannot be mistaken for the CLI's
 /// own output.
-fn format_question(question: &Question, lines_max: usize) -> String {
+pub(crate) fn format_question(question: &Question, lines_max: usize) -> String {
     let Question { id, session_name, project, .. } = question;
     let style = if question.state == "open" { CAUTION } else { QUIET };
     let age = time::format_age(question.asked_at_unix_ms);

@@ -22,6 +22,7 @@ pub(crate) mod pool;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod quota;
+pub(crate) mod report;
 pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod schedule;

@@ -14,6 +14,7 @@ mod git;
 mod git_https;
 mod history;
 mod images;
+mod init;
 mod inside;
 mod large_trees;
 mod nginx;
@@ -21,6 +22,7 @@ mod pause;
 mod plain;
 mod redirection;
 mod repositories;
+mod run;
 mod second_opinion;
 mod toolchains;
 

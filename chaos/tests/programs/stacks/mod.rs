@@ -3,6 +3,7 @@
 mod devcontainers;
 mod docker;
 mod farm;
+mod init;
 mod table;
 
 use std::fs;

@@ -11,7 +11,7 @@ use crate::check::Check;
 const NAMES_MAX: usize = 10;
 
 /// A host agent probes only when it starts, so this ends every remedy.
-const RESTART: &str = "then restart the host agent (`sudo systemctl restart stratavore-agent`), which leaves its runners running";
+pub(crate) const RESTART: &str = "then restart the host agent (`sudo systemctl restart stratavore-agent`), which leaves its runners running";
 
 /// Why a host lacks a level.
 struct Cause {
@@ -72,12 +72,12 @@ static CAUSES: [Cause; 19] = [
     },
     Cause {
         feature: "no-redirection:programs",
-        reason: "nft or ip is not installed, so in sandboxes only programs that follow proxy variables reach listed hosts",
+        reason: "nft or ip is not installed, so in sandboxes only programs that follow proxy variables reach listed destinations",
         remedy: "install the packages nftables and iproute2 (or iproute) there",
     },
     Cause {
         feature: "no-redirection:refused",
-        reason: "the system refuses the rules, so in sandboxes only programs that follow proxy variables reach listed hosts",
+        reason: "the system refuses the rules, so in sandboxes only programs that follow proxy variables reach listed destinations",
         remedy: "load the kernel modules nft_chain_nat and nft_redir there, or find the reason in the host agent's log",
     },
     Cause {
@@ -202,7 +202,7 @@ fn reported_cause<'a>(host: &'a Host, level: &str) -> Option<&'a str> {
     host.features.iter().map(String::as_str).find(|feature| feature.starts_with(&prefix))
 }
 
-fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {
+pub(crate) fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {
     let check = |(feature, names): (&str, String)| {
         let cause = CAUSES.iter().find(|cause| cause.feature == feature).unwrap_or(&OTHER_CAUSE);
         let detail = format!("not offered by {names}: {}", cause.reason);

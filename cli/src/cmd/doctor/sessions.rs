@@ -1,12 +1,14 @@
 //! Checks that the hosts can run sessions.
 
 use futures::{StreamExt, stream};
-use stratavore_proto::v1::{Host, HostState};
+use stratavore_proto::v1::{Host, HostState, ObstacleKind, ResolveLaunchRequest};
 
 use super::isolation::list;
 use crate::app::App;
 use crate::check::Check;
 use crate::cluster_reads;
+use crate::cmd::shared::preflight;
+use crate::cmd::shared::repository::Repository;
 use crate::test_session::{self, Verdict, coding_agents};
 
 const TESTS_AT_ONCE: usize = 8;
@@ -25,6 +27,18 @@ pub(super) fn check_coding_agents(hosts: &[Host]) -> Option<Check> {
             "install one there, or run `stratavore hosts add HOST --install claude`",
         )
     })
+}
+
+/// Asks as `stratavore run` would in this directory. People who may not launch there, and earlier releases, get no answer.
+pub(super) async fn check_login(app: &App) -> Option<Check> {
+    let project = match Repository::around(".".as_ref()) {
+        Ok(repository) => repository.project(app).await.ok()?,
+        Err(_) => "new-project".into(),
+    };
+    let resolved =
+        preflight::resolve(app, &ResolveLaunchRequest { project, ..Default::default() }).await.ok()?;
+    let found = resolved.obstacles.into_iter().find(|obstacle| obstacle.kind() == ObstacleKind::Login)?;
+    Some(Check::warn("login", format!("for a task in this directory, {}", found.what), found.next))
 }
 
 /// Runs a test session on each ready host.

@@ -6,14 +6,15 @@ mod file;
 mod file_warnings;
 pub(super) mod session_args;
 pub(super) mod tuning;
-mod workflow;
+pub(super) mod workflow;
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, ValueEnum};
+use stratavore_adapter::Project;
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
@@ -80,7 +81,7 @@ pub(crate) struct LaunchArgs {
     #[arg(long, value_name = "DIR", help_heading = heading::PROCESS)]
     pub(crate) workdir: Option<String>,
     /// Only on this host.
-    #[arg(long, value_name = "HOST", add = complete::hosts())]
+    #[arg(long, value_name = "HOST", add = complete::hosts(), help_heading = heading::PLACEMENT)]
     pub(crate) host: Option<String>,
     /// Only on hosts with this label.
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = value::parse_key_value, action = ArgAction::Append)]
@@ -123,7 +124,7 @@ pub(crate) struct LaunchArgs {
     #[arg(long, help_heading = heading::QUEUE)]
     pub(crate) no_queue: bool,
     /// Start nothing: say where each runner would go, or why it would wait and what would make it fit.
-    #[arg(long, conflicts_with_all = ["at", "cron"])]
+    #[arg(long, conflicts_with_all = ["at", "cron"], help_heading = heading::QUEUE)]
     pub(crate) dry_run: bool,
     /// From -9 to 9: higher priorities start first when capacity is short. A priority above 0 needs the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
@@ -158,8 +159,7 @@ impl LaunchArgs {
     pub(super) fn fill_project_name(&mut self) -> Result<()> {
         if let Some(from) = self.session.from.as_deref().filter(|_| self.project.is_empty()) {
             let dir = crate::session::tree::check_uploadable_directory(from)?;
-            let name = tuning::read_project_file(&dir)?.name.replace('/', "-");
-            self.project = new::project_name_for_dir(if name.is_empty() { &dir } else { name.as_ref() })?;
+            self.project = project_name_of(&dir)?;
         }
         Ok(())
     }
@@ -167,6 +167,11 @@ impl LaunchArgs {
     fn has_terminal(&self) -> bool {
         !self.no_tty && self.stdin != Some(Stdin::None)
     }
+}
+
+pub(super) fn project_name_of(dir: &Path) -> Result<String> {
+    let name = tuning::read_project_file(dir)?.name.replace('/', "-");
+    new::project_name_for_dir(if name.is_empty() { dir } else { name.as_ref() })
 }
 
 /// Launches the runners. Returns when the cluster has committed the launch or, if this function attaches to the runner, when the
@@ -240,11 +245,14 @@ async fn build_request_with(
         // `--from DIR` uploads a local directory as the session's files. That directory's `.stratavore.yaml` is the *project
         // file*, which holds settings such as quotas. A launch with `--god` is exempt from quotas, so it can go ahead even if the
         // project file cannot be read.
-        let project_file =
-            match tuning::read_project_file(&crate::session::tree::check_uploadable_directory(from)?) {
-                Err(_) if !spec.god.is_empty() => None,
-                file => Some(tuning::project_file_to_proto(file?)),
-            };
+        let local = Project { dir: crate::session::tree::check_uploadable_directory(from)?, uploaded: None };
+        let is_at_root =
+            args.session.whole_repository && !local.dir.join(stratavore_settings::project::NAME).exists();
+        let project_file = match tuning::read_project_file(if is_at_root { local.root() } else { &local.dir })
+        {
+            Err(_) if !spec.god.is_empty() => None,
+            file => Some(tuning::project_file_to_proto(file?)),
+        };
         spec.file = project_file;
     }
     // Pass on this terminal's `TERM` and `COLORTERM`. They are left out with `--request-id`, because a request that is repeated

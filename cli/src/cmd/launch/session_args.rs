@@ -50,7 +50,7 @@ pub(crate) struct SessionArgs {
     #[arg(long, value_parser = value::coding_agent_parser(), help_heading = heading::SESSION)]
     pub(crate) agent: Option<Kind>,
     /// Chat in lines of text instead of the coding agent's own screen: each typed line is a message.
-    #[arg(long)]
+    #[arg(long, help_heading = heading::SESSION)]
     pub(crate) chat: bool,
     /// Work in the project's directory (`path`), in a clone on its own branch (`worktree`), or in an empty directory (`scratch`);
     /// by default `path`, or `worktree` if sessions would share the directory or run with `--isolation user`.
@@ -67,20 +67,20 @@ pub(crate) struct SessionArgs {
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) branch: Option<String>,
     /// A shell command that must succeed before the task is done, besides the `checks` of .stratavore.yaml; can be repeated.
-    #[arg(long = "check", value_name = "COMMAND", help_heading = heading::SESSION)]
+    #[arg(long = "check", value_name = "COMMAND")]
     pub(crate) checks: Vec<String>,
     /// How often failed checks go back to the coding agent; by default 3.
     #[arg(long, value_name = "N", help_heading = heading::SESSION)]
     pub(crate) check_rounds: Option<u32>,
     /// Publish the work as a pull request on the project's forge.
-    #[arg(long, help_heading = heading::SESSION)]
+    #[arg(long)]
     pub(crate) pr: bool,
     /// Use the options and instructions of this profile; `stratavore profiles` lists them.
     #[arg(long, value_name = "NAME", add = crate::complete::profiles(), help_heading = heading::SESSION)]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) profile: Option<String>,
     /// Have the coding agent do this and end, as with `claude -p` or `codex exec`.
-    #[arg(long, value_name = "PROMPT", allow_hyphen_values = true, help_heading = heading::SESSION)]
+    #[arg(long, value_name = "PROMPT", allow_hyphen_values = true)]
     pub(crate) task: Option<String>,
     // The rest has no option: it is set by `mcp`, `acp` and `top`.
     #[arg(skip)]

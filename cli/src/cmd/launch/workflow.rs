@@ -22,7 +22,7 @@ pub(crate) struct WorkflowArgs {
     pub(crate) after: Vec<String>,
     /// Make several attempts at the task: their number, or AGENT[:MODEL] for each, like claude:opus,claude:sonnet,codex.
     #[arg(long, value_name = "N|LIST", value_delimiter = ',', value_parser = parse_attempts, help_heading = heading::QUEUE)]
-    attempts: Vec<Attempts>,
+    pub(crate) attempts: Vec<Attempts>,
     /// Which attempt counts. `best` (the default): the smallest change that passes. `first`: the first that passes, which stops
     /// the others. `manual`: the one that you name in `stratavore sessions choose`.
     #[arg(long, value_name = "RULE", value_parser = ["best", "first", "manual"], ignore_case = true, help_heading = heading::QUEUE)]
@@ -30,9 +30,9 @@ pub(crate) struct WorkflowArgs {
 }
 
 #[derive(Debug, Clone)]
-struct Attempts(Vec<AttemptChoices>);
+pub(crate) struct Attempts(pub(crate) Vec<AttemptChoices>);
 
-fn parse_attempts(text: &str) -> std::result::Result<Attempts, String> {
+pub(crate) fn parse_attempts(text: &str) -> std::result::Result<Attempts, String> {
     if let Ok(count) = text.trim().parse::<u64>() {
         let count = Some(count)
             .filter(|count| (2..=20).contains(count))

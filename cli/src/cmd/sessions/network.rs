@@ -1,4 +1,4 @@
-//! `stratavore sessions network`: lists the hosts that a session's sandbox has reached, or was refused.
+//! `stratavore sessions network`: lists the destinations that a session's sandbox has reached, or was refused.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +65,7 @@ pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {
 }
 
 fn table(hosts: &BTreeMap<String, Traffic>) -> Table {
-    let mut table = Table::new(&["HOST", "CONNECTIONS", "SENT", "RECEIVED", "REFUSED", "REASON"]);
+    let mut table = Table::new(&["DESTINATION", "CONNECTIONS", "SENT", "RECEIVED", "REFUSED", "REASON"]);
     for (host, traffic) in hosts {
         let [sent, received] =
             [traffic.sent, traffic.received].map(stratavore_journal::progress::format_size);

@@ -113,7 +113,12 @@ pub(crate) async fn send_chat_command(app: &App, session: &Session, command: &Ch
             )
             .advise("wait until it has ended or stop it, and send the message again"));
     }
-    let (mut rest, began) = (line.as_str(), Instant::now());
+    type_text(app, session, &line).await
+}
+
+/// Writes a text of any length to a session's input, once.
+pub(crate) async fn type_text(app: &App, session: &Session, text: &str) -> Result<()> {
+    let (mut rest, began) = (text, Instant::now());
     while !rest.is_empty() {
         let piece;
         (piece, rest) = rest.split_at(rest.floor_char_boundary(PIECE_BYTES));

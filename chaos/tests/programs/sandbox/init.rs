@@ -1,0 +1,74 @@
+//! Tests what `stratavore init` asks, refuses and writes. `stacks` tries it with the real package managers.
+
+use std::fs;
+
+use super::{Farm, words};
+
+fn file(farm: &Farm) -> Option<String> {
+    fs::read_to_string(farm.work().join(".stratavore.yaml")).ok()
+}
+
+#[test]
+fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
+    let Some(farm) = Farm::start(1) else { return };
+    let seen = farm.web_server(80);
+    let own = "project: {name: web} # ours\n";
+    farm.laptop(&format!(
+        "printf '{own}' >.stratavore.yaml; echo 'curl -sf http://asked.test/ >got' >test.sh"
+    ));
+    farm.cli(&["init"]).exits(5).says(&["init --yes"]);
+    farm.cli(&words("init --yes")).exits(1).says(&["nothing was written", "--allow asked.test"]);
+    assert!(seen.lock().is_empty());
+
+    let mut terminal = farm.terminal(&["init"], 60, 200);
+    for (question, answer) in [("It wants to reach asked.test", b"y\r"), ("Write .stratavore.yaml", b"n\r")] {
+        terminal.shows(question);
+        terminal.type_bytes(answer);
+    }
+    assert_eq!((terminal.wait().code(), file(&farm).unwrap()), (Some(5), own.into()));
+    farm.cli(&words("init --yes")).ok().says(&["passed: sh test.sh", "the checks write got"]);
+    assert_eq!(file(&farm).unwrap(), format!("{own}checks:\n  - sh test.sh\n"));
+    assert_eq!(farm.laptop("git status --short; git branch"), "?? .stratavore.yaml\n?? test.sh\n* main\n");
+    assert!(farm.cli(&["init"]).ok().stdout.contains("works as it is"));
+}
+
+#[test]
+fn what_works_only_on_the_laptop_or_in_spite_of_its_setup_is_no_proof() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.cli(&words("init --project web")).exits(1).says(&["no known manifest"]);
+    farm.laptop("echo local >.gitignore; touch local");
+    for (content, cause) in [
+        ("checks: cat local", "no such file"),
+        ("workspace: {setup: echo $((6 * 7)) is wrong; exit 3}\nchecks: ls", "| 42 is wrong"),
+        ("workspace: {refresh: exit 3}\nchecks: ls", "workspace.refresh"),
+        ("workspace: {services: compose.yaml}\nchecks: ls", "no host offers docker"),
+    ] {
+        fs::write(farm.work().join(".stratavore.yaml"), content).unwrap();
+        farm.cli(&words("init --project web")).exits(1).says(&[cause]);
+    }
+}
+
+#[test]
+fn a_repair_counts_only_if_the_file_alone_makes_real_checks_pass() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("echo made >.gitignore; echo 'test -e made' >test.sh; git add .; git commit -qm test");
+    let repair = |other: &str, content: &str| {
+        farm.stub.teach(
+            "Repair .stratavore.yaml",
+            &format!("run: {other} printf '{content}#%s' $(date +%N) >.stratavore.yaml ;; say: It passes."),
+        );
+        farm.cli(&words("init --project web --repair"))
+    };
+    for (other, content, cause) in [
+        ("touch made; echo >test.sh;", r"checks: sh test.sh\n", "other files are not taken"),
+        ("", r"checks: sh test.sh || true\n", "they test nothing"),
+        ("", r"workspace: {setup: echo >test.sh}\nchecks: sh test.sh\n", "change tracked files"),
+        ("", r"workspace: {setup: touch made}\n", "it has no checks"),
+        ("", r"workspace: {setup: touch made, carry: [.env]}\nchecks: sh test.sh\n", "it changes more than"),
+    ] {
+        repair(other, content).exits(1).says(&[cause]);
+        assert_eq!(file(&farm), None);
+    }
+    repair("", r"workspace: {setup: touch made}\nchecks: sh test.sh\n").ok();
+    assert!(file(&farm).unwrap().contains("touch made"));
+}

@@ -1,0 +1,248 @@
+//! Tests `stratavore run`, and what it says before anything starts.
+
+use std::path::Path;
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{LocalFarm, Plan, text};
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::ran::{Ran, run};
+use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT, real_agent};
+use stratavore_test_forge::TestForge;
+use stratavore_test_forge::conformance::PNG_BASE64;
+
+use super::{Farm, words};
+
+const WAITS: &str = "run: until [ -e /tmp/go ]; do sleep 0.2; done";
+
+fn with_check(start: fn(Plan, usize) -> SessionFarm) -> Option<Farm> {
+    let farm = Farm::start_with(start, 1, &[])?;
+    farm.laptop(
+        "printf 'project: {name: web}\nchecks: {commands: test ! -e bad, rounds: 1}' >.stratavore.yaml",
+    );
+    Some(farm)
+}
+
+/// Runs a line of shell in which `sv` is the command line.
+fn shell(farm: &LocalFarm, line: &str) -> Ran {
+    let script = format!(r#"context=$1; sv() {{ "$0" --context "$context" "$@"; }}; {line}"#);
+    run(farm
+        .command(Path::new("sh"))
+        .args(["-c", &script])
+        .arg(farm.binaries().cli())
+        .arg(farm.admin_context()))
+}
+
+#[track_caller]
+fn assert_screen(ran: Ran, code: i32, parts: &[&str]) {
+    let ran = ran.exits(code);
+    assert!(parts.iter().all(|part| ran.stdout.contains(part)), "{parts:?}: {ran}");
+}
+
+#[test]
+fn the_last_screen_and_the_exit_code_are_the_result() {
+    let Some(farm) = with_check(SessionFarm::real_when_long) else { return };
+    let good = [
+        "web-1: succeeded",
+        "  | I did it.",
+        "README  +1 -0",
+        "passed: test ! -e bad",
+        "from scratch? yes",
+        "cost      $0.",
+        "pull web-1",
+    ];
+    let cases: [(&str, i32, &[&str]); 4] = [
+        ("run: echo more >>README ;; say: I did it.", 0, &good),
+        ("run: touch bad", 10, &["web-2: checks failed", "bad  +0 -0 (added)", "--continue web-2"]),
+        ("say: Which file?", 12, &["needs answer", "changed   nothing", "--continue web-3 ANSWER"]),
+        ("status: 400", 1, &["web-4: failed", "logs web-4"]),
+    ];
+    for (task, code, parts) in cases {
+        assert_screen(farm.cli(&["run", task]), code, parts);
+    }
+    assert_screen(farm.cli(&words("run -c web-1")), 0, &good);
+    assert_screen(
+        farm.cli(&["run", "-c", "web-2", "run: mv bad good ;; say: Mended."]),
+        0,
+        &["| Mended.", "good  +0"],
+    );
+    let report = farm.cli(&words("run -c web-1 -o json")).ok().json();
+    assert!(
+        report["answer"] == "I did it."
+            && report["files"][0]["path"] == "README"
+            && report["cost"]["is_complete"] == true,
+        "{report}"
+    );
+    assert_eq!(farm.runner(&text(&report["session"], "runner"))["isolation"], "sandbox");
+    farm.cli(&words("send web-1 hello --key enter")).refused(5, &["run --continue web-1"]);
+    farm.terminal(&words("wait web-1"), 40, 120).shows("| I did it.");
+}
+
+#[test]
+fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
+    let Some(farm) = with_check(SessionFarm::real_when_long) else { return };
+    let mut terminal = farm.terminal(&["run", WAITS], 40, 200);
+    terminal.shows("/tmp/go");
+    terminal.type_bytes(b"\x03");
+    terminal.shows("web-1 keeps running");
+    assert_eq!(terminal.wait().code(), Some(130));
+    assert_eq!(farm.cli(&["run", "-d", "-c", "web-1", "run: touch second"]).ok().stdout, "web-1\n");
+    farm.cli(&words("run -c web-1 --timeout 3s")).exits(8).says(&["keeps running"]);
+    farm.beside("web-1", "touch /tmp/go");
+    assert_screen(farm.cli(&words("run -c web-1")), 0, &["second  +0"]);
+
+    farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();
+    assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks have run"]);
+    assert_eq!(farm.said("talk", "transcript", "person"), ["two\nlines"]);
+    farm.rest("talk");
+    assert_screen(farm.cli(&words("run -c talk again")), 0, &["talk: succeeded", "Heard: again"]);
+}
+
+#[test]
+fn a_question_is_answered_at_the_terminal_and_an_outage_is_waited_out() {
+    let Some(mut farm) = with_check(SessionFarm::start) else { return };
+    farm.web_server(80);
+    let mut terminal =
+        farm.terminal(&["run", &format!("run: curl -sf http://asked.test/ >got ;; {WAITS}")], 60, 200);
+    terminal.shows("Your answer:");
+    terminal.type_bytes(b"y\r");
+    terminal.shows("/tmp/go");
+    farm.farm.kill_node();
+    terminal.shows("the cluster does not answer");
+    farm.farm.start_node();
+    eventually_true("the host to be back", TIMEOUT, || {
+        farm.cli(&words("exec web-1 -- touch /tmp/go")).code == Some(0)
+    });
+    terminal.shows("got  +1 -0");
+    assert!(terminal.wait().success());
+}
+
+#[test]
+fn stdin_and_images_reach_claude_code_and_so_does_a_message_for_its_own_screen() {
+    let Some(farm) = with_check(SessionFarm::with_real_agents) else { return };
+    farm.laptop(&format!("mkdir below; echo {PNG_BASE64} | base64 -d >below/SHOT"));
+    shell(&farm, r"cd below; (printf 'früh\r\nspät\n'; seq 15000) | iconv -f UTF-8 -t UTF-16 | sv run -i SHOT look here -").ok();
+    let request = farm.request_with("look here");
+    assert!(
+        [r"look here\n\nfrüh\nspät", "15000", "/workspace/web/below", &PNG_BASE64[..11]]
+            .iter()
+            .all(|part| request.contains(part))
+    );
+    for (line, cause) in [
+        ("sv run", "the task is missing"),
+        ("echo | sv run", "the task is missing"),
+        ("yes | sv run", "100 kib"),
+        ("sv run <below/SHOT", "not text"),
+        ("sv run -i README look", "neither png nor jpeg"),
+        ("sv run -i /dev/zero look", "3.75 mb"),
+        ("cd /usr; sv run look", "not in a git repository"),
+        ("sv launch web 'fix the bug'", "run 'fix the bug'"),
+        ("sv 'fix the bug'", "run 'fix the bug'"),
+        ("sv diff web-1", "sessions diff"),
+    ] {
+        shell(&farm, line).refused(2, &[cause]);
+    }
+    farm.cli(&words("launch web --from . -d --name screen -- claude")).ok();
+    assert_screen(farm.cli(&words("run -c screen hello there")), 0, &["Heard: hello there"]);
+}
+
+#[test]
+fn the_best_attempt_is_reported_and_published() {
+    let farm = ForgeFarm::start(
+        SessionFarm::start(Plan::default(), 1),
+        TestForge::github(),
+        &[("README", "first\n")],
+    );
+    let ran = farm.cli(&[
+        "run",
+        "--project",
+        "web",
+        "--name",
+        "more",
+        "--attempts",
+        "2",
+        "--pr",
+        "run: echo more >>README",
+    ]);
+    assert_screen(ran, 0, &["succeeded", "in all 2 attempts", "/pull/1", "sessions attempts more"]);
+    assert_screen(farm.cli(&words("run -c more")), 0, &["in all 2 attempts"]);
+}
+
+#[test]
+fn what_would_fail_in_the_night_is_named_before_anything_starts() {
+    let mut farm = SessionFarm::start(Plan::default(), 0);
+    farm.repository();
+    let refuses = |farm: &SessionFarm, flags: &str, parts: &[&str]| {
+        farm.cli(&words(&format!("run --project web hello{flags}"))).exits(5).says(parts);
+    };
+    refuses(&farm, "", &["no host is ready", "hosts add"]);
+    farm.add_host();
+    refuses(&farm, " --attempts claude,codex", &["no host has codex", "npm install -g @openai/codex"]);
+    farm.project("web");
+    farm.cli(&words("projects set web --allow @docker")).ok();
+    farm.cli(&words("secrets remove ANTHROPIC_API_KEY")).ok();
+    refuses(
+        &farm,
+        "",
+        &[
+            "the docker engine",
+            "agent.sandbox_docker",
+            "claude code has no login",
+            "secrets set anthropic_api_key",
+        ],
+    );
+    assert!(farm.cli(&words("sessions -o json")).items("SessionList").is_empty());
+    farm.cli(&words("projects set web --disallow @docker")).ok();
+    assert!(farm.cli(&["doctor"]).stdout.contains("Claude Code has no login"));
+    farm.cli(&words("launch web --from . -d --task hello")).ok().says(&["warning: claude code has no login"]);
+
+    let terminal = farm.terminal(&words("run --project web -d hello"), 40, 200);
+    terminal.shows("(not shown)");
+    terminal.type_bytes(b"sk-ant-oat01-made-up\r");
+    terminal.shows("keeps running");
+    assert!(farm.cli(&["secrets"]).stdout.contains("CLAUDE_CODE_OAUTH_TOKEN"));
+}
+
+#[test]
+fn at_a_terminal_it_starts_the_local_cluster_and_takes_the_key_of_the_shell() {
+    let mut farm = SessionFarm::around(LocalFarm::empty());
+    let path =
+        format!("{}:{}", real_agent("claude").parent().unwrap().display(), std::env::var("PATH").unwrap());
+    let variables =
+        [("PATH", path.clone()), ("ANTHROPIC_API_KEY", KEY.into()), ("ANTHROPIC_BASE_URL", farm.stub.url())];
+    farm.environment.extend(variables.map(|(name, value)| (name.into(), value.into())));
+    farm.laptop("git init -q; echo first >README");
+    farm.bare(&["run", "hello"]).refused(3, &["up` to start a cluster"]);
+    let mut terminal = farm.terminal_of(&farm.bare_command(&["run", "hello"]), 60, 200);
+    for question in ["Start one on this machine? [Y/n]", "Store ANTHROPIC_BASE_URL and ANTHROPIC_API_KEY"] {
+        terminal.shows(question);
+        terminal.type_bytes(b"\r");
+    }
+    terminal.shows("has no checks");
+    terminal.shows("| Heard: hello");
+    assert!(terminal.wait().success());
+    farm.bare(&["down"]).ok();
+
+    farm.laptop("mkdir ../broken; ln -s /bin/false ../broken/bwrap");
+    let mut command = farm.bare_command(&["run", "hello"]);
+    command.env("PATH", format!("{}:{path}", farm.path("broken").display()));
+    let mut terminal = farm.terminal_of(&command, 60, 400);
+    terminal.shows("[Y/n]");
+    terminal.type_bytes(b"y\r");
+    terminal.shows("error: no host has a sandbox");
+    assert_eq!(terminal.wait().code(), Some(5));
+    farm.bare(&["down"]).ok();
+}
+
+#[test]
+fn projects_named_like_the_new_commands_keep_their_lines() {
+    let farm = LocalFarm::start();
+    for name in ["run", "init"] {
+        farm.cli(&[name, "--count", "2"]).refused(2, &["--count"]);
+        farm.project(name);
+        for rest in ["", " -d -- echo hello", " --count 1"] {
+            let launched = farm.cli(&words(&format!("-o json {name}{rest}"))).ok().items("RunnerList");
+            assert_eq!(launched[0]["project"], name);
+        }
+        farm.cli(&[name, "."]).refused(2, &["not in a git repository"]);
+    }
+}

@@ -1,0 +1,127 @@
+//! Asks for what a proposal needs of its project: destinations, a Docker engine, and containers. No file of a repository can grant those.
+
+use stratavore_proposal::{Destinations, Proposal};
+use stratavore_proto::v1::{self, HostState, SandboxChange, SandboxRules, UpdateProjectRequest};
+
+use super::files::Draft;
+use super::proof::Prover;
+use super::{InitArgs, say};
+use crate::app::App;
+use crate::args::isolation::Isolation;
+use crate::errors::Result;
+use crate::term::prompt::Usually;
+use crate::{client, cluster_reads};
+
+const DOCKER: &str = "@docker";
+
+/// Takes from the proposal what no host offers, or the person does not want.
+pub(super) async fn arrange(
+    prover: &mut Prover<'_>,
+    args: &InitArgs,
+    proposal: &mut Proposal,
+    draft: &Draft,
+) -> Result<()> {
+    let app = prover.app;
+    allow(app, prover.project, args.allow.clone()).await?;
+    let include_removed = false;
+    let stale = false;
+    let hosts = cluster_reads::fetch_hosts(app, include_removed, stale).await?.hosts;
+    let is_offered = |feature: &str| {
+        hosts
+            .iter()
+            .any(|host| host.state() == HostState::Ready && host.features.iter().any(|own| own == feature))
+    };
+    if let Some(file) = &draft.workspace.devcontainer {
+        let needs = proposal
+            .devcontainer
+            .iter()
+            .flat_map(|found| found.destinations.clone())
+            .collect::<Destinations>();
+        let question = format!("Run all sessions of {} in the container of {file}?", prover.project);
+        if !is_offered(if needs.contains_key(DOCKER) { "docker:container" } else { "isolation:container" }) {
+            say(&format!("note: {file} is not used, since no host can run it; `stratavore doctor` says why"));
+            proposal.devcontainer = None;
+        } else if prover.level == Isolation::Container || args.agrees(app, &question, Usually::Yes)? {
+            prover.level = Isolation::Container;
+            ask_for(prover, args, &needs).await?;
+        } else {
+            say(&format!("note: {file} is not used"));
+            proposal.devcontainer = None;
+        }
+    }
+    if let Some(services) = &draft.workspace.services {
+        let files = services.files.join(", ");
+        let mut needs =
+            proposal.services.iter().flat_map(|found| found.destinations.clone()).collect::<Destinations>();
+        needs.entry(DOCKER.into()).or_insert_with(|| files.clone());
+        // With @docker, the project's sandboxes would wait for such a host.
+        if !is_offered(if prover.level == Isolation::Container {
+            "docker:container"
+        } else {
+            "docker:sandbox"
+        }) {
+            say(&format!(
+                "note: the services of {files} cannot run, since no host offers Docker; `stratavore doctor` says why"
+            ));
+            proposal.services = None;
+        } else if !ask_for(prover, args, &needs).await? {
+            proposal.services = None;
+        }
+    }
+    for (entry, source) in &proposal.destinations {
+        ask_for(prover, args, &[(entry.clone(), source.clone())].into()).await?;
+    }
+    Ok(())
+}
+
+fn covers(rules: &SandboxRules, entry: &str) -> bool {
+    let matches = |listed: &String| {
+        listed == entry || listed.strip_prefix('*').is_some_and(|domain| entry.ends_with(domain))
+    };
+    (rules.network == "open" && entry != DOCKER) || rules.allowed.iter().any(matches)
+}
+
+/// Returns whether the project has all of them afterwards.
+async fn ask_for(prover: &mut Prover<'_>, args: &InitArgs, needs: &Destinations) -> Result<bool> {
+    let project = cluster_reads::fetch_project_for_launch(prover.app, prover.project).await?;
+    let rules = project.and_then(|project| project.sandbox).unwrap_or_default();
+    let missing = Vec::from_iter(needs.keys().filter(|entry| !covers(&rules, entry)).cloned());
+    let Some(source) = missing.first().map(|entry| &needs[entry]) else { return Ok(true) };
+    let names = missing.iter().map(|entry| if entry == DOCKER { "a Docker engine (@docker)" } else { entry });
+    let need = format!("{source} needs {}", Vec::from_iter(names).join(" and "));
+    if args.agrees(
+        prover.app,
+        &format!("{need}. Allow that for the sandboxes of {}?", prover.project),
+        Usually::No,
+    )? {
+        return allow(prover.app, prover.project, missing).await.map(|()| true);
+    }
+    say(&format!("note: {need}, which is not allowed"));
+    prover.refuse(missing);
+    Ok(false)
+}
+
+async fn allow(app: &App, project: &str, entries: Vec<String>) -> Result<()> {
+    if entries.is_empty() {
+        return Ok(());
+    }
+    let done = format!("allowed {} for {project}", entries.join(", "));
+    let sandbox = Some(SandboxChange { allow: entries, ..Default::default() });
+    update(app, UpdateProjectRequest { project: project.into(), sandbox, ..Default::default() })
+        .await
+        .map(|()| say(&done))
+}
+
+pub(super) async fn require_container(app: &App, project: &str) -> Result<()> {
+    let isolation = v1::Isolation::Container.into();
+    update(app, UpdateProjectRequest { project: project.into(), isolation, ..Default::default() }).await?;
+    say(&format!("the sessions of {project} now run in its devcontainer"));
+    Ok(())
+}
+
+async fn update(app: &App, request: UpdateProjectRequest) -> Result<()> {
+    let call = async |channel, request_id| {
+        client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
+    };
+    Box::pin(app.client()?.mutate(&format!("change project {}", request.project), None, call)).await.map(drop)
+}

@@ -1,0 +1,140 @@
+//! What `init` reads from the repository, and writes to it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use stratavore_checkpoint::{CheckSettings, Settings};
+use stratavore_proposal::{FILE_BYTES_MAX, Proposal};
+use stratavore_settings::file;
+use stratavore_settings::project::{NAME, ProjectFile};
+
+use crate::cmd::shared::repository::Repository;
+use crate::errors::{Exit, Failure, Result};
+use crate::session::failed_to;
+
+/// A valid `.stratavore.yaml` that is not written yet.
+#[derive(Debug, Clone)]
+pub(super) struct Draft {
+    pub(super) text: String,
+    pub(super) project: ProjectFile,
+    pub(super) workspace: Settings,
+    pub(super) checks: CheckSettings,
+    /// The name and content of a new file that it refers to.
+    pub(super) compose_file: Option<(String, String)>,
+}
+
+fn invalid(why: impl ToString) -> Failure {
+    Failure::usage(format!("cannot use {NAME}"))
+        .cause(why.to_string())
+        .advise("correct that file, or remove it")
+}
+
+/// A file that is missing is empty.
+pub(super) fn read_existing(repository: &Repository) -> Result<String> {
+    // This refuses links, pipes and large files.
+    ProjectFile::read(&repository.root).map_err(invalid)?;
+    match fs::read(repository.settings_file()) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
+        read => file::decode(&read.map_err(invalid)?).map_err(invalid),
+    }
+}
+
+pub(super) fn propose(repository: &Repository) -> Result<Proposal> {
+    let root = &repository.root;
+    let action = "list the repository's files with git";
+    let listed = Command::new("git")
+        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+        .current_dir(root)
+        .output();
+    let listed = listed.map_err(|error| failed_to(action)(error).advise("install git"))?;
+    if !listed.status.success() {
+        return Err(failed_to(action)(String::from_utf8_lossy(&listed.stderr)).advise("git status"));
+    }
+    let names = String::from_utf8_lossy(&listed.stdout);
+    let paths =
+        BTreeSet::from_iter(names.split('\0').filter(|path| root.join(path).is_file()).map(String::from));
+    let read = |path: &str| {
+        let path = root.join(path).canonicalize()?;
+        if !path.starts_with(root) {
+            return Err(io::Error::other("it is a link to a file outside the repository"));
+        }
+        let mut content = Vec::new();
+        File::open(path)?.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut content).map(|_| content)
+    };
+    Ok(Proposal::of(&paths, &read))
+}
+
+impl Draft {
+    pub(super) fn of(proposal: &Proposal, existing: &str) -> Result<Self> {
+        Self::parse(existing.into(), None).map_err(invalid)?;
+        let compose_file =
+            proposal.services.clone().and_then(|services| Some((services.file, services.new_content?)));
+        Self::parse(proposal.render(existing), compose_file).map_err(|why| {
+            Failure::usage(format!("cannot add to {NAME}"))
+                .cause(why)
+                .advise("begin each of its sections at the start of a line, without braces")
+        })
+    }
+
+    /// Reads it as a node and a host will. The error says what they would refuse.
+    pub(super) fn parse(
+        text: String,
+        compose_file: Option<(String, String)>,
+    ) -> std::result::Result<Self, String> {
+        let workspace = Settings::parse(text.as_bytes()).map_err(|error| error.to_string())?;
+        let mut project = ProjectFile::parse(&text)?;
+        project.warnings.clear();
+        let is_named =
+            |name: &String| workspace.services.iter().any(|services| services.files.contains(name));
+        Ok(Self {
+            project,
+            checks: CheckSettings::parse(text.as_bytes())?,
+            compose_file: compose_file.filter(|(name, _)| is_named(name)),
+            workspace,
+            text,
+        })
+    }
+
+    /// Whether there is nothing to prove.
+    pub(super) fn is_empty(&self) -> bool {
+        let Settings { setup, refresh, devcontainer, services, .. } = &self.workspace;
+        self.checks.commands.is_empty()
+            && services.is_none()
+            && [setup, refresh, devcontainer].iter().all(|key| key.is_none())
+    }
+
+    /// A file is never half written, and the Compose file replaces none.
+    pub(super) fn write_into(&self, dir: &Path) -> io::Result<()> {
+        let prepare = |name: &str, content: &str| {
+            let permissions = dir
+                .join(name)
+                .metadata()
+                .map_or_else(|_| fs::Permissions::from_mode(0o666), |old| old.permissions());
+            let mut new = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
+            new.write_all(content.as_bytes()).map(|()| new)
+        };
+        if let Some((name, content)) = &self.compose_file {
+            prepare(name, content)?.persist_noclobber(dir.join(name))?;
+        }
+        prepare(NAME, &self.text)?.persist(dir.join(NAME))?;
+        Ok(())
+    }
+
+    /// Returns the names of the files that it has written.
+    pub(super) fn save(&self, repository: &Repository, existing: &str) -> Result<Vec<String>> {
+        if read_existing(repository)? != existing {
+            return Err(Failure::new(Exit::Conflict, format!("{NAME} was not written"))
+                .cause("it was edited during the proof")
+                .advise("stratavore init"));
+        }
+        if self.text == existing && self.compose_file.is_none() {
+            return Ok(Vec::new());
+        }
+        self.write_into(&repository.root).map_err(failed_to(format!("write {NAME}")))?;
+        Ok([NAME.into()].into_iter().chain(self.compose_file.iter().map(|(name, _)| name.clone())).collect())
+    }
+}

@@ -1,0 +1,241 @@
+//! The *proof* of a draft is a task that does nothing, on a copy of the repository with that file. So the host sets it up and checks
+//! it exactly as it will for real tasks.
+
+use stratavore_adapter::Kind;
+use stratavore_proto::SETUP_FAILURE_NOTE;
+use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session};
+
+use super::files::Draft;
+use super::{say, show};
+use crate::app::App;
+use crate::args::isolation::Isolation;
+use crate::cmd::launch::LaunchArgs;
+use crate::cmd::run::launch_to_follow;
+use crate::cmd::shared::follow::{OnInterrupt, follow};
+use crate::cmd::shared::questions::{Destinations, Questions};
+use crate::cmd::shared::repository::Repository;
+use crate::cmd::shared::{preflight, report};
+use crate::errors::Result;
+use crate::session::{self, failed_to};
+use crate::{cluster_reads, view};
+
+pub(super) const NOTHING_FOUND: &str = "no known manifest, lock file or test script was found";
+/// The last word of a proof's command, which tells it from a person's session of a similar name.
+const MARK: &str = "stratavore-init";
+const LINES_READ: u64 = 600;
+const LINES_SHOWN: usize = 25;
+const NAMES_SHOWN: usize = 5;
+
+pub(super) struct Prover<'a> {
+    pub(super) app: &'a App,
+    pub(super) project: &'a str,
+    pub(super) level: Isolation,
+    repository: &'a Repository,
+    questions: Questions,
+    /// The newest proof stays if it has failed, until the next one.
+    ended: Vec<Session>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Proof {
+    pub(super) failure: Option<String>,
+    /// Empty if the setup has failed too.
+    pub(super) failed_checks: Vec<String>,
+    /// After a failure, the session's name and its output up to there.
+    pub(super) output: Option<(String, String)>,
+    /// What the setup and the checks have done to files that git does not ignore. `None` if that is unknown.
+    pub(super) changes: Option<Vec<ChangedFile>>,
+}
+
+impl<'a> Prover<'a> {
+    /// Fails if no host could run a proof.
+    pub(super) async fn new(app: &'a App, repository: &'a Repository, project: &'a str) -> Result<Self> {
+        let mut launch = LaunchArgs { project: project.into(), ..Default::default() };
+        launch.session.agent = Some(Kind::Command);
+        preflight::complete(app, &mut launch).await?;
+        let mut questions = Questions::default();
+        questions.destinations = Some(Destinations::default());
+        let level = launch.isolation.isolation.unwrap_or(Isolation::Sandbox);
+        let request = ListSessionsRequest {
+            project: project.into(),
+            states: vec!["failed".into()],
+            ..Default::default()
+        };
+        // The project may not exist yet.
+        let mut ended = session::list(app, request).await.unwrap_or_default().0;
+        ended.retain(|old| {
+            !old.live
+                && old.spec.as_ref().is_some_and(|spec| spec.command.last().is_some_and(|word| word == MARK))
+        });
+        Ok(Self { app, project, level, repository, questions, ended })
+    }
+
+    pub(super) fn allowed_count(&self) -> usize {
+        self.questions.destinations.as_ref().map_or(0, |known| known.allowed.len())
+    }
+
+    pub(super) fn refused(&self) -> Vec<String> {
+        self.questions.destinations.iter().flat_map(|known| known.refused.clone()).collect()
+    }
+
+    pub(super) fn refuse(&mut self, entries: Vec<String>) {
+        self.questions.destinations.get_or_insert_default().refused.extend(entries);
+    }
+
+    /// `purpose` begins the session's name.
+    pub(super) fn launch_args(&self, purpose: &str) -> LaunchArgs {
+        let name = Some(format!("{purpose}-{:.6}", uuid::Uuid::new_v4().to_string()));
+        let mut launch = LaunchArgs {
+            project: self.project.into(),
+            name,
+            detach: true,
+            no_tty: true,
+            ..Default::default()
+        };
+        launch.isolation.isolation = Some(self.level);
+        launch
+    }
+
+    /// Runs a session on a copy of the repository with the draft, until it has ended.
+    pub(super) async fn run(&mut self, mut launch: LaunchArgs, draft: &Draft) -> Result<Session> {
+        let action = "copy the repository";
+        let temp = tempfile::TempDir::with_prefix("stratavore-").map_err(failed_to(action))?;
+        let copy = temp.path().join(self.project);
+        launch.session.from = Some(copy.clone());
+        let name = launch.name.clone().unwrap_or_default();
+        let source = self.repository.root.clone();
+        let branch = name.clone();
+        let cloned = tokio::task::spawn_blocking(move || {
+            stratavore_checkpoint::clone_work_tree(&source, &copy, &branch).map(|()| copy)
+        });
+        let copy = cloned.await.map_err(failed_to(action))?.map_err(failed_to(action))?;
+        draft.write_into(&copy).map_err(failed_to(action))?;
+        let mut all = Box::pin(launch_to_follow(self.app, &launch)).await?;
+        drop(temp);
+        let interrupt = OnInterrupt::say(format!(
+            "nothing was written; {name} runs to its end, unless you run `stratavore kill {name}`"
+        ));
+        Box::pin(follow(self.app, &mut all, &mut self.questions)).await?;
+        interrupt.cancel();
+        Ok(all.pop().unwrap_or_default().session)
+    }
+
+    /// The checks run after `script`.
+    pub(super) async fn run_script(&mut self, script: &str, draft: &Draft) -> Result<Session> {
+        self.delete_proofs().await;
+        let mut launch = self.launch_args("proof");
+        launch.session.agent = Some(Kind::Command);
+        launch.command = ["sh", "-c", script, MARK].map(String::from).into();
+        let session = Box::pin(self.run(launch, draft)).await?;
+        self.ended.push(session.clone());
+        Ok(session)
+    }
+
+    pub(super) async fn prove(&mut self, draft: &Draft) -> Result<Proof> {
+        if draft.is_empty() {
+            return Ok(Proof::failed(NOTHING_FOUND));
+        }
+        let place = if self.level == Isolation::Container { "container" } else { "sandbox" };
+        say(&format!("trying this in a fresh {place}:"));
+        show(&draft.text);
+        let session = self.run_script("true", draft).await?;
+        let mut proof = judge(&session, draft);
+        if proof.failure.is_none() || !proof.failed_checks.is_empty() {
+            session.result.iter().flat_map(view::report::check_lines).for_each(|line| say(&line));
+        }
+        doubt_of_evidence(&session)
+            .iter()
+            .for_each(|text| say(&format!("warning: when the checks ran again: {text}")));
+        if proof.failure.is_some() {
+            let read =
+                Box::pin(cluster_reads::fetch_last_output(self.app, &session.runner, LINES_READ)).await;
+            let mut output = read.unwrap_or_else(|failure| failure.render_one_line());
+            // What fails after the setup has failed only hides the cause.
+            output.truncate(setup_failure(&session).and_then(|why| output.rfind(&why)).unwrap_or(usize::MAX));
+            proof.output = Some((session.name, output.trim_end_matches("stratavore: ").into()));
+        } else if session::latest_report(&session).files_changed == 0 {
+            proof.changes = Some(Vec::new());
+        } else {
+            proof.changes = Box::pin(report::changes(self.app, &session)).await.ok().map(|diff| diff.files);
+        }
+        Ok(proof)
+    }
+
+    pub(super) async fn delete_proofs(&mut self) {
+        for session in std::mem::take(&mut self.ended) {
+            if let Err(failure) = session::delete(self.app, &session).await {
+                say(&format!("note: {}", failure.render_one_line()));
+            }
+        }
+    }
+}
+
+/// The evidence repeats the checks, and so notices a flaky one.
+fn doubt_of_evidence(session: &Session) -> Option<String> {
+    let result = session.result.as_ref().filter(|result| result.succeeded && result.checks.is_some())?;
+    let change = result.report.as_ref()?.assessment.as_ref()?.evidence.as_ref()?.change.as_ref()?;
+    (change.holds != Some(true)).then(|| change.text.clone())
+}
+
+fn setup_failure(session: &Session) -> Option<String> {
+    let notes = session::latest_report(session).start?.notes;
+    let note = notes.first()?.strip_prefix(SETUP_FAILURE_NOTE)?;
+    Some(note.rsplit_once("; ").map_or(note, |(why, _)| why).into())
+}
+
+/// Stricter than the task's result: the setup must have succeeded too, and every check must have run.
+pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
+    if let Some(why) = setup_failure(session) {
+        return Proof::failed(why);
+    }
+    let Some(result) = &session.result else { return Proof::failed("its host has reported no result") };
+    let results = Vec::from_iter(result.checks.iter().flat_map(|checks| &checks.results));
+    // The cluster keeps only the beginning of a long command.
+    let result_of = |command: &String| {
+        results
+            .iter()
+            .filter(|check| command.starts_with(&check.command))
+            .max_by_key(|check| check.command.len())
+    };
+    let commands = &draft.checks.commands;
+    if !result.succeeded {
+        let failed = commands
+            .iter()
+            .filter(|command| result_of(command).is_some_and(|check| !check.failure.is_empty()));
+        return Proof { failed_checks: failed.cloned().collect(), ..Proof::failed(&result.reason) };
+    }
+    let phases = session::latest_report(session).start.unwrap_or_default().phases;
+    if draft.workspace.services.is_some() && phases.iter().all(|phase| phase.name != "services") {
+        return Proof::failed("its services were not started");
+    }
+    if results.len() < commands.len() { Proof::failed("not all checks have run") } else { Proof::default() }
+}
+
+impl Proof {
+    pub(super) fn failed(why: impl Into<String>) -> Self {
+        Self { failure: Some(why.into()), ..Self::default() }
+    }
+
+    pub(super) fn show_output(&self) {
+        if let Some((name, output)) = &self.output {
+            let lines = Vec::from_iter(output.trim_end().lines().map(|line| format!("| {line:.200}")));
+            say(&format!("`stratavore logs {name}` has all of the output, which ends like this:"));
+            show(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
+        }
+    }
+
+    pub(super) fn warn_of_changes(&self) {
+        let names = match &self.changes {
+            Some(files) if files.is_empty() => return,
+            Some(files) => {
+                let first =
+                    Vec::from_iter(files.iter().take(NAMES_SHOWN).map(|file| file.path.as_str())).join(", ");
+                if files.len() > NAMES_SHOWN { format!("{first} and more") } else { first }
+            }
+            None => "files".into(),
+        };
+        say(&format!(
+            "warning: the setup or the checks write {names}; commit that or add it to .gitignore, or every task will bring it along"
+        ));
+    }
+}

@@ -1,0 +1,171 @@
+//! `run --continue`: gives a session a message in the way that its state and its program need.
+
+use std::time::Duration;
+
+use stratavore_adapter::{ChatCommand, Kind, Mode};
+use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session};
+
+use super::prompt::Prompt;
+use crate::app::App;
+use crate::cmd::resume;
+use crate::cmd::shared::chat::{self, Turn};
+use crate::cmd::shared::follow::{Followed, OnInterrupt};
+use crate::cmd::shared::preflight;
+use crate::errors::{Exit, Failure, Result};
+use crate::{client, session, view};
+
+const PAUSE: Duration = Duration::from_millis(300);
+const ECHO_LOOKS_MAX: usize = 30;
+
+pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Result<Vec<Followed>> {
+    preflight::offer_local_cluster(app).await?;
+    let mut sessions = find(app, name).await?;
+    let Some(prompt) = prompt else {
+        let mut all = Vec::new();
+        for session in sessions {
+            let turn = (!ends_by_itself(&session)).then(Turn::default);
+            let mut followed = Followed::from_now_on(app, session).await?;
+            followed.turn = turn;
+            all.push(followed);
+        }
+        return Ok(all);
+    };
+    if sessions.len() > 1 {
+        sessions.retain(|session| session.chosen);
+    }
+    let session = sessions.pop().ok_or_else(|| {
+        Failure::new(Exit::Conflict, format!("{name} has several attempts"))
+            .cause("none of them is chosen")
+            .advise(format!("continue one of `stratavore sessions attempts {name}`"))
+    })?;
+    if session::coding_agent_kind(&session) == Kind::Command {
+        return Err(Failure::usage(format!("{name} takes no messages"))
+            .cause("it is a plain command")
+            .advise("run `stratavore send` to type into it"));
+    }
+    if session.live && has_own_screen(&session) && prompt.has_images() {
+        return Err(Failure::new(Exit::Conflict, format!("{name} cannot be given an image"))
+            .cause("it shows the coding agent's own screen")
+            .advise(format!("run `stratavore kill {name}`, and then this command again")));
+    }
+    let mut followed = Followed::from_now_on(app, session).await?;
+    followed.turn = Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?)).await?;
+    followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    Ok(vec![followed])
+}
+
+/// The session, or all attempts at the task of that name.
+async fn find(app: &App, name: &str) -> Result<Vec<Session>> {
+    let task = session::attempts(app, ListAttemptsRequest { session: name.into(), count_lines: false }).await;
+    let Some(task) =
+        task.ok().filter(|task| task.name.eq_ignore_ascii_case(name) && !task.attempts.is_empty())
+    else {
+        return Ok(vec![session::get_or_adopt(app, name).await?]);
+    };
+    let mut all = Vec::new();
+    for attempt in &task.attempts {
+        all.push(session::get(app, &attempt.session).await?);
+    }
+    Ok(all)
+}
+
+fn mode_of(session: &Session) -> Option<Mode> {
+    session.spec.as_ref().map(stratavore_launch::mode_of)
+}
+
+fn ends_by_itself(session: &Session) -> bool {
+    session::latest_report(session).task
+        || (mode_of(session) == Some(Mode::Task) && !session::session_launch_settings(session).chat)
+}
+
+fn has_own_screen(session: &Session) -> bool {
+    mode_of(session) == Some(Mode::Terminal) && !session::latest_report(session).takes_messages
+}
+
+/// Returns the turn to wait for, unless the session ends when it is done.
+async fn deliver(app: &App, id: &str, text: &str) -> Result<Option<Turn>> {
+    let mut waiting = None;
+    loop {
+        let session = chat::get_with_retries(app, id).await?;
+        // On a program's own screen, Enter would answer a question that comes up at that moment.
+        if session.live && chat::is_busy(&session) && !session::latest_report(&session).takes_messages {
+            waiting.get_or_insert_with(|| {
+                view::print_message(&format!(
+                    "{} is {}, and gets the message when it is ready",
+                    session.name, session.state
+                ));
+                OnInterrupt::say("the message was not sent".into())
+            });
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        }
+        waiting.take().into_iter().for_each(OnInterrupt::cancel);
+        let sent = match session.live {
+            false => resume(app, &session, Some(text)).await,
+            true if has_own_screen(&session) => paste(app, &session, text).await,
+            true => chat::type_text(app, &session, &ChatCommand::Say(text.into()).encode()).await,
+        };
+        match sent {
+            // It has ended or begun meanwhile, and so has refused the message.
+            Err(failure) if ["ended", "runner_ended", "session_owned"].contains(&failure.reason()) => {
+                tokio::time::sleep(PAUSE).await
+            }
+            sent => {
+                return sent.map(|()| {
+                    (session.live && !ends_by_itself(&session)).then(|| Turn::started_by(&session, text))
+                });
+            }
+        }
+    }
+}
+
+async fn resume(app: &App, session: &Session, text: Option<&str>) -> Result<()> {
+    let spec = session.spec.clone().unwrap_or_default();
+    let request = ResolveLaunchRequest {
+        project: session.project.clone(),
+        agent: session::coding_agent_kind(session).name().into(),
+        isolation: spec.isolation().max(Isolation::Process).into(),
+        variables: spec.env.into_iter().map(|var| var.name).collect(),
+        command: spec.command,
+        host: spec.host,
+        ..Default::default()
+    };
+    preflight::check(app, &request).await?;
+    resume::resume_as_task(app, session, text).await
+}
+
+/// Returns whether the session was resumed. After a failure its messages wait for the person, who is told so.
+pub(super) async fn resume_for_waiting(app: &App, session: &Session) -> Result<bool> {
+    if session.live || session.waiting_messages == 0 {
+        return Ok(false);
+    }
+    if session.result.as_ref().is_some_and(|result| result.succeeded) {
+        return Box::pin(resume(app, session, None)).await.map(|()| true);
+    }
+    view::print_message(&format!(
+        "a message has not reached the model, and waits for `stratavore resume {} --task`",
+        session.name
+    ));
+    Ok(false)
+}
+
+/// An Enter that comes before the program shows a paste counts as a part of it.
+async fn paste(app: &App, session: &Session, text: &str) -> Result<()> {
+    let screen = async || {
+        let call = async |channel| {
+            client::terminal(channel).get_screen(GetScreenRequest { runner: session.runner.clone() }).await
+        };
+        Result::Ok(Box::pin(app.client()?.read("read the screen", call)).await?.rows)
+    };
+    let before = screen().await?;
+    let plain = text.replace(|c: char| c.is_control() && !"\n\t".contains(c), "");
+    chat::type_text(app, session, &format!("\x1b[200~{plain}\x1b[201~")).await?;
+    for _ in 0..ECHO_LOOKS_MAX {
+        let is_shown = screen().await? != before;
+        tokio::time::sleep(PAUSE).await;
+        if is_shown {
+            break;
+        }
+    }
+    chat::type_text(app, session, "\r").await
+}

@@ -1,0 +1,267 @@
+//! `stratavore run`: launches a task with the node's defaults, follows it, and reports what has come of it.
+
+mod continuation;
+mod prompt;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use stratavore_adapter::Kind;
+use stratavore_checkpoint::CheckSettings;
+use stratavore_proto::v1::{ListAttemptsRequest, Session};
+
+use self::prompt::Prompt;
+use super::launch::workflow::{Attempts, parse_attempts};
+use super::launch::{self, LaunchArgs};
+use super::shared::follow::{Followed, OnInterrupt, follow};
+use super::shared::questions::Questions;
+use super::shared::repository::Repository;
+use super::shared::{chat, preflight, report};
+use super::wait;
+use crate::app::App;
+use crate::args::isolation::Isolation;
+use crate::args::{Output, value};
+use crate::command_line::help::heading;
+use crate::errors::{Exit, Failure, OK, Result};
+use crate::{complete, session, view};
+
+/// See docs/guides/run.md. The first two are the codes of the runner.
+const CHECKS_FAILED: u8 = 10;
+const NOT_PUBLISHED: u8 = 11;
+const NEEDS_ANSWER: u8 = 12;
+const PUBLISHING_TIMEOUT: Duration = Duration::from_secs(180);
+const PUBLISHING_PAUSE: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct RunArgs {
+    /// What to do. Without it, or after a last `-`, stdin is read.
+    #[arg(value_name = "TASK")]
+    task: Vec<String>,
+    /// Give the task to this session, live or resting. Without a task, follow it again.
+    #[arg(short = 'c', long = "continue", value_name = "SESSION", add = complete::sessions())]
+    #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "model", "profile", "name", "project", "isolation"])]
+    session: Option<String>,
+    /// A PNG or JPEG file for the model to see; can be repeated.
+    #[arg(short = 'i', long = "image", value_name = "FILE")]
+    images: Vec<PathBuf>,
+    /// A command that must succeed, besides the checks of .stratavore.yaml.
+    #[arg(long = "check", value_name = "COMMAND")]
+    checks: Vec<String>,
+    /// Publish the work as a pull request.
+    #[arg(long)]
+    pr: bool,
+    /// Make several attempts and keep the best: their number, or a list like claude:opus,codex.
+    #[arg(long, value_name = "N|LIST", value_delimiter = ',', value_parser = parse_attempts)]
+    attempts: Vec<Attempts>,
+    /// Print the session's name, and return at once.
+    #[arg(short = 'd', long)]
+    detach: bool,
+    /// The coding agent; by default the project's.
+    #[arg(long, value_parser = value::coding_agent_parser())]
+    agent: Option<Kind>,
+    /// The model that it should use.
+    #[arg(long, value_name = "MODEL")]
+    model: Option<String>,
+    /// Name of the session; by default PROJECT-<n>.
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Use the options and instructions of this profile.
+    #[arg(long, value_name = "NAME", add = complete::profiles(), help_heading = heading::SESSION)]
+    profile: Option<String>,
+    /// The project; by default this repository's. Outside a repository, the task starts from the project's files.
+    #[arg(long, value_name = "PROJECT", add = complete::projects(), help_heading = heading::SESSION)]
+    project: Option<String>,
+    /// By default a sandbox. With `process` and `user`, the coding agent asks for permissions.
+    #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", help_heading = heading::SESSION)]
+    isolation: Option<Isolation>,
+}
+
+pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
+    let prompt = Prompt::read(&args).await?;
+    let has_prompt = prompt.is_some();
+    let mut all = match (&args.session, prompt) {
+        (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt)).await?,
+        (None, Some(prompt)) => Box::pin(start(app, &args, prompt)).await?,
+        (None, None) => return Err(prompt::missing()),
+    };
+    let name = match &all[..] {
+        [first, _, ..] => first.session.attempt_of.clone(),
+        one => String::from_iter(one.iter().map(|only| only.session.name.as_str())),
+    };
+    let names = Vec::from_iter(all.iter().map(|one| one.session.name.as_str())).join(" ");
+    let goes_on = format!(
+        "{name} keeps running; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
+    );
+    if args.detach {
+        view::print_message(&goes_on);
+        match app.output() {
+            Output::Table => view::print(&format!("{name}\n"))?,
+            Output::Json => {
+                view::session::print(Output::Json, &Vec::from_iter(all.into_iter().map(|one| one.session)))?
+            }
+        }
+        return OK;
+    }
+    if let Some(first) = all.iter().find(|one| one.session.live) {
+        view::print_message(&format!("{name}: {}; Ctrl-C leaves it running", setting_of(&first.session)));
+    }
+    let interrupt = OnInterrupt::say(goes_on);
+    let ended = Box::pin(async {
+        let mut questions = Questions::default();
+        follow(app, &mut all, &mut questions).await?;
+        // The task may have ended just before the message arrived.
+        if let [only] = &all[..]
+            && has_prompt
+            && continuation::resume_for_waiting(app, &only.session).await?
+        {
+            follow(app, &mut all, &mut questions).await?;
+        }
+        Result::Ok(())
+    });
+    let timed_out = |_| {
+        Failure::new(Exit::Timeout, format!("timed out: {name} has not ended"))
+            .cause("--timeout has passed")
+            .advise(format!("stratavore run --continue {name}"))
+    };
+    tokio::time::timeout(app.globals.timeout.unwrap_or(Duration::MAX), ended).await.map_err(timed_out)??;
+    interrupt.cancel();
+    Box::pin(conclude(app, &all)).await
+}
+
+fn setting_of(session: &Session) -> String {
+    let spec = session.spec.clone().unwrap_or_default();
+    let program = spec.command.first().map_or("a shell", String::as_str);
+    let agent = stratavore_adapter::CodingAgent::of_program(program).map_or(program, |agent| agent.label);
+    let place = match crate::args::isolation::from_proto(spec.isolation()) {
+        Some(Isolation::Sandbox) => "in a sandbox",
+        Some(Isolation::Container) => "in a container",
+        _ => "without a sandbox",
+    };
+    crate::filter::one_line(&format!("{agent} {place}"))
+}
+
+async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed>> {
+    let repository = match Repository::around(".".as_ref()) {
+        Err(_) if args.project.is_some() => None,
+        found => Some(found?),
+    };
+    let lacks_checks = repository.as_ref().map(has_checks).transpose()? == Some(false);
+    preflight::offer_local_cluster(app).await?;
+    let project = match (&args.project, &repository) {
+        (None, Some(repository)) => repository.project(app).await?,
+        (named, _) => named.clone().unwrap_or_default(),
+    };
+    let mut launch =
+        LaunchArgs { project, name: args.name.clone(), detach: true, no_tty: true, ..Default::default() };
+    launch.session.from = repository.is_some().then(|| ".".into());
+    launch.session.whole_repository = repository.is_some();
+    launch.session.agent = args.agent;
+    launch.session.checks.clone_from(&args.checks);
+    launch.session.pr = args.pr;
+    launch.session.profile.clone_from(&args.profile);
+    launch.tuning.model.clone_from(&args.model);
+    launch.workflow.attempts.clone_from(&args.attempts);
+    launch.isolation.isolation = args.isolation;
+    preflight::complete(app, &mut launch).await?;
+    launch.session.task = Some(prompt.upload(app).await?);
+    let all = launch_to_follow(app, &launch).await?;
+    if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
+        view::print_message(
+            "warning: this repository has no checks, so nothing tests the work; `stratavore init` finds them, and the setup",
+        );
+    }
+    Ok(all)
+}
+
+/// A host would notice a mistake in the file only when the task has begun.
+fn has_checks(repository: &Repository) -> Result<bool> {
+    let path = repository.settings_file();
+    let invalid = |why: String| {
+        Failure::usage(format!("cannot use {}", path.display()))
+            .cause(why)
+            .advise("correct that file; nothing was launched")
+    };
+    stratavore_checkpoint::Settings::read(&repository.root).map_err(|error| invalid(error.to_string()))?;
+    Ok(!CheckSettings::parse(&std::fs::read(&path).unwrap_or_default()).map_err(invalid)?.commands.is_empty())
+}
+
+pub(super) async fn launch_to_follow(app: &App, launch: &LaunchArgs) -> Result<Vec<Followed>> {
+    let request = Box::pin(launch::build_request(app, launch)).await?;
+    let interrupt = OnInterrupt::say("the task may have started; `stratavore sessions` shows it".into());
+    let launched =
+        Box::pin(launch::send(app, &format!("launch in {}", launch.project), None, &request)).await;
+    let mut all = Vec::new();
+    for runner in launched.iter().flat_map(|launched| &launched.runners) {
+        all.push(Followed::new(chat::get_with_retries(app, &runner.id).await?));
+    }
+    interrupt.cancel();
+    launched.map(|_| all)
+}
+
+async fn conclude(app: &App, all: &[Followed]) -> Result<ExitCode> {
+    let mut chosen = all.first();
+    if let [first, _, ..] = all {
+        let task = session::attempts(
+            app,
+            ListAttemptsRequest { session: first.session.id.clone(), count_lines: false },
+        )
+        .await?;
+        let deciding = wait::deciding_attempt(&task)?;
+        chosen = all
+            .iter()
+            .find(|one| deciding.is_some_and(|attempt| attempt.session == one.session.id))
+            .or(chosen);
+    }
+    let Some(chosen) = chosen else {
+        return Err(Failure::new(Exit::Generic, "the cluster has started no session"));
+    };
+    let session = with_pull_request(app, chosen.session.clone()).await?;
+    let mut report = report::gather(app, &session, &Vec::from_iter(all.iter().map(|one| &one.session))).await;
+    // A result has only the beginning of a long answer, and a chat has no result.
+    let whole = chosen.last_words.as_ref().filter(|words| match &report.answer {
+        Some(beginning) => words.starts_with(beginning.as_str()),
+        None => session.result.is_none(),
+    });
+    report.answer = whole.cloned().or(report.answer);
+    view::print_message("");
+    report.print(app.output())?;
+    let was_answered =
+        chosen.turn.is_some_and(|turn| turn.was_handled(&session)) && session.state != "failed";
+    Ok(ExitCode::from(exit_code(&session).unwrap_or_else(|| (!was_answered).into())))
+}
+
+/// The cluster publishes when the task has ended. The result is kept, since CI may wake the session again.
+async fn with_pull_request(app: &App, mut session: Session) -> Result<Session> {
+    if session.result.is_none() || (session.pull.is_none() && session.attempt_of.is_empty()) {
+        return Ok(session);
+    }
+    let began = Instant::now();
+    let mut has_said = false;
+    loop {
+        session.pull = chat::get_with_retries(app, &session.id).await?.pull;
+        if session.pull.as_ref().is_none_or(|pull| pull.state != "working")
+            || began.elapsed() >= PUBLISHING_TIMEOUT
+        {
+            return Ok(session);
+        }
+        if !std::mem::replace(&mut has_said, true) {
+            view::print_message("the cluster publishes the work, also after Ctrl-C");
+        }
+        tokio::time::sleep(PUBLISHING_PAUSE).await;
+    }
+}
+
+fn exit_code(session: &Session) -> Option<u8> {
+    let result = session.result.as_ref()?;
+    let is_unpublished =
+        session.pull.as_ref().is_some_and(|pull| pull.url.is_empty() || pull.state == "stuck");
+    Some(match result.outcome.as_str() {
+        _ if result.succeeded && is_unpublished => NOT_PUBLISHED,
+        _ if result.succeeded => Exit::Ok.code(),
+        "checks_failed" => CHECKS_FAILED,
+        "needs_answer" => NEEDS_ANSWER,
+        _ => Exit::Generic.code(),
+    })
+}

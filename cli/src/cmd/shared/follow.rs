@@ -1,0 +1,240 @@
+//! Follows sessions until they end, with a line on stderr for each step. It only reads what the cluster has stored, so it goes on
+//! through elections and moves, and ending it changes nothing.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
+
+use super::chat::{self, Turn};
+use super::questions::Questions;
+use crate::app::App;
+use crate::cmd::{describe, explain};
+use crate::errors::{Exit, Result};
+use crate::filter::one_line;
+use crate::view::style::{QUIET, paint};
+use crate::{client, cluster_reads, session, view};
+
+/// The first looks come sooner, for a task that ends at once.
+const PAUSES: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_secs(1);
+/// Every launch is pending for a moment.
+const USUAL_WAIT: Duration = Duration::from_secs(2);
+/// A setup or a check that takes longer shows its newest line of output this often.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+const LINE_CHARS_MAX: usize = 100;
+
+#[derive(Debug, Default)]
+pub(crate) struct Followed {
+    pub(crate) session: Session,
+    /// For a chat, which does not end with its turn.
+    pub(crate) turn: Option<Turn>,
+    /// What the model has said last.
+    pub(crate) last_words: Option<String>,
+    cursor: String,
+    messages_seen: usize,
+    status: Option<String>,
+    notes: BTreeSet<String>,
+    output: Option<String>,
+    /// Since the beginning of [`follow`].
+    silent_since: Duration,
+    is_over: bool,
+}
+
+/// Prints its text if it is dropped before [`Self::cancel`], as by Ctrl-C.
+pub(crate) struct OnInterrupt(Option<String>);
+
+impl OnInterrupt {
+    pub(crate) fn say(text: String) -> Self {
+        Self(Some(text))
+    }
+
+    pub(crate) fn cancel(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for OnInterrupt {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|text| view::print_message(&format!("\n{text}")));
+    }
+}
+
+impl Followed {
+    pub(crate) fn new(session: Session) -> Self {
+        Self { session, ..Self::default() }
+    }
+
+    /// Leaves out what the session has done so far.
+    pub(crate) async fn from_now_on(app: &App, session: Session) -> Result<Self> {
+        let mut followed = Self::new(session);
+        followed.new_messages(app).await?;
+        Ok(followed)
+    }
+
+    async fn new_messages(&mut self, app: &App) -> Result<Vec<ConversationMessage>> {
+        let mut all = Vec::new();
+        let mut cursor = self.cursor.clone();
+        let mut position = self.messages_seen;
+        loop {
+            let request =
+                GetConversationRequest { session: self.session.id.clone(), cursor, ..Default::default() };
+            let call = async |channel| client::page(channel).get_conversation(request.clone()).await;
+            let page = Box::pin(app.client()?.read("read the conversation", call)).await?;
+            if page.reset {
+                position = 0;
+                all.clear();
+            }
+            let known = self.messages_seen.saturating_sub(position);
+            position += page.messages.len();
+            all.extend(page.messages.into_iter().skip(known));
+            cursor = page.cursor;
+            if !page.more {
+                break;
+            }
+        }
+        self.cursor = cursor;
+        self.messages_seen = position;
+        if let Some(last) = all.iter().rfind(|message| ["agent", "person"].contains(&message.role.as_str())) {
+            self.last_words = (last.role == "agent").then(|| last.text.clone());
+        }
+        Ok(all)
+    }
+
+    /// Returns what is new.
+    async fn look(&mut self, app: &App, elapsed: Duration) -> Result<Vec<String>> {
+        self.session = session::get(app, &self.session.id).await?;
+        let is_over = match &mut self.turn {
+            Some(turn) if self.session.live => turn.is_over(&self.session, Instant::now()),
+            _ => !self.session.live && !is_being_stored(app, &self.session).await?,
+        };
+        let status = match self.session.state() {
+            SessionState::Pending if elapsed >= USUAL_WAIT => Some(format!(
+                "waiting: {}",
+                explain::fetch_explanation(app, &self.session.runner).await?.summary
+            )),
+            _ => status_of(&self.session),
+        };
+        let calls = self.new_messages(app).await?.into_iter().filter(|message| message.role == "tool");
+        let notes = session::latest_report(&self.session)
+            .start
+            .filter(|_| self.session.live)
+            .unwrap_or_default()
+            .notes;
+        let mut lines = Vec::from_iter(notes.into_iter().filter(|note| self.notes.insert(note.clone())));
+        lines.extend(calls.map(|call| shortened(&call.text)));
+        if status.is_some() && status != self.status {
+            lines.extend(status.clone());
+            self.status = status;
+        }
+        if !lines.is_empty() {
+            self.silent_since = elapsed;
+        } else if elapsed >= self.silent_since + SILENCE_MAX {
+            self.silent_since = elapsed;
+            lines.extend(self.new_output(app).await);
+        }
+        self.is_over = is_over;
+        Ok(lines)
+    }
+
+    async fn new_output(&mut self, app: &App) -> Option<String> {
+        let report = session::latest_report(&self.session);
+        let is_starting = report.start.is_some_and(|start| !start.waits_for.is_empty());
+        if !is_starting && report.checks?.state != "running" {
+            return None;
+        }
+        let output = Box::pin(cluster_reads::fetch_last_output(app, &self.session.runner, 1)).await.ok()?;
+        let output = view::session::sanitized(output.as_bytes());
+        let line =
+            format!("  {}", shortened(output.trim().lines().last()?.trim_start_matches("stratavore: ")));
+        (self.output.replace(line.clone()).as_ref() != Some(&line)).then_some(line)
+    }
+}
+
+/// A failure has its result before its files are stored.
+async fn is_being_stored(app: &App, session: &Session) -> Result<bool> {
+    if session.runner.is_empty() || session::latest_report(session).closed {
+        return Ok(false);
+    }
+    match describe::fetch_runner(app, &session.runner).await {
+        Err(failure) if failure.exit_status() == Exit::NotFound => Ok(false),
+        // The session is read again if it was stored in between.
+        found => Ok(found?.runner.is_some_and(|runner| runner.outcome == "storing")
+            || session::latest_report(&session::get(app, &session.id).await?).closed),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    let line = Vec::from_iter(text.split_whitespace()).join(" ");
+    if line.chars().count() > LINE_CHARS_MAX { format!("{line:.LINE_CHARS_MAX$}…") } else { line }
+}
+
+fn status_of(session: &Session) -> Option<String> {
+    let report = session::latest_report(session);
+    let checks = report.checks.unwrap_or_default();
+    let start = report.start.map(|start| start.waits_for).filter(|phase| !phase.is_empty());
+    match (session.state(), checks.state.as_str()) {
+        _ if !session.live => None,
+        (SessionState::Lost, _) => Some(format!("its host {} does not answer", session.host)),
+        (SessionState::Paused, _) => Some(format!("paused until `stratavore unpause {}`", session.name)),
+        (SessionState::Throttled, _) => Some("waiting for the model's provider".into()),
+        (SessionState::Parked, _) => Some(format!("parked: {}", report.detail)),
+        (SessionState::Pending, _) => None,
+        _ if start.is_some() => start,
+        (_, "running") => Some("running the checks".into()),
+        (_, "fixing") => {
+            let failed = checks.results.iter().find(|check| !check.failure.is_empty())?;
+            Some(format!(
+                "`{}` {}, so the coding agent goes on (round {})",
+                shortened(&failed.command),
+                failed.failure,
+                checks.round
+            ))
+        }
+        (SessionState::Working, "") => Some(format!("working on {}", session.host)),
+        _ => None,
+    }
+}
+
+/// Returns when all are over. An outage of the cluster is said and waited out.
+pub(crate) async fn follow(app: &App, all: &mut [Followed], questions: &mut Questions) -> Result<()> {
+    let began = Instant::now();
+    let mut is_cut_off = false;
+    all.iter_mut().for_each(|one| one.is_over = false);
+    loop {
+        match Box::pin(look_at_all(app, all, questions, began)).await {
+            Ok(()) => is_cut_off = false,
+            Err(failure) if !chat::is_transient(&failure) => return Err(failure),
+            Err(_) if std::mem::replace(&mut is_cut_off, true) => {}
+            Err(_) => print_step(began, "the cluster does not answer; trying again"),
+        }
+        if all.iter().all(|one| one.is_over) {
+            return Ok(());
+        }
+        questions.wait(app, (began.elapsed() / 20).clamp(PAUSES.start, PAUSES.end)).await?;
+    }
+}
+
+async fn look_at_all(
+    app: &App,
+    all: &mut [Followed],
+    questions: &mut Questions,
+    began: Instant,
+) -> Result<()> {
+    let has_several = all.len() > 1;
+    for one in all.iter_mut().filter(|one| !one.is_over) {
+        questions.look(app, &one.session.id).await?;
+        if !questions.is_asking() {
+            for line in one.look(app, began.elapsed()).await? {
+                print_step(began, &if has_several { format!("{}: {line}", one.session.name) } else { line });
+            }
+        }
+    }
+    Ok(())
+}
+
+fn print_step(began: Instant, text: &str) {
+    let seconds = began.elapsed().as_secs();
+    let time = format!("{:>3}:{:02}", seconds / 60, seconds % 60);
+    view::print_message(&format!("{}  {}", paint(QUIET, &time), one_line(text)));
+}

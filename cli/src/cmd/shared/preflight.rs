@@ -1,0 +1,158 @@
+//! Names what would make a task fail before anything starts. At a terminal it offers to start the local cluster and to store a key.
+
+use stratavore_adapter::Kind;
+use stratavore_proto::v1::{
+    HostState, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse, SetSecretRequest,
+};
+
+use crate::app::App;
+use crate::args::isolation;
+use crate::cmd::launch::LaunchArgs;
+use crate::cmd::{doctor, secrets};
+use crate::context::{self, LOCAL};
+use crate::errors::{Exit, Failure, Result};
+use crate::session::env_variable;
+use crate::term::prompt::{Usually, can_ask, offer};
+use crate::{client, cluster_reads, view};
+
+const SUBSCRIPTION_SECRET: &str = "CLAUDE_CODE_OAUTH_TOKEN";
+const SUBSCRIPTION_PREFIX: &str = "sk-ant-oat";
+
+/// Whether the person has no cluster at all, or has chosen the local one and that is stopped.
+pub(crate) fn lacks_local_cluster(app: &App) -> bool {
+    // Not `app.target`, which would keep the context from before `up`.
+    app.globals.cluster.is_empty()
+        && client::runner_access().is_none()
+        && match context::resolve(&app.globals) {
+            Ok(target) => target.name == LOCAL && is_local_cluster_stopped(),
+            Err(failure) => failure.is_no_context() && app.globals.context.is_none(),
+        }
+}
+
+#[cfg(target_os = "linux")]
+fn is_local_cluster_stopped() -> bool {
+    let record = crate::local::Layout::for_current_user()
+        .and_then(|layout| crate::local::record::LocalClusterRecord::load(&layout));
+    record
+        .ok()
+        .flatten()
+        .is_some_and(|record| record.members().all(|member| member.running_process().is_none()))
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_local_cluster_stopped() -> bool {
+    false
+}
+
+/// Without a yes, the first call to the cluster says what to do.
+pub(crate) async fn offer_local_cluster(app: &App) -> Result<()> {
+    #[cfg(target_os = "linux")]
+    if lacks_local_cluster(app)
+        && offer(app, "No cluster is running. Start one on this machine?", Usually::Yes)?
+    {
+        Box::pin(crate::cmd::up::start(app, Default::default())).await?;
+        view::print_message("it runs until `stratavore down`");
+    }
+    app.client().map(drop)
+}
+
+pub(crate) async fn resolve(app: &App, request: &ResolveLaunchRequest) -> Result<ResolveLaunchResponse> {
+    let call = async |channel| client::runners(channel).resolve_launch(request.clone()).await;
+    Box::pin(app.client()?.read(&format!("prepare a task in {}", request.project), call)).await
+}
+
+/// Gives a launch the node's defaults, or fails with its obstacles.
+pub(crate) async fn complete(app: &App, launch: &mut LaunchArgs) -> Result<()> {
+    let mut request = ResolveLaunchRequest {
+        project: launch.project.clone(),
+        profile: launch.session.profile.clone().unwrap_or_default(),
+        agent: launch.session.agent.map(Kind::name).unwrap_or_default().into(),
+        isolation: isolation::to_proto(launch.isolation.isolation),
+        ..Default::default()
+    };
+    let resolved = resolve(app, &request).await?;
+    launch.session.agent = Kind::parse(&resolved.agent);
+    launch.isolation.isolation = isolation::from_proto(resolved.isolation());
+    launch.isolation.unattended = resolved.unattended;
+    let attempts = launch.workflow.attempts.iter().flat_map(|attempts| &attempts.0);
+    let mut agents = std::collections::BTreeSet::from_iter(
+        attempts.map(|attempt| if attempt.agent.is_empty() { &resolved.agent } else { &attempt.agent }),
+    );
+    if agents.is_empty() && !resolved.obstacles.is_empty() {
+        agents.insert(&resolved.agent);
+    }
+    for agent in agents {
+        request.agent.clone_from(agent);
+        check(app, &request).await?;
+    }
+    Ok(())
+}
+
+/// Names all obstacles at once, so that nobody finds them one by one.
+pub(crate) async fn check(app: &App, request: &ResolveLaunchRequest) -> Result<()> {
+    let resolved = resolve(app, request).await?;
+    if let [Obstacle { what, secret: Some(secret), .. }] = &resolved.obstacles[..]
+        && can_ask(app)
+    {
+        view::print_message(&format!(
+            "{what}. The cluster keeps the key for all your sessions, and no sandbox sees it."
+        ));
+        return Box::pin(ask_for_key(app, secret)).await;
+    }
+    let mut failures = Vec::new();
+    for obstacle in &resolved.obstacles {
+        failures.push(Box::pin(to_failure(app, obstacle, &resolved)).await);
+    }
+    let last = failures.pop();
+    failures.iter().for_each(Failure::print);
+    last.map_or(Ok(()), Err)
+}
+
+/// Adds the cause and the remedy that `doctor` knows.
+async fn to_failure(app: &App, obstacle: &Obstacle, resolved: &ResolveLaunchResponse) -> Failure {
+    let failure = Failure::new(Exit::Conflict, &obstacle.what)
+        .cause("a task cannot work without that, so none was started")
+        .advise(&obstacle.next);
+    let level = match obstacle.kind() {
+        ObstacleKind::Isolation => isolation::non_default_name(resolved.isolation()).unwrap_or_default(),
+        ObstacleKind::Docker => "docker",
+        _ => return failure,
+    };
+    let include_removed = false;
+    let stale = false;
+    let hosts = cluster_reads::fetch_hosts(app, include_removed, stale).await.unwrap_or_default().hosts;
+    let ready = Vec::from_iter(hosts.iter().filter(|host| host.state() == HostState::Ready));
+    let Some(found) = doctor::isolation::check_level(&ready, level).into_iter().next() else {
+        return failure;
+    };
+    let mut next = found.next.unwrap_or_default();
+    if app.target().is_ok_and(|target| target.name == LOCAL) {
+        next = next.replace(doctor::isolation::RESTART, "then run `stratavore down` and `stratavore up`");
+    }
+    failure.cause(found.detail).advise(next)
+}
+
+async fn ask_for_key(app: &App, secret: &str) -> Result<()> {
+    let store = |name: &str, value: String| {
+        secrets::set(app, SetSecretRequest { name: name.into(), value: Some(value), ..Default::default() })
+    };
+    let agents = stratavore_adapter::CODING_AGENTS.iter();
+    let logins = agents.map(|agent| agent.logins).find(|logins| logins.contains(&secret)).unwrap_or_default();
+    let of_shell = |name: &str| Some((name.to_owned(), env_variable(name)?));
+    if let Some(key) = logins.iter().find_map(|name| of_shell(name)) {
+        // A gateway's key must not go to the provider, so its address is stored first.
+        let all = Vec::from_iter(of_shell(&secret.replace("API_KEY", "BASE_URL")).into_iter().chain([key]));
+        let names = Vec::from_iter(all.iter().map(|(name, _)| name.as_str())).join(" and ");
+        if offer(app, &format!("Store {names} of this shell?"), Usually::Yes)? {
+            for (name, value) in all {
+                store(&name, value).await?;
+            }
+            return Ok(());
+        }
+    }
+    if logins.contains(&SUBSCRIPTION_SECRET) {
+        view::print_message("With a subscription, paste the token that `claude setup-token` prints.");
+    }
+    let value = secrets::read_value(secret).await?;
+    store(if value.starts_with(SUBSCRIPTION_PREFIX) { SUBSCRIPTION_SECRET } else { secret }, value).await
+}

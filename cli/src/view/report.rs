@@ -1,0 +1,272 @@
+//! The screen with which `run` ends.
+
+use serde::Serialize;
+use stratavore_proto::SETUP_FAILURE_NOTE;
+use stratavore_proto::v1::{BillLine, ChangedFile, GetDiffResponse, Session, TaskResult};
+
+use super::json::{self, Object};
+use super::session::{SessionJson, abbreviated_count, sanitized};
+use super::style::{BAD, CAUTION, GOOD, QUIET, paint};
+use super::{assessment, result, spending};
+use crate::args::Output;
+use crate::errors::Result;
+use crate::filter::one_line;
+use crate::session::latest_report;
+use crate::suggested_commands::adapt_suggestions;
+
+const FILES_MAX: usize = 10;
+
+#[derive(Debug)]
+pub(crate) struct Report {
+    pub(crate) session: Session,
+    pub(crate) answer: Option<String>,
+    pub(crate) changes: Result<GetDiffResponse>,
+    pub(crate) cost: Result<Cost>,
+    pub(crate) attempts: usize,
+}
+
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Cost {
+    tokens: u64,
+    micro_usd: u64,
+    unpriced_tokens: u64,
+    estimated_tokens: u64,
+    /// The money is what it would have cost with a key.
+    is_subscription: bool,
+    /// The bill has all that the transcripts show.
+    pub(crate) is_complete: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct ReportJson<'a> {
+    session: SessionJson,
+    answer: Option<&'a str>,
+    /// These two are `null` if they could not be read.
+    files: Option<Vec<FileJson<'a>>>,
+    cost: Option<&'a Cost>,
+}
+
+#[derive(Debug, Serialize)]
+struct FileJson<'a> {
+    path: &'a str,
+    kind: &'a str,
+    lines_added: Option<u32>,
+    lines_removed: Option<u32>,
+}
+
+impl Cost {
+    pub(crate) fn of(lines: &[BillLine], output_in_transcripts: u64) -> Self {
+        let sum = |at: usize| {
+            lines.iter().map(|line| spending::bill_figures(line)[at]).fold(0, u64::saturating_add)
+        };
+        let [_, _, output, _, _, tokens, estimated_tokens, unpriced_tokens, micro_usd] =
+            std::array::from_fn(sum);
+        Self {
+            tokens,
+            micro_usd,
+            unpriced_tokens,
+            estimated_tokens,
+            is_subscription: !lines.is_empty() && lines.iter().all(|line| line.subscription),
+            is_complete: output >= output_in_transcripts,
+        }
+    }
+
+    fn text(&self) -> String {
+        let cents = self.micro_usd.div_ceil(10_000);
+        let bound = if !self.is_complete || self.unpriced_tokens > 0 { "at least " } else { "" };
+        let remarks = [
+            (self.is_subscription, ", covered by the subscription"),
+            (self.estimated_tokens > 0, ", partly estimated"),
+            (self.unpriced_tokens > 0, ", since a model has no price"),
+        ];
+        let remarks =
+            String::from_iter(remarks.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
+        format!(
+            "{bound}${}.{:02} for {} tokens{remarks}",
+            cents / 100,
+            cents % 100,
+            abbreviated_count(self.tokens)
+        )
+    }
+}
+
+impl Report {
+    pub(crate) fn print(&self, output: Output) -> Result<()> {
+        if output == Output::Table {
+            return super::print(&self.text());
+        }
+        let files = self.changes.as_ref().ok().map(|diff| {
+            Vec::from_iter(diff.files.iter().map(|file| FileJson {
+                path: &file.path,
+                kind: &file.kind,
+                lines_added: file.lines_added,
+                lines_removed: file.lines_removed,
+            }))
+        });
+        let fields = ReportJson {
+            session: (&self.session).into(),
+            answer: self.answer.as_deref(),
+            files,
+            cost: self.cost.as_ref().ok(),
+        };
+        json::print(&Object::new("TaskReport", fields))
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let session = &self.session;
+        let (style, headline) = match &session.result {
+            Some(result) => (if result.succeeded { GOOD } else { BAD }, result::headline(result)),
+            None if session.state == "failed" => (BAD, format!("failed: {}", latest_report(session).detail)),
+            None if latest_report(session).task => {
+                (BAD, "no result, because its host has not stored its files".into())
+            }
+            None => (CAUTION, format!("{}; it is no task, so no checks have run", session.state)),
+        };
+        let mut text = format!("{}\n\n", paint(style, &one_line(&format!("{}: {headline}", session.name))));
+        if let Some(answer) = &self.answer {
+            // The bar keeps the model's words from passing for ours.
+            text.extend(
+                sanitized(answer.trim().as_bytes())
+                    .lines()
+                    .map(|line| format!("  | {line}").trim_end().to_owned() + "\n"),
+            );
+            text.push('\n');
+        }
+        let mut last_label = "";
+        for (label, line) in self.rows() {
+            let shown = if std::mem::replace(&mut last_label, label) == label { "" } else { label };
+            text += &format!("{}{}\n", paint(QUIET, &format!("{shown:<10}")), one_line(&line));
+        }
+        text
+    }
+
+    fn rows(&self) -> Vec<(&'static str, String)> {
+        let mut rows = Vec::from_iter(self.file_lines().into_iter().map(|line| ("changed", line)));
+        if let Some(result) = &self.session.result {
+            rows.extend(check_lines(result).map(|line| ("checks", line)));
+            rows.extend(assessment::rows(result));
+            rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
+            if result
+                .report
+                .as_ref()
+                .is_some_and(|report| report.answer_is_cut && self.answer.as_ref() == Some(&report.answer))
+            {
+                rows.push((
+                    "note",
+                    format!(
+                        "`stratavore sessions show {} --transcript` has the rest of the answer",
+                        self.session.name
+                    ),
+                ));
+            }
+        }
+        let notes = latest_report(&self.session).start.unwrap_or_default().notes;
+        rows.extend(
+            notes.into_iter().filter(|note| note.starts_with(SETUP_FAILURE_NOTE)).map(|note| ("note", note)),
+        );
+        rows.extend(self.session.pull.iter().map(|pull| match pull.url.as_str() {
+            "" => ("pr", format!("there is no pull request: {} {}", pull.state, pull.detail)),
+            url if pull.detail.is_empty() => ("pr", format!("{url} ({})", pull.state)),
+            url => ("pr", format!("{url} ({}: {})", pull.state, pull.detail)),
+        }));
+        let of_all =
+            if self.attempts > 1 { format!(", in all {} attempts", self.attempts) } else { String::new() };
+        rows.push(("cost", self.cost_text() + &of_all));
+        rows.extend(
+            self.next_commands()
+                .iter()
+                .map(|command| ("next", adapt_suggestions(&format!("stratavore {command}")))),
+        );
+        rows
+    }
+
+    pub(crate) fn cost_text(&self) -> String {
+        self.cost.as_ref().map_or_else(|failure| failure.render_one_line(), Cost::text)
+    }
+
+    fn file_lines(&self) -> Vec<String> {
+        let diff = match &self.changes {
+            Ok(diff) if diff.files.is_empty() => return vec!["nothing".into()],
+            Ok(diff) => diff,
+            Err(failure) => return vec![failure.render_one_line()],
+        };
+        let shown = &diff.files[..diff.files.len().min(FILES_MAX)];
+        let width = shown.iter().map(|file| file.path.chars().count()).max().unwrap_or_default();
+        let mut lines = Vec::from_iter(
+            shown.iter().map(|file| format!("{:<width$}  {}", file.path, size_of_change(file))),
+        );
+        if diff.files.len() > FILES_MAX {
+            lines.push(format!(
+                "… {} files in all, +{} -{}",
+                diff.files_changed, diff.lines_added, diff.lines_removed
+            ));
+        }
+        lines
+    }
+
+    fn next_commands(&self) -> Vec<String> {
+        let Session { name, result, pull, attempt_of, .. } = &self.session;
+        let has_changes = self
+            .changes
+            .as_ref()
+            .map_or_else(|_| latest_report(&self.session).files_changed > 0, |diff| !diff.files.is_empty());
+        let say = |what: &str| format!("run --continue {name} {what}");
+        let mut commands = match result.as_ref().map(|result| result.outcome.as_str()) {
+            Some("needs_answer") => vec![say("ANSWER")],
+            Some("succeeded" | "accepted") | None if !has_changes => vec![say("TASK")],
+            Some("succeeded" | "accepted") | None if pull.is_some() => vec!["pr".into()],
+            Some("succeeded" | "accepted") | None => {
+                vec![format!("sessions diff {name}"), format!("pull {name}")]
+            }
+            Some(_) => vec![format!("logs {name} --tail 40"), say("'go on'")],
+        };
+        commands.extend((self.attempts > 1).then(|| format!("sessions attempts {attempt_of}")));
+        commands
+    }
+}
+
+fn size_of_change(file: &ChangedFile) -> String {
+    let lines = file
+        .lines_added
+        .zip(file.lines_removed)
+        .map_or_else(|| "binary".into(), |(added, removed)| format!("+{added} -{removed}"));
+    match (&file.renamed_from, file.kind.as_str()) {
+        (Some(old), _) => format!("{lines} (was {old})"),
+        (None, "modified") => lines,
+        (None, kind) => format!("{lines} ({kind})"),
+    }
+}
+
+pub(crate) fn check_lines(result: &TaskResult) -> impl Iterator<Item = String> {
+    result.checks.iter().flat_map(|checks| &checks.results).map(|check| match check.failure.as_str() {
+        "" => format!("passed: {}", check.command),
+        failure => format!("failed: {} ({failure})", check.command),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_proto::v1::Usage;
+
+    use super::*;
+
+    #[test]
+    fn a_cost_that_is_not_wholly_known_says_so() {
+        let line = BillLine {
+            usage: Some(Usage { output: 10, micro_usd: 1, ..Default::default() }),
+            ..Default::default()
+        };
+        for (line, in_transcripts, text) in [
+            (line.clone(), 10, "$0.01 for 10 tokens"),
+            (line.clone(), 11, "at least $0.01 for 10 tokens"),
+            (
+                BillLine { unpriced_tokens: 5, ..line.clone() },
+                10,
+                "at least $0.01 for 10 tokens, since a model has no price",
+            ),
+            (BillLine { subscription: true, ..line }, 10, "$0.01 for 10 tokens, covered by the subscription"),
+        ] {
+            assert_eq!(Cost::of(&[line], in_transcripts).text(), text);
+        }
+    }
+}
