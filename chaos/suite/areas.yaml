@@ -18,6 +18,7 @@ budgets:
 cli:
   gate:
     - "cli/"
+    - "proposal/"
     - "servers/"
     - "settings/"
     - "programs/cli_contract::shapes::a_runner_has_all"
@@ -150,7 +151,7 @@ manual:
     - "programs/manual::output::"
     - "programs/manual::tables::"
     - "programs/manual::text::"
-    - "programs/manual::tutorial::"
+    - "programs/manual::tutorial::the_first"
   rest:
     - "programs/manual::"
   may_repeat:

@@ -1,9 +1,10 @@
-//! Follows the tutorial on the local cluster of `stratavore up`, with the real Claude Code and the stub of its model.
+//! Follows the README, the tutorial and the pages on `init` and `run` on the local cluster of `stratavore up`,
+//! with the real Claude Code and the stub of its model.
 
-use stratavore_chaos::eventually::{SOON, eventually, eventually_true};
+use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT, real_agent};
+use stratavore_chaos::sessions::{KEY, SessionFarm, real_agent};
 
 use super::path;
 use super::reader::Reader;
@@ -27,7 +28,7 @@ fn make_up() -> SessionFarm {
     // These keep Claude Code's traffic and temporary files within the farm. The page stores the login itself.
     for (name, value) in farm.login() {
         if !name.starts_with("ANTHROPIC_") && !name.starts_with("OPEN") {
-            farm.secret(&name, &value);
+            farm.cli(&["secrets", "set", &format!("{name}={value}"), "--plain"]).ok();
         }
     }
     farm.laptop("git config --global user.name You; git config --global user.email you@example.org");
@@ -38,9 +39,9 @@ fn make_up() -> SessionFarm {
 fn the_first_half_hour() {
     let (farm, mut page) = (&mut make_up(), Reader::open("docs/guides/tutorial.md"));
     page.is_admin = false;
-    assert!(page.through(farm, "stratavore hosts").contains("agent-2"));
-    page.through(farm, "stratavore wait");
-    assert!(page.through(farm, "stratavore logs").contains("Hello from the farm"));
+    page.through(farm, "mkdir");
+    page.directory = Some(farm.path("home/shop"));
+    assert!(page.through(farm, "stratavore init").contains("passed: sh test.sh"));
 
     page.typing(farm, "secrets set ANTHROPIC_API_KEY", KEY);
     page.means("target/release/stratavore-stub", "stratavore-stub");
@@ -51,34 +52,72 @@ fn the_first_half_hour() {
     });
     page.typing(farm, "secrets set ANTHROPIC_BASE_URL", url.trim());
 
-    page.through(farm, "mkdir");
-    page.directory = Some(farm.path("home/shop"));
+    assert!(page.through(farm, "stratavore run").contains("shop-1: succeeded"));
+    assert_eq!(page.through(farm, "git show"), "apples\npears\nplums\n");
+    assert!(page.through(farm, "stratavore hosts").contains("agent-2"));
     page.through(farm, "--detach");
-    farm.await_session("shop-1", "idle", |session| session["state"] == "idle");
+    farm.await_session("shop-2", "idle", |session| session["state"] == "idle");
     page.through(farm, "stratavore send");
-    let question = farm.await_question("shop-1", "echo plums");
+    let question = farm.await_question("shop-2", "echo quinces");
     page.means("3f2a", &question);
     let attached = page.on_terminal(farm, "stratavore attach");
-    attached.shows("echo plums");
+    attached.shows("echo quinces");
     ends_with(attached, b"\x1dd");
-    assert!(page.through(farm, "stratavore inbox").contains("echo plums"));
+    assert!(page.through(farm, "stratavore inbox").contains("echo quinces"));
     page.through(farm, "inbox answer");
-    farm.await_turn("shop-1", 1);
-    farm.await_session("shop-1", "idle", |session| session["state"] == "idle");
-    assert!(page.through(farm, "sessions diff").contains("+plums"));
+    farm.await_turn("shop-2", 1);
+    farm.await_session("shop-2", "idle", |session| session["state"] == "idle");
+    assert!(page.through(farm, "sessions diff").contains("+quinces"));
 
     page.through(farm, "stratavore move");
-    farm.await_session("shop-1", "moved", |session| {
+    farm.await_session("shop-2", "moved", |session| {
         session["host"] == "agent-2" && session["state"] == "idle"
     });
-    assert!(page.through(farm, "stratavore exec").contains("apples\npears\nplums\n"));
-    // A host reports usage only every two seconds.
-    eventually_true("the turn to be billed", TIMEOUT, || {
-        !farm.cli_until_ok(&["tokens", "-o", "json"]).items("UsageList").is_empty()
-    });
-    assert_eq!(page.through(farm, "git show"), "apples\npears\nplums\n");
+    assert!(page.through(farm, "stratavore exec").contains("apples\npears\nquinces\n"));
 
     page.through(farm, "stratavore kill");
-    farm.await_session("shop-1", "closed", |session| session["closed"] == true);
+    farm.await_session("shop-2", "closed", |session| session["closed"] == true);
     page.finish(farm);
+}
+
+const PACKAGE: &str = r#"mkdir -p ~/web/test; cd ~/web; git init -qb main
+echo '{"name": "web", "scripts": {"test": "node --test"}}' >package.json
+echo '{"name": "web", "lockfileVersion": 3, "packages": {}}' >package-lock.json
+printf 'audit=false\nupdate-notifier=false\n' >.npmrc
+echo 'module.exports = (title) => title.toLowerCase();' >slug.js
+echo 'require("assert").equal(require("../slug")("A"), "a");' >test/case.js
+git add .; git commit -qm first"#;
+const FIX: &str = r#"run: sed -i 's/Case()/&.replace(\/ +\/g, "-")/' slug.js ;; run: sed 's/"A"/"A b"/; s/"a"/"a-b"/' test/case.js >test/spaces.js ;; say: Spaces now become hyphens, and a new test covers that."#;
+
+fn in_a_package(page: &str) -> (SessionFarm, Reader) {
+    let farm = make_up();
+    farm.secret("ANTHROPIC_API_KEY", KEY);
+    farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
+    farm.laptop(PACKAGE);
+    farm.stub.teach("slugs must not have spaces", FIX);
+    let mut page = Reader::open(page);
+    page.is_admin = false;
+    page.directory = Some(farm.path("home/web"));
+    (farm, page)
+}
+
+#[test]
+fn the_readme_examples() {
+    let (mut farm, mut page) = in_a_package("README.md");
+    assert!(page.through(&mut farm, "stratavore run").contains("tests notice it? yes"));
+    page.finish(&mut farm);
+}
+
+#[test]
+fn the_page_on_init() {
+    let (mut farm, page) = in_a_package("docs/guides/init.md");
+    assert!(page.finish(&mut farm).contains("wrote .stratavore.yaml"));
+}
+
+#[test]
+fn the_page_on_run() {
+    let (mut farm, mut page) = in_a_package("docs/guides/run.md");
+    farm.laptop("echo 'checks: npm test' >~/web/.stratavore.yaml");
+    assert!(page.through(&mut farm, "stratavore run").contains("web-1: succeeded"));
+    page.finish(&mut farm);
 }

@@ -10,7 +10,6 @@ use stratavore_chaos::sessions::{KEY, SessionFarm, TIMEOUT};
 use stratavore_chaos::terminal::Terminal;
 use stratavore_test_forge::{CiState, TestForge};
 
-use super::id_of;
 use super::reader::Reader;
 
 /// Starts a farm whose simulated laptop has a repository for the project `web`, with uncommitted work.
@@ -39,28 +38,6 @@ fn work_in(farm: &SessionFarm, terminal: Terminal) {
     farm.await_turn("web-1", 1);
     farm.beside("web-1", "echo second >>README");
     ends_with(terminal, b"\x1dd");
-}
-
-#[test]
-fn the_readme_examples() {
-    let (farm, mut page) = (&mut laptop(1), Reader::open("README.md"));
-    page.means("target/release/stratavore ui", "stratavore ui --no-open");
-    let ui = page.on_terminal(farm, "stratavore ui");
-    ui.shows("http://127.0.0.1:");
-    let launch = page.on_terminal(farm, "launch --from");
-    work_in(farm, launch);
-    let top = page.on_terminal(farm, "stratavore top");
-    top.shows("web-1");
-    ends_with(top, b"q");
-    let attached = page.on_terminal(farm, "stratavore attach");
-    attached.shows("Heard: ");
-    ends_with(attached, b"\x1dd");
-    assert!(page.through(farm, "sessions diff").contains("+second"));
-    page.through(farm, "stratavore kill");
-    farm.await_session("web-1", "closed", |session| session["closed"] == true);
-    page.finish(farm);
-    assert_eq!(farm.laptop("git show stratavore/web-1:README"), "first\nsecond\n");
-    farm.await_runner(&id_of(farm, "web-1"), "terminated");
 }
 
 #[test]
