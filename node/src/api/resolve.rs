@@ -58,8 +58,12 @@ fn resolve(
     let level = named.unwrap_or(usual).max(record.map(|record| record.isolation).unwrap_or_default());
     spec.env
         .extend(request.variables.iter().map(|name| v1::EnvVar { name: name.clone(), value: String::new() }));
-    let spec = stratavore_launch::complete(spec, v1::LaunchChoices { agent, model: choices.model, ..Default::default() }, defaults)
-        .map_err(rejected)?;
+    let spec = stratavore_launch::complete(
+        spec,
+        v1::LaunchChoices { agent, model: choices.model, ..Default::default() },
+        defaults,
+    )
+    .map_err(rejected)?;
     let kind = stratavore_launch::kind_of(&spec);
     let needs = Needs {
         person,
