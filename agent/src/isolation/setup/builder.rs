@@ -100,8 +100,9 @@ fn build() -> io::Result<Result<Contents, String>> {
     let watcher = Watcher::start(&tree);
     for command in &order.commands {
         if let Err(what) = run_command(command, order.timeout) {
-            let more = if command.trim().chars().count() > 80 { "…" } else { "" };
-            return Ok(Err(format!("the setup `{:.80}{more}` {what}", command.trim().replace('\n', "; "))));
+            let line = command.trim().replace('\n', "; ");
+            let more = if line.chars().count() > 80 { "…" } else { "" };
+            return Ok(Err(format!("the setup `{line:.80}{more}` {what}")));
         }
     }
     // A daemon would go on writing.
