@@ -198,7 +198,10 @@ async fn check_cluster(app: &App) -> Vec<Check> {
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
     checks.extend(sessions::check_coding_agents(&status.hosts));
-    checks.extend(isolation::checks(&status.hosts));
+    checks.extend(isolation::checks(&status.hosts).into_iter().map(|check| Check {
+        next: check.next.map(|remedy| isolation::adapt_remedy(app, &remedy)),
+        ..check
+    }));
     if status.quorum {
         checks.extend(Box::pin(sessions::check_login(app)).await);
         checks.extend(check_prices(app).await);

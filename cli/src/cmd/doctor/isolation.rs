@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 
 use stratavore_proto::v1::{Host, HostState};
 
+use crate::app::App;
 use crate::check::Check;
+use crate::context::LOCAL;
 
 /// A check names at most this many hosts. Each host's own line says what it offers.
 const NAMES_MAX: usize = 10;
 
 /// A host agent probes only when it starts, so this ends every remedy.
-pub(crate) const RESTART: &str = "then restart the host agent (`sudo systemctl restart stratavore-agent`), which leaves its runners running";
+const RESTART: &str = "then restart the host agent (`sudo systemctl restart stratavore-agent`), which leaves its runners running";
 
 /// Why a host lacks a level.
 struct Cause {
@@ -200,6 +202,15 @@ fn check_process(hosts: &[&Host]) -> Option<Check> {
 fn reported_cause<'a>(host: &'a Host, level: &str) -> Option<&'a str> {
     let prefix = format!("no-{level}:");
     host.features.iter().map(String::as_str).find(|feature| feature.starts_with(&prefix))
+}
+
+/// The hosts of the local cluster are no services, so they are restarted in another way.
+pub(crate) fn adapt_remedy(app: &App, remedy: &str) -> String {
+    if app.target().is_ok_and(|target| target.name == LOCAL) {
+        remedy.replace(RESTART, "then run `stratavore down` and `stratavore up`")
+    } else {
+        remedy.into()
+    }
 }
 
 pub(crate) fn check_level(hosts: &[&Host], level: &str) -> Vec<Check> {

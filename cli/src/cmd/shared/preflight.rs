@@ -125,11 +125,7 @@ async fn to_failure(app: &App, obstacle: &Obstacle, resolved: &ResolveLaunchResp
     let Some(found) = doctor::isolation::check_level(&ready, level).into_iter().next() else {
         return failure;
     };
-    let mut next = found.next.unwrap_or_default();
-    if app.target().is_ok_and(|target| target.name == LOCAL) {
-        next = next.replace(doctor::isolation::RESTART, "then run `stratavore down` and `stratavore up`");
-    }
-    failure.cause(found.detail).advise(next)
+    failure.cause(found.detail).advise(doctor::isolation::adapt_remedy(app, &found.next.unwrap_or_default()))
 }
 
 async fn ask_for_key(app: &App, secret: &str) -> Result<()> {
