@@ -404,6 +404,12 @@ impl Survey {
             hollow.remove(parent);
         }
         directories.retain(|directory| !hollow.contains(&directory.path[..]));
+        // Named one by one, their entries would crowd out what else is missing.
+        let hollow = HashSet::<Vec<u8>>::from_iter(hollow.into_iter().map(<[u8]>::to_vec));
+        left_out.retain(|(why, path)| {
+            *why != LeftOutReason::Ignored || !ancestors(path).any(|dir| hollow.contains(dir))
+        });
+        left_out.extend(hollow.iter().map(|dir| (LeftOutReason::Ignored, [dir, &b"/"[..]].concat())));
     }
 
     fn walk_top(&mut self, repository: Repository, store: &Store) -> Result<()> {

@@ -230,7 +230,7 @@ fn a_cache_that_ignores_itself_does_not_come_back_empty() {
     let mut world = World::new(
         "git init -q; echo 1 >f; save first; mkdir -p empty cache/v kept; echo '*' | tee cache/v/x cache/.gitignore kept/.gitignore kept/f; git add -f kept/f",
     );
-    world.take("a");
+    assert_eq!(world.take("a").checkpoint.left_out, ["cache/ (ignored)", "kept/.gitignore (ignored)"]);
     world.restore("b");
     assert_eq!(world.sh("b", "echo *").trim(), "empty f kept");
 }
