@@ -4,6 +4,7 @@
 //! under other names.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use stratavore_proto::{GIT_TOKEN, v1};
 
@@ -13,17 +14,25 @@ use crate::config::AgentSection;
 const PREFIX: &str = "STRATAVORE_INSIDE_";
 const GIT_TOKEN_PLACEHOLDER: &str = "stratavore-placeholder";
 /// What the host agent's environment says about the container runtime and the way to the internet.
-const HOST_VARIABLES: [&str; 10] = [
-    "NODE_EXTRA_CA_CERTS",
+const HOST_VARIABLES: [&str; 8] = [
     "CONTAINERS_",
     "DOCKER_",
     "REGISTRY_AUTH_FILE",
     "XDG_",
     "TMPDIR",
-    "SSL_CERT_",
     "HTTPS_PROXY",
     "HTTP_PROXY",
     "NO_PROXY",
+];
+/// Where the host agent's environment has its trusted certificates. Many tools ignore the system's without these.
+const CERTIFICATE_VARIABLES: [&str; 7] = [
+    "CARGO_HTTP_CAINFO",
+    "CURL_CA_BUNDLE",
+    "NODE_EXTRA_CA_CERTS",
+    "PIP_CERT",
+    "REQUESTS_CA_BUNDLE",
+    "SSL_CERT_DIR",
+    "SSL_CERT_FILE",
 ];
 /// Every runner has these. The last two fit only the host's own programs.
 const BASE_VARIABLES: [&str; 7] =
@@ -44,6 +53,7 @@ pub(super) type Variables = BTreeMap<String, String>;
 pub(crate) fn for_outside(env: Vec<v1::EnvVar>, config: &AgentSection) -> Vec<v1::EnvVar> {
     let is_passed = |name: &str| {
         super::toolchains::is_variable(name)
+            || CERTIFICATE_VARIABLES.contains(&name)
             || HOST_VARIABLES.iter().any(|prefix| name.to_uppercase().starts_with(prefix))
     };
     let own =
@@ -93,10 +103,25 @@ pub(super) fn proxy_variables() -> impl Iterator<Item = (String, String)> {
     values.into_iter().flat_map(|(name, value)| [(name.to_uppercase(), value.clone()), (name.into(), value)])
 }
 
+/// Those whose file is there inside too. With a missing file, a tool would trust nobody.
+fn certificate_variables(outside: &Variables, sandbox: &Sandbox) -> Variables {
+    let is_inside = |path: &Path| {
+        sandbox.runtime.is_none()
+            && sandbox.bubblewrap.shows(path)
+            && path.canonicalize().is_ok_and(|target| sandbox.bubblewrap.shows(&target))
+    };
+    let known = CERTIFICATE_VARIABLES.into_iter().filter_map(|name| outside.get_key_value(name));
+    known
+        .filter(|(_, path)| is_inside(Path::new(path)))
+        .map(|(name, path)| (name.clone(), path.clone()))
+        .collect()
+}
+
 /// The environment inside a build: nothing of the runner, and of the launch only `given`.
 pub(super) fn for_build(given: Variables, defaults: Variables, sandbox: &Sandbox) -> Variables {
     let own = ["LANG", "SHELL", "STRATAVORE_PROJECT"]
         .into_iter()
+        .chain(CERTIFICATE_VARIABLES)
         .filter_map(|name| Some((name.into(), std::env::var(name).ok()?)));
     let renamed = given.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value));
     for_inside(&own.chain(renamed).collect(), defaults, sandbox)
@@ -133,6 +158,7 @@ pub(super) fn for_inside(outside: &Variables, defaults: Variables, sandbox: &San
                 .map(|(name, dir)| (name.into(), format!("{SHOWN}/logins/{dir}"))),
         );
     }
+    env.extend(certificate_variables(outside, sandbox));
     env.extend(defaults);
     env.extend(given);
     env.retain(|name, _| !name.eq_ignore_ascii_case("all_proxy"));
@@ -155,6 +181,21 @@ pub(super) fn for_inside(outside: &Variables, defaults: Variables, sandbox: &San
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_hosts_certificates_are_named_inside_only_if_they_are_there() {
+        let hidden = tempfile::NamedTempFile::new().unwrap();
+        for (path, is_named) in [
+            ("/etc/passwd", true),
+            ("/etc/missing.pem", false),
+            (hidden.path().to_str().unwrap(), false),
+            ("", false),
+        ] {
+            let outside = Variables::from([("SSL_CERT_FILE".into(), path.into())]);
+            let inside = for_inside(&outside, Variables::new(), &Sandbox::default());
+            assert_eq!(inside.get("SSL_CERT_FILE").map(String::as_str), is_named.then_some(path));
+        }
+    }
 
     #[test]
     fn a_launchs_variables_act_only_inside_and_the_hosts_only_outside() {
