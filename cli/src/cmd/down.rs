@@ -3,12 +3,17 @@
 
 use std::process::ExitCode;
 
+use stratavore_adapter::Kind;
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::ListSessionsRequest;
+
 use crate::app::App;
-use crate::args::DownArgs;
+use crate::args::{DownArgs, Globals};
+use crate::context::LOCAL;
 use crate::errors::{OK, Result};
 use crate::local::record::LocalClusterRecord;
 use crate::local::{Layout, stop};
-use crate::view;
+use crate::{session, view};
 
 /// Stops the local cluster. With `--purge` it also deletes the cluster's data and its context.
 ///
@@ -31,7 +36,16 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
             // `stop_all` spares the supervisor (the process that restarts the others) if its pid is `spared_pid`. No process has
             // pid 0, so the supervisor is stopped too.
             let spared_pid = 0;
+            let has_nodes = record.nodes.iter().any(|node| node.running_process().is_some());
+            let unfinished =
+                if has_nodes && !args.purge { Box::pin(busy_sessions(app)).await } else { Vec::new() };
             stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
+            if let Some(first) = unfinished.first() {
+                view::print_message(&format!(
+                    "stopped in the middle of their work: {}; `stratavore run --continue {first} 'go on'` continues one",
+                    unfinished.join(", ")
+                ));
+            }
             view::print_message("the local cluster is down");
         }
         Ok(None) => view::print_message("the local cluster is not running"),
@@ -45,4 +59,23 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     }
     drop(lock);
     OK
+}
+
+/// The names of the coding agents' sessions that are within a turn. Nodes that do not answer must not keep the cluster from stopping.
+async fn busy_sessions(app: &App) -> Vec<String> {
+    let local = App::new(Globals { timeout: Some(stop::REQUEST_TIMEOUT), ..app.globals.with_context(LOCAL) });
+    let states = [
+        SessionState::Starting,
+        SessionState::Working,
+        SessionState::Waiting,
+        SessionState::Throttled,
+        SessionState::Paused,
+    ];
+    let request = ListSessionsRequest {
+        states: states.map(|state| state.as_str().into()).into(),
+        ..Default::default()
+    };
+    let (sessions, _) = session::list(&local, request).await.unwrap_or_default();
+    let of_agents = sessions.into_iter().filter(|found| session::coding_agent_kind(found) != Kind::Command);
+    of_agents.map(|found| found.name).collect()
 }

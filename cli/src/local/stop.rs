@@ -41,7 +41,7 @@ const NODE_GRACE: Duration = Duration::from_secs(15);
 const AGENT_GRACE: Duration = Duration::from_secs(5);
 
 /// The timeout for requests to the nodes. It is short, because they are on this machine.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time allowed for stopping an agent's runners, which all stop concurrently.
 const RUNNERS_STOP_TIMEOUT: Duration = Duration::from_secs(60);
