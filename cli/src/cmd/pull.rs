@@ -6,10 +6,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use stratavore_adapter::Conversation;
+use stratavore_adapter::{Conversation, Kind};
 use stratavore_checkpoint::{BranchName, Checkpoint, Error, PullOptions, PulledBranch};
 use stratavore_proto::v1::Session;
 
+use super::shared::chat;
 use crate::app::App;
 use crate::errors::{OK, Result};
 use crate::session::content::Content;
@@ -23,7 +24,7 @@ pub(crate) struct PullArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// The branch to create; by default stratavore/NAME, where NAME is the name of the session.
+    /// The branch to create, or to move forward; by default stratavore/NAME, where NAME is the name of the session.
     #[arg(long, value_name = "BRANCH")]
     branch: Option<String>,
     /// Write the files into this new directory instead of a branch. Without this option and outside a repository, they go into a
@@ -100,6 +101,15 @@ pub(super) async fn pull_session(
     }
     view::result::announce(&session);
     warn_about_later_edits(&session, &content);
+    if session.result.is_none()
+        && session::coding_agent_kind(&session) != Kind::Command
+        && chat::is_busy(&session)
+    {
+        view::print_message(&format!(
+            "note: {0} is still {1}, so this work may be unfinished and unchecked; `stratavore run --continue {0}` follows it",
+            session.name, session.state
+        ));
+    }
     fields.result = session.result.as_ref().map(ResultJson::from);
     if args.conversation {
         // These are the coding agent's transcript files.
@@ -217,23 +227,25 @@ pub(crate) async fn pull_into_branch(
     let branch = branch
         .map_or_else(|| BranchName::Preferred(format!("stratavore/{}", session.name)), BranchName::Exact);
     let message = format!(
-        "Uncommitted work of session {}\n\n{}",
-        session.name,
-        filter::one_line(&session::latest_report(session).title)
+        "{}\n\nUncommitted work of session {}",
+        filter::one_line(&session::latest_report(session).title),
+        session.name
     );
     let options = PullOptions { session: session.id.clone(), branch, message: message.trim().into(), root };
-    let pulled = temp_vault.run_blocking("make the branch", move |vault, progress| {
-        match vault.pull(&checkpoint, &repository, &options, progress) {
-            Err(Error::NoRepository { .. }) => Ok(None),
-            pulled => pulled.map(Some),
-        }
+    let action = "make the branch";
+    let pulled = temp_vault.run_blocking(action, move |vault, progress| {
+        Ok(vault.pull(&checkpoint, &repository, &options, progress))
     });
-    let pulled = pulled.await?;
-    pulled
-        .iter()
-        .flat_map(|pulled| &pulled.notes)
-        .for_each(|note| view::print_message(&filter::one_line(note)));
-    Ok(pulled)
+    match pulled.await? {
+        Ok(pulled) => {
+            pulled.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
+            Ok(Some(pulled))
+        }
+        Err(Error::NoRepository { .. }) => Ok(None),
+        Err(error @ Error::CannotSetBranch { .. }) => Err(failed_to(action)(error)
+            .advise(format!("stratavore pull {} --branch ANOTHER_NAME", session.name))),
+        Err(error) => Err(failed_to(action)(error)),
+    }
 }
 
 /// Returns an unused path next to the directory `local_dir`: `name`, or else `name.2`, `name.3` and so on.

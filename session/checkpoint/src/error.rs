@@ -34,7 +34,7 @@ pub enum Error {
     Damaged { why: String },
     #[error("{} already exists and is not empty; choose another directory", path.display())]
     DirectoryNotEmpty { path: PathBuf },
-    #[error("cannot set the branch {branch}: {why}; choose another name for it")]
+    #[error("cannot set the branch {branch}: {why}")]
     CannotSetBranch { branch: String, why: &'static str },
     #[error(
         "the session's commits are in another object format than this repository's; pull into a repository made by \

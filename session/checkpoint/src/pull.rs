@@ -6,15 +6,16 @@
 //! work tree.
 
 mod branch;
+mod changes;
+mod commit;
 mod other_work;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write;
 use std::path::Path;
 
 use crate::error::{Error, Result, WithPath};
-use crate::git::{Git, bytes_to_path, join_terminated, lossy_string, printable_tail, split_at_nul};
+use crate::git::{Git, bytes_to_path, join_terminated, printable_tail, split_at_nul};
 use crate::manifest::{Manifest, SUBMODULE_MODE, TreeMetadata};
 use crate::repository::Repository;
 use crate::restore::{copy_lfs, repository_objects};
@@ -22,7 +23,6 @@ use crate::state::RepositoryState;
 use crate::store::{Entry, Files, Store, list_tree_files};
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed};
 use crate::vault::{Need, find_user_repository};
-use crate::workbench::{Difference, differences};
 use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config};
 
 /// For each pulled branch, a ref under this prefix records the commit that the last pull set it to. A later pull uses the ref to
@@ -125,11 +125,15 @@ impl Vault {
             ));
         }
         let pull = Pull { branch: &name, ..pull };
-        pull.set_branch(&local, &commit)?;
+        notes.extend(pull.set_branch(&local, &commit)?);
         pull.name_inner_worktrees(&mut notes);
-        let counted =
-            root.as_ref().map(|(root, _)| pull.count_changes(&local, root, &place, &commit)).transpose()?;
-        let files_changed = counted.unwrap_or(checkpoint.files_changed);
+        notes.extend(pull.warn_of_other_history(&local, &commit)?);
+        let changes =
+            root.as_ref().map(|(root, _)| pull.changes(&local, root, &place, &commit)).transpose()?;
+        let files_changed = changes.as_ref().map_or(checkpoint.files_changed, |changes| changes.of_session);
+        if let Some(changes) = changes {
+            notes.extend(changes.name_earlier_work(&local, &commit)?);
+        }
         let mut pulled =
             PulledBranch { branch: name.clone(), commit, files_changed, others: Vec::new(), notes };
         pull.set_other_branches(&local, &place, &mut pulled)?;
@@ -138,50 +142,6 @@ impl Vault {
 }
 
 impl Pull<'_> {
-    /// Counts the files that `commit` changes, without those that were so already, uncommitted, in `root`.
-    fn count_changes(
-        &self,
-        local: &Repository,
-        root: &Checkpoint,
-        place: &[u8],
-        commit: &str,
-    ) -> Result<u32> {
-        let within = root.line.within.as_ref();
-        let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
-        // The usual case needs no list of all files.
-        if within.is_none()
-            && place.is_empty()
-            && let Some(first) = first_commit
-            && let Ok(committed) = differences(self.store, &[first, commit])
-        {
-            let edited = differences(self.store, &[&root.tree, &self.checkpoint.tree])?;
-            let edited = BTreeSet::from_iter(edited.iter().map(|file| &file.new.path));
-            let counts = |file: &&Difference| {
-                [file.old.mode, file.new.mode].contains(&SUBMODULE_MODE) || edited.contains(&file.new.path)
-            };
-            return Ok(committed.iter().filter(counts).count() as u32);
-        }
-        let subdirectory = within.map_or(&[][..], |within| &within.prefix.0);
-        let below = |files: Vec<Entry>, prefix: &[u8]| {
-            Files::from_iter(
-                files.iter().filter_map(|file| Some(file.moved_to(file.path.strip_prefix(prefix)?.into()))),
-            )
-        };
-        let committed =
-            |commit: &str| Result::Ok(below(list_tree_files(local.git("ls-tree"), commit)?, subdirectory));
-        let before = self.store.files(&root.tree)?;
-        let after = below(self.store.list_folder(&self.checkpoint.commit, "tree")?, place);
-        let old = first_commit.and_then(|commit| committed(commit).ok()).unwrap_or_else(|| before.clone());
-        let new = committed(commit)?;
-        let is_changed = |file: &&Entry| {
-            let path = &file.path;
-            old.get(path) != new.get(path)
-                && (file.mode == SUBMODULE_MODE || before.get(path) != after.get(path))
-        };
-        let deleted = old.values().filter(|file| !new.contains_key(&file.path));
-        Ok(new.values().chain(deleted).filter(is_changed).count() as u32)
-    }
-
     /// Returns the position in the manifest and the state of the repository at `prefix`.
     fn find_repository(&self, prefix: &[u8]) -> Option<(usize, &RepositoryState)> {
         self.manifest.repositories.iter().enumerate().find(|(_, state)| state.prefix.0 == prefix)
@@ -372,8 +332,8 @@ impl Pull<'_> {
         };
         let commit = self.create_commit(&submodule, prefix, notes)?;
         if submodule.resolve("HEAD")?.as_ref() != Some(&commit) {
-            Pull { branch: &self.free_name(&submodule, &commit)?, ..*self }
-                .set_branch(&submodule, &commit)?;
+            let branch = self.free_name(&submodule, &commit)?;
+            notes.extend(Pull { branch: &branch, ..*self }.set_branch(&submodule, &commit)?);
         }
         Ok(commit)
     }
@@ -418,37 +378,6 @@ impl Pull<'_> {
         let add = git("update-index --add --replace -z --stdin");
         add.run_with_input(&join_terminated(files.iter().map(|file| &file.path), 0))?;
         git("write-tree").args(local.is_partial_clone().then_some("--missing-ok")).run_to_string()
-    }
-
-    /// Returns a commit with this tree. If `parent` has the tree, it is reused. So is the last pulled commit, if it has the same
-    /// tree and parent. Otherwise a new commit is created.
-    fn commit_tree(&self, local: &Repository, tree: &str, parent: Option<String>) -> Result<String> {
-        let has_tree = |commit: &str| {
-            Ok::<_, Error>(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree))
-        };
-        if let Some(parent) = &parent
-            && has_tree(parent)?
-        {
-            return Ok(parent.clone());
-        }
-        if let Some(last) = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?
-            && has_tree(&last)?
-            && local.resolve(&format!("{last}^"))? == parent
-        {
-            return Ok(last);
-        }
-        let mut git = local.git("commit-tree --no-gpg-sign").with_user_config();
-        if ["var GIT_AUTHOR_IDENT", "var GIT_COMMITTER_IDENT"]
-            .iter()
-            .any(|arguments| local.query(arguments).with_user_config().run().is_err())
-        {
-            git =
-                git.with_config("user.name", "Stratavore").with_config("user.email", "stratavore@localhost");
-        }
-        let git = git.args(parent.iter().flat_map(|parent| ["-p", parent])).args([tree]);
-        Ok(lossy_string(
-            git.run_with_input(&join_terminated([self.message.trim_end()], b'\n'))?.trim_ascii_end(),
-        ))
     }
 }
 

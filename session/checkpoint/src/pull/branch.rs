@@ -54,13 +54,15 @@ impl Pull<'_> {
         })
     }
 
-    pub(super) fn set_branch(&self, local: &Repository, commit: &str) -> Result<()> {
+    /// Returns a note if it has moved a branch that no pull had made.
+    pub(super) fn set_branch(&self, local: &Repository, commit: &str) -> Result<Option<String>> {
         let name = local.branch_ref(self.branch)?;
         let pulled_ref = format!("{PULLED_REF_PREFIX}{}", self.branch);
         let refuse = |why| Err(Error::CannotSetBranch { branch: self.branch.into(), why });
+        let mut note = None;
         let mut updates = match local.resolve(&name)? {
             None => format!("create {name} {commit}\n"),
-            Some(current) if current == commit => return Ok(()),
+            Some(current) if current == commit => return Ok(None),
             Some(_) if self.is_taken(local, self.branch, commit)? => {
                 return refuse("an earlier pull has put other work there");
             }
@@ -71,6 +73,9 @@ impl Pull<'_> {
                     return refuse("it is checked out, and a pull does not update checked-out files");
                 }
                 let last_pulled = local.resolve(&pulled_ref)?;
+                note = last_pulled.is_none().then(|| {
+                    format!("Your branch {} existed, and has moved forward from {current:.12}.", self.branch)
+                });
                 if !local
                     .git("rev-list -1")
                     .args([&current, "--not", commit])
@@ -91,6 +96,6 @@ impl Pull<'_> {
         updates += &format!("update {pulled_ref} {commit}\n");
         updates += &format!("update {OWNER_REF_PREFIX}{}/{} {commit}\n", self.session, self.branch);
         let git = local.git("update-ref --stdin -m").args(["stratavore pull"]).with_user_config();
-        git.run_with_input(updates.as_bytes()).map(drop)
+        git.run_with_input(updates.as_bytes()).map(|_| note)
     }
 }

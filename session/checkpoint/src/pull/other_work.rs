@@ -13,10 +13,10 @@ use crate::state::{RepositoryState, STASH_REF};
 const BRANCHES_MAX: usize = 20;
 
 /// The commits at which the person's own refs point: all but those that pulls have set.
-struct OwnTips(BTreeSet<String>);
+pub(super) struct OwnTips(BTreeSet<String>);
 
 impl OwnTips {
-    fn read(local: &Repository) -> Result<Self> {
+    pub(super) fn read(local: &Repository) -> Result<Self> {
         let text = local.query("for-each-ref --format=%(objectname):%(refname)").run_to_string()?;
         let refs = || text.lines().filter_map(|line| line.split_once(':'));
         let pulled: BTreeSet<_> =
@@ -29,7 +29,7 @@ impl OwnTips {
     }
 
     /// Whether `commit` is neither in the person's own history nor in that of `also`.
-    fn lack(&self, local: &Repository, commit: &str, also: Option<&String>) -> Result<bool> {
+    pub(super) fn lack(&self, local: &Repository, commit: &str, also: Option<&String>) -> Result<bool> {
         let input = self.0.iter().chain(also).map(|id| format!("^{id}")).chain([commit.into()]);
         Ok(!local.git("rev-list -1 --stdin").run_with_input(&join_terminated(input, b'\n'))?.is_empty())
     }
@@ -169,7 +169,8 @@ impl Pull<'_> {
         wanted += if pulled.others.contains(&self.known_name(local, &wanted)?) { "-branch" } else { "" };
         let branch = Pull { branch: &wanted, ..*self }.free_name(local, commit)?;
         match (Pull { branch: &branch, ..*self }).set_branch(local, commit) {
-            Ok(()) => {
+            Ok(moved) => {
+                pulled.notes.extend(moved);
                 pulled.notes.push(format!("The session's {what} {name} is in the branch {branch}."));
                 pulled.others.push(branch);
             }

@@ -205,3 +205,77 @@ fn a_subdirectory_ignores_what_git_ignores_there() {
     assert_eq!(Vec::from_iter(changes.iter().map(|change| &change.path)), Vec::from_iter(expected.lines()));
     assert_eq!(world.pull("a").unwrap().files_changed as usize, changes.len());
 }
+
+#[test]
+fn a_later_pull_merges_cleanly_after_an_earlier_one() {
+    for (from, first, second) in [
+        ("a", "echo 2 >f", "echo 3 >f"),
+        ("a", "echo 2 >f", "echo 3 >f; save later"),
+        ("a", "echo 2 >f", "save later; echo 3 >f"),
+        ("a", "echo 2 >f; save early", "echo 3 >f"),
+        ("a", "echo 2 >f; touch gone", "echo 3 >f; rm gone"),
+        ("a/d", "echo 2 >f", "echo 3 >f"),
+    ] {
+        for afterwards in [":", "git branch -d s"] {
+            let mut world = session_elsewhere(SMALL, from, first);
+            let merged = world.pull("a").unwrap().commit;
+            world.sh("a", &format!("touch mine; save mine; git merge --no-edit s; {afterwards}"));
+            assert_eq!(world.pull("a").unwrap().commit, merged);
+            // A pull that was not merged is replaced.
+            world.sh("b", "echo draft >f");
+            world.take("b");
+            let draft = world.pull("a").unwrap().commit;
+            world.sh("b", second);
+            world.take("b");
+            let pulled = world.pull("a").unwrap();
+            assert_eq!(world.pull("a").unwrap(), pulled);
+            assert_eq!(
+                world.sh(from, "git merge -q --no-edit s >&2; test ! -e gone; cat f"),
+                "3",
+                "{second}"
+            );
+            assert!(!world.sh("a", "git rev-list HEAD").contains(&draft));
+        }
+    }
+}
+
+#[test]
+fn a_later_pull_undoes_no_merged_work_of_another_session_or_branch() {
+    let other = PullOptions { session: "12".into(), ..pull_to("s") };
+    for (first, second, options) in [
+        ("touch kept", "rm kept; touch new", other),
+        (
+            "git switch -qc side; touch kept; save side; touch more",
+            "rm more; git switch -q main; touch new",
+            pull_to("s"),
+        ),
+    ] {
+        let mut world = session_elsewhere(SMALL, "a", first);
+        world.pull_with("a", options).unwrap();
+        world.sh("a", "git merge s; git branch -d s");
+        world.sh("b", second);
+        world.take("b");
+        world.pull("a").unwrap();
+        world.sh("a", "git merge --no-edit s; test -e kept; test -e new");
+    }
+}
+
+#[test]
+fn what_was_uncommitted_at_the_start_is_named_until_the_person_commits_it() {
+    for (from, work) in [("a", "touch new"), ("a", "touch new; save all"), ("a/d", "touch new")] {
+        let world = session_elsewhere(&format!("{SMALL}; echo key >d/.env; echo mine >>d/g"), from, work);
+        let pulled = world.pull("a").unwrap();
+        assert!(pulled.notes.concat().contains("when the session began: d/.env, d/g."), "{pulled:?}");
+        assert_eq!(pulled.files_changed, 1);
+        world.sh("a", "save mine");
+        assert_eq!(world.pull("a").unwrap().notes, [""; 0]);
+    }
+}
+
+#[test]
+fn a_pull_says_when_it_moves_a_branch_of_the_person_or_meets_another_history() {
+    let script = format!("{SMALL}; git branch s; git init ../other; cd ../other; touch x; save unrelated");
+    let world = session_elsewhere(&script, "a", "echo 2 >f");
+    assert!(world.pull("a").unwrap().notes.concat().starts_with("Your branch s existed"));
+    assert!(world.pull("other").unwrap().notes.concat().starts_with("s shares no commit"));
+}
