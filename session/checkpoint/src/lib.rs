@@ -97,7 +97,7 @@ pub use vault::{Vault, would_leave_out};
 pub use workbench::{
     Conflicts, Contender, Examination, Ownership, Pairing, Push, Signer, Target, Workbench, find_keys,
 };
-pub use worktree::{clone_for_sandbox, clone_work_tree, remote_urls, switch_to_new_branch};
+pub use worktree::{clone_for_sandbox, clone_work_tree, main_work_tree, remote_urls, switch_to_new_branch};
 
 /// The size limit for a file in a checkpoint. A larger file is included only if the repository already has its content.
 pub const FILE_BYTES_MAX: u64 = 50_000_000;
@@ -278,6 +278,6 @@ pub struct PulledBranch {
     pub files_changed: u32,
     /// The branches that were set for the session's worktrees and other branches.
     pub others: Vec<String>,
-    /// Messages that tell the user which parts of the checkpoint the branch lacks.
+    /// Messages that tell the user what the branch lacks, and what it has besides the session's work.
     pub notes: Vec<String>,
 }

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::checkout::{Checkout, Destination, Written};
 use crate::config;
@@ -48,6 +48,15 @@ pub fn remote_urls(tree: &Path) -> Result<Vec<String>> {
     let is_url =
         |key: &str| key.starts_with("remote.") && (key.ends_with(".url") || key.ends_with(".pushurl"));
     Ok(entries.into_iter().filter(|(key, _)| is_url(key)).map(|(_, url)| url).collect())
+}
+
+/// The first work tree of the repository at `tree`, to which its linked worktrees belong. For a submodule or a bare repository, that
+/// is its git directory.
+pub fn main_work_tree(tree: &Path) -> Result<Option<PathBuf>> {
+    Ok(Repository::open_work_tree(tree)?.map(|repository| match repository.common_dir.parent() {
+        Some(parent) if repository.common_dir.ends_with(".git") => parent.into(),
+        _ => repository.common_dir,
+    }))
 }
 
 /// What a clone has in common with its source.

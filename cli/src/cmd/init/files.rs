@@ -5,7 +5,6 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 
 use stratavore_checkpoint::{CheckSettings, Settings};
 use stratavore_proposal::{FILE_BYTES_MAX, Proposal};
@@ -45,18 +44,9 @@ pub(super) fn read_existing(repository: &Repository) -> Result<String> {
 
 pub(super) fn propose(repository: &Repository) -> Result<Proposal> {
     let root = &repository.root;
-    let action = "list the repository's files with git";
-    let listed = Command::new("git")
-        .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        .current_dir(root)
-        .output();
-    let listed = listed.map_err(|error| failed_to(action)(error).advise("install git"))?;
-    if !listed.status.success() {
-        return Err(failed_to(action)(String::from_utf8_lossy(&listed.stderr)).advise("git status"));
-    }
-    let names = String::from_utf8_lossy(&listed.stdout);
-    let paths =
-        BTreeSet::from_iter(names.split('\0').filter(|path| root.join(path).is_file()).map(String::from));
+    let names =
+        repository.list_with_git(&["ls-files", "-z", "--cached", "--others", "--exclude-standard"])?;
+    let paths = BTreeSet::from_iter(names.into_iter().filter(|path| root.join(path).is_file()));
     let read = |path: &str| {
         let path = root.join(path).canonicalize()?;
         if !path.starts_with(root) {

@@ -1,14 +1,16 @@
 //! The repository in which `init` and `run` are typed, and its project.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use stratavore_proto::v1;
 use stratavore_settings::project;
 
 use crate::app::App;
 use crate::cluster_reads;
-use crate::cmd::launch;
+use crate::cmd::{launch, new};
 use crate::errors::{Failure, Result};
+use crate::session::failed_to;
 use crate::session::tree::check_uploadable_directory;
 
 #[derive(Debug)]
@@ -36,29 +38,115 @@ impl Repository {
         self.root.join(project::NAME)
     }
 
-    /// The name that `launch --from` gives it, unless only a project of another name has its directory or one of its remotes.
+    /// The project that its file names. Otherwise all worktrees and clones of a repository share one, and so its budget and secrets.
     pub(crate) async fn project(&self, app: &App) -> Result<String> {
         let name = launch::project_name_of(&self.root)?;
-        let is_named = project::ProjectFile::read(&self.root).is_ok_and(|file| !file.name.is_empty());
-        let stale = false;
-        let projects = Box::pin(cluster_reads::fetch_projects(app, "", stale)).await?;
-        if is_named || projects.iter().any(|project| project.name == name) {
+        if project::ProjectFile::read(&self.root).is_ok_and(|file| !file.name.is_empty()) {
             return Ok(name);
         }
-        let remotes = stratavore_checkpoint::remote_urls(&self.root).unwrap_or_default();
-        let is_its_own = |project: &&v1::Project| match &project.repository {
-            Some(repository) => {
-                remotes.iter().any(|url| without_protocol(url) == without_protocol(&repository.url))
+        let stale = false;
+        let projects = Box::pin(cluster_reads::fetch_projects(app, "", stale)).await?;
+        let own = Addresses::of_dir(&self.root);
+        let name = match &own.main_work_tree {
+            Some(main)
+                if main.join(".git").is_dir() && projects.iter().all(|project| project.name != name) =>
+            {
+                new::project_name_for_dir(main).unwrap_or(name)
             }
-            None => Path::new(&project.path) == self.root,
+            _ => name,
         };
-        match Vec::from_iter(projects.iter().filter(is_its_own))[..] {
-            [] => Ok(name),
-            [only] => Ok(only.name.clone()),
-            [first, second, ..] => Err(Failure::usage("this repository has several projects")
-                .cause(format!("both {} and {} fit", first.name, second.name))
-                .advise("choose one with --project")),
+        let namesake = projects.iter().find(|project| project.name == name);
+        if namesake.is_some_and(|project| !own.is_other_than(&Addresses::of_project(project))) {
+            return Ok(name);
         }
+        let mut fitting =
+            Vec::from_iter(projects.iter().filter(|project| own.is_same_as(&Addresses::of_project(project))));
+        if fitting.iter().any(|project| Path::new(&project.path) == self.root) {
+            fitting.retain(|project| Path::new(&project.path) == self.root);
+        }
+        let choose =
+            format!("name a project with --project, or with `project: {{name: NAME}}` in {}", project::NAME);
+        match (&fitting[..], namesake) {
+            ([], None) => Ok(name),
+            ([only], _) => Ok(only.name.clone()),
+            ([], Some(_)) => Err(Failure::usage(format!("the project {name} belongs to another repository"))
+                .cause(
+                    "its remote is none of those here, and a task would get its secrets and spend its budget",
+                )
+                .advise(choose)),
+            ([first, second, ..], _) => Err(Failure::usage("this repository has several projects")
+                .cause(format!("both {} and {} fit", first.name, second.name))
+                .advise(choose)),
+        }
+    }
+
+    /// The paths that differ from HEAD, and those that are untracked.
+    pub(crate) fn uncommitted_paths(&self) -> Result<Vec<String>> {
+        let status = self.list_with_git(&[
+            "--no-optional-locks",
+            "status",
+            "--porcelain",
+            "-z",
+            "--no-renames",
+            "--untracked-files=normal",
+        ])?;
+        Ok(status.iter().filter_map(|line| line.get(3..)).map(String::from).collect())
+    }
+
+    /// The records that a git command with `-z` prints.
+    pub(crate) fn list_with_git(&self, arguments: &[&str]) -> Result<Vec<String>> {
+        let action = "list the repository's files with git";
+        let listed = Command::new("git").args(arguments).current_dir(&self.root).output();
+        let listed = listed.map_err(|error| failed_to(action)(error).advise("install git"))?;
+        if !listed.status.success() {
+            return Err(failed_to(action)(String::from_utf8_lossy(&listed.stderr)).advise("git status"));
+        }
+        Ok(String::from_utf8_lossy(&listed.stdout).split_terminator('\0').map(String::from).collect())
+    }
+}
+
+/// Where a repository is known to be.
+#[derive(Debug, Default)]
+struct Addresses {
+    /// `None` if it is not on this machine.
+    main_work_tree: Option<PathBuf>,
+    /// Without their protocols.
+    remotes: Vec<String>,
+}
+
+impl Addresses {
+    fn of_dir(dir: &Path) -> Self {
+        let urls = stratavore_checkpoint::remote_urls(dir).unwrap_or_default();
+        Self {
+            main_work_tree: stratavore_checkpoint::main_work_tree(dir).unwrap_or_default(),
+            remotes: urls.iter().map(|url| without_protocol(url)).collect(),
+        }
+    }
+
+    fn of_project(project: &v1::Project) -> Self {
+        match &project.repository {
+            Some(repository) => {
+                Self { main_work_tree: None, remotes: vec![without_protocol(&repository.url)] }
+            }
+            None if Path::new(&project.path).is_absolute() => Self::of_dir(project.path.as_ref()),
+            None => Self::default(),
+        }
+    }
+
+    /// Only the first remote of `project` counts, since unrelated repositories can share a further one, such as a template.
+    fn is_same_as(&self, project: &Self) -> bool {
+        let dir = project.main_work_tree.as_ref().map(|dir| without_protocol(&dir.to_string_lossy()));
+        (self.main_work_tree.is_some() && self.main_work_tree == project.main_work_tree)
+            || project.remotes.first().into_iter().chain(&dir).any(|address| self.remotes.contains(address))
+    }
+
+    /// A server can have several names, as with an alias of ssh, so only the owner and the name of a remote are compared.
+    fn is_other_than(&self, project: &Self) -> bool {
+        let is_alike = |a: &str, b: &str| a.rsplit('/').take(2).eq(b.rsplit('/').take(2));
+        !self.is_same_as(project)
+            && !self.remotes.is_empty()
+            && !project.remotes.is_empty()
+            && !self.remotes.iter().any(|own| project.remotes.iter().any(|other| is_alike(own, other)))
     }
 }
 
@@ -66,7 +154,8 @@ impl Repository {
 fn without_protocol(url: &str) -> String {
     let address = url.split_once("://").map_or(url, |(_, rest)| rest);
     let address = address.split_once('@').map_or(address, |(_, rest)| rest);
-    address.trim_end_matches('/').trim_end_matches(".git").replace(':', "/").to_lowercase()
+    let address = address.trim_end_matches('/').trim_end_matches(".git");
+    address.trim_end_matches(['/', '.']).replace(':', "/").to_lowercase()
 }
 
 #[cfg(test)]
