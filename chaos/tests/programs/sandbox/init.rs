@@ -35,7 +35,7 @@ fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
 #[test]
 fn what_works_only_on_the_laptop_or_in_spite_of_its_setup_is_no_proof() {
     let Some(farm) = Farm::start(1) else { return };
-    farm.cli(&words("init --project web")).exits(1).says(&["no known manifest"]);
+    farm.cli(&words("init --project web")).exits(1).says(&["nothing to prove", "no known manifest"]);
     farm.laptop("echo local >.gitignore; touch local");
     for (content, cause) in [
         ("checks: cat local", "no such file"),

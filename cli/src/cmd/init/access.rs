@@ -45,7 +45,9 @@ pub(super) async fn arrange(
             prover.level = Isolation::Container;
             ask_for(prover, args, &needs).await?;
         } else {
-            say(&format!("note: {file} is not used"));
+            say(&format!(
+                "note: {file} is not used without your consent, which `stratavore init --yes` gives"
+            ));
             proposal.devcontainer = None;
         }
     }

@@ -15,9 +15,9 @@ use stratavore_settings::project::NAME;
 
 use self::files::Draft;
 use self::proof::{Proof, Prover};
-use super::new;
 use super::shared::preflight;
 use super::shared::repository::Repository;
+use super::{launch, new};
 use crate::app::App;
 use crate::args::Output;
 use crate::args::isolation::Isolation;
@@ -26,6 +26,8 @@ use crate::filter::one_line;
 use crate::term::prompt::{Usually, can_ask, offer};
 use crate::view::json::{self, Object};
 use crate::{complete, view};
+
+const PROOF_FAILED: &str = "the proof has failed";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InitArgs {
@@ -75,6 +77,8 @@ fn show(text: &str) {
 pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     let repository = Repository::around(&args.dir)?;
     let existing = files::read_existing(&repository)?;
+    // It warns of a misspelt key, which would otherwise only look like a missing section.
+    launch::project_name_of(&repository.root).ok();
     let mut proposal = files::propose(&repository)?;
     if !proposal.sources.is_empty() {
         say(&format!("read {}", Vec::from_iter(proposal.sources.iter().map(String::as_str)).join(", ")));
@@ -107,10 +111,13 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         }
         if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
         {
-            return Err(unproven(&prover, &existing, failure));
+            let what = if draft.is_empty() { "there is nothing to prove" } else { PROOF_FAILED };
+            return Err(unproven(what, failure, next_step(&prover, &existing) + "; or add --repair"));
         }
         (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
-        proof.failure.clone().map_or(Ok(()), |failure| Err(unproven(&prover, &existing, failure)))?;
+        if let Some(failure) = proof.failure.take() {
+            return Err(unproven(PROOF_FAILED, failure, next_step(&prover, &existing)));
+        }
         is_by_model = true;
     }
     prover.delete_proofs().await;
@@ -202,16 +209,17 @@ fn declined() -> Failure {
         .advise("stratavore init --yes")
 }
 
-fn unproven(prover: &Prover<'_>, existing: &str, cause: String) -> Failure {
+fn unproven(what: &str, cause: String, next: String) -> Failure {
+    Failure::new(Exit::Generic, format!("{what}, so nothing was written")).cause(cause).advise(next)
+}
+
+fn next_step(prover: &Prover<'_>, existing: &str) -> String {
     let refused = prover.refused().join(",");
-    let next = if !refused.is_empty() {
+    if !refused.is_empty() {
         format!("if it needs what was refused, run `stratavore init --allow {refused}`")
     } else if existing.trim().is_empty() {
-        format!(
-            "run `stratavore init --dry-run >{NAME}`, correct that file, and run `stratavore init` again; or add --repair"
-        )
+        format!("run `stratavore init --dry-run >{NAME}`, correct that file, and run `stratavore init` again")
     } else {
-        format!("correct {NAME}, and run `stratavore init` again; or add --repair")
-    };
-    Failure::new(Exit::Generic, "the proof has failed, so nothing was written").cause(cause).advise(next)
+        format!("correct {NAME}, and run `stratavore init` again")
+    }
 }
