@@ -85,10 +85,13 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
     terminal.type_bytes(b"\x03");
     terminal.shows("web-1 keeps running");
     assert_eq!(terminal.wait().code(), Some(130));
+    farm.cli(&words("pull web-1")).ok().says(&["web-1 is still working", "began: .stratavore.yaml."]);
     assert_eq!(farm.cli(&["run", "-d", "-c", "web-1", "run: touch second"]).ok().stdout, "web-1\n");
     farm.cli(&words("run -c web-1 --timeout 3s")).exits(8).says(&["keeps running"]);
     farm.beside("web-1", "touch /tmp/go");
     assert_screen(farm.cli(&words("run -c web-1")), 0, &["second  +0"]);
+    farm.laptop("git branch taken; git switch -q taken");
+    farm.cli(&words("pull web-1 --branch taken")).refused(1, &["checked out", "--branch another_name"]);
 
     farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();
     assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks have run"]);
@@ -137,6 +140,7 @@ fn stdin_and_images_reach_claude_code_and_so_does_a_message_for_its_own_screen()
         ("cd /usr; sv run look", "not in a git repository"),
         ("sv launch web 'fix the bug'", "run 'fix the bug'"),
         ("sv 'fix the bug'", "run 'fix the bug'"),
+        ("sv run -c 'fix the bug'", "--continue session 'fix the bug'"),
         ("sv diff web-1", "sessions diff"),
     ] {
         shell(&farm, line).refused(2, &[cause]);
@@ -165,6 +169,51 @@ fn the_best_attempt_is_reported_and_published() {
     ]);
     assert_screen(ran, 0, &["succeeded", "in all 2 attempts", "/pull/1", "sessions attempts more"]);
     assert_screen(farm.cli(&words("run -c more")), 0, &["in all 2 attempts"]);
+}
+
+#[test]
+fn uncommitted_work_is_named_before_it_is_published() {
+    let farm = ForgeFarm::start(
+        SessionFarm::start(Plan::default(), 1),
+        TestForge::github(),
+        &[("README", "first\n")],
+    );
+    farm.laptop("git init -q; echo key >.env");
+    let mut terminal = farm.terminal(&words("run --project web --pr hello"), 40, 200);
+    terminal.shows("your uncommitted work: .env");
+    terminal.shows("[y/N]");
+    terminal.type_bytes(b"\r");
+    assert_eq!(terminal.wait().code(), Some(5));
+    assert!(farm.cli(&words("sessions -o json")).items("SessionList").is_empty());
+}
+
+#[test]
+fn worktrees_and_clones_share_a_project_and_a_namesake_does_not_get_it() {
+    let Some(farm) = Farm::start(1) else { return };
+    let run_in = |prepare: &str| {
+        let new = r#"new() { git init -q "$1"; cd "$1"; git commit -qm "$1" --allow-empty; git remote add origin "$2"; }"#;
+        shell(&farm, &format!("set -e; {new}; mkdir -p ../all; cd ../all; {prepare}; sv run -d hello"))
+    };
+    for (prepare, name) in [
+        (
+            "new api https://git.test/team/api.git; git remote add starter https://git.test/kit/starter",
+            "api-1",
+        ),
+        ("git -C api worktree add -q ../side; cd side", "api-2"),
+        ("git clone -q api copy; cd copy", "api-3"),
+        ("new second git@git.test:team/api", "api-4"),
+        ("new alias/api work:team/api.git", "api-5"),
+        (
+            "new shop https://git.test/team/shop; git remote add starter https://git.test/kit/starter",
+            "shop-1",
+        ),
+        ("new tool https://git.test/team/tool; git worktree add -q ../fix; cd ../fix", "tool-1"),
+        ("new misnamed/api https://git.test/team/shop", "shop-2"),
+    ] {
+        assert_eq!(run_in(prepare).ok().stdout.trim(), name, "{prepare}");
+    }
+    run_in("new client/api https://git.test/client/api")
+        .refused(2, &["belongs to another repository", "--project"]);
 }
 
 #[test]
@@ -220,7 +269,11 @@ fn at_a_terminal_it_starts_the_local_cluster_and_takes_the_key_of_the_shell() {
     terminal.shows("has no checks");
     terminal.shows("| Heard: hello");
     assert!(terminal.wait().success());
-    farm.bare(&["down"]).ok();
+    let mut terminal = farm.terminal_of(&farm.bare_command(&["run", "--name", "slow", WAITS]), 60, 200);
+    terminal.shows("/tmp/go");
+    terminal.type_bytes(b"\x03");
+    terminal.wait();
+    farm.bare(&["down"]).ok().says(&["in the middle of their work: slow;"]);
 
     farm.laptop("mkdir ../broken; ln -s /bin/false ../broken/bwrap");
     let mut command = farm.bare_command(&["run", "hello"]);

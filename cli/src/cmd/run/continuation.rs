@@ -12,12 +12,18 @@ use crate::cmd::shared::chat::{self, Turn};
 use crate::cmd::shared::follow::{Followed, OnInterrupt};
 use crate::cmd::shared::preflight;
 use crate::errors::{Exit, Failure, Result};
+use crate::suggested_commands::shell_quote;
 use crate::{client, session, view};
 
 const PAUSE: Duration = Duration::from_millis(300);
 const ECHO_LOOKS_MAX: usize = 30;
 
 pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Result<Vec<Followed>> {
+    if name.trim().contains(' ') {
+        return Err(Failure::usage("the session is missing")
+            .cause("--continue takes its name, which `stratavore sessions` lists")
+            .advise(format!("stratavore run --continue SESSION {}", shell_quote(name))));
+    }
     preflight::offer_local_cluster(app).await?;
     let mut sessions = find(app, name).await?;
     let Some(prompt) = prompt else {

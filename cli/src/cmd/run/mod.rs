@@ -25,12 +25,14 @@ use crate::args::isolation::Isolation;
 use crate::args::{Output, value};
 use crate::command_line::help::heading;
 use crate::errors::{Exit, Failure, OK, Result};
+use crate::term::prompt::{Usually, can_ask, offer};
 use crate::{complete, session, view};
 
 /// See docs/guides/run.md. The first two are the codes of the runner.
 const CHECKS_FAILED: u8 = 10;
 const NOT_PUBLISHED: u8 = 11;
 const NEEDS_ANSWER: u8 = 12;
+const NAMES_MAX: usize = 8;
 const PUBLISHING_TIMEOUT: Duration = Duration::from_secs(180);
 const PUBLISHING_PAUSE: Duration = Duration::from_millis(500);
 
@@ -165,6 +167,9 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     launch.workflow.attempts.clone_from(&args.attempts);
     launch.isolation.isolation = args.isolation;
     preflight::complete(app, &mut launch).await?;
+    if let Some(repository) = repository.as_ref().filter(|_| args.pr) {
+        confirm_publishing(app, repository)?;
+    }
     launch.session.task = Some(prompt.upload(app).await?);
     let all = launch_to_follow(app, &launch).await?;
     if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
@@ -173,6 +178,27 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         );
     }
     Ok(all)
+}
+
+/// Nobody looks at the branch before it is pushed, and a file such as `.env` is easily forgotten.
+fn confirm_publishing(app: &App, repository: &Repository) -> Result<()> {
+    let paths = repository.uncommitted_paths()?;
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let mut names = paths[..paths.len().min(NAMES_MAX)].join(", ");
+    if paths.len() > NAMES_MAX {
+        names += &format!(" and {} more", paths.len() - NAMES_MAX);
+    }
+    view::print_message(&crate::filter::one_line(&format!(
+        "warning: the pull request will also have your uncommitted work: {names}"
+    )));
+    if can_ask(app) && !offer(app, "Publish that too?", Usually::No)? {
+        return Err(Failure::new(Exit::Conflict, "no task was started")
+            .cause("your uncommitted work would be published")
+            .advise("run `git stash --include-untracked`, or leave out --pr"));
+    }
+    Ok(())
 }
 
 /// A host would notice a mistake in the file only when the task has begun.
