@@ -84,7 +84,8 @@ async function send(page) {
   await page.route("**/rpc/SendInput", (route) => route.fetch().then(() => route.abort()), { times: 1 });
   await press(page, "Send 2 comments");
   await showsLines(page, "added", [CORRECTED[0]]);
-  assert.equal(await page.locator(".comment").count(), 0);
+  // The first try has arrived, so the agent can be done before the repeated one is answered.
+  await until("the comments to be sent", async () => (await page.locator(".comment").count()) === 0);
 
   await follow(page, "Read the answer");
   await page.locator(".agent-said", { hasText: "The typo is gone." }).waitFor();
