@@ -73,13 +73,14 @@ pub(super) fn prepare(
 fn show_program(context: &SandboxContext, name: &str) -> io::Result<Option<Mount>> {
     let beside_agent =
         || Some(own_executable().with_file_name(name)).filter(|path| name == "stratavore" && path.exists());
-    let Some(found) = find_program(name).or_else(beside_agent) else { return Ok(None) };
+    let on_path = find_program(name);
+    let Some(found) = on_path.clone().or_else(beside_agent) else { return Ok(None) };
     let mut file = found.canonicalize()?;
     if context.sandbox.runtime.is_some() {
         file = native_program(&file, name).unwrap_or(file);
     }
     if context.sandbox.runtime.is_none()
-        && context.sandbox.bubblewrap.shows(&found)
+        && on_path.is_some_and(|path| context.sandbox.bubblewrap.shows(&path))
         && context.sandbox.bubblewrap.shows(&file)
     {
         return Ok(None);
