@@ -194,6 +194,6 @@ pub fn plan_speculatively<'a>(view: &View<'a>, need: &Need<'a>, count: usize, no
     if view.state.queue().len() > view.state.runners_in_back_off(now).count() {
         return Vec::new();
     }
-    let mut planner = Planner::new(view, now);
+    let mut planner = Planner::with_launch(view, Some(need), now);
     (0..count.min(PLACEMENTS_MAX)).map_while(|_| planner.place(need).ok()).collect()
 }

@@ -55,12 +55,18 @@ const fn is_about_groups(misfit: Misfit) -> bool {
 
 impl<'v, 'a> Planner<'v, 'a> {
     pub(crate) fn new(view: &'v View<'a>, now: Millis) -> Self {
+        Self::with_launch(view, None, now)
+    }
+
+    /// `launch` is the need of runners that are not in the state yet, and so may be its first sessions.
+    pub(crate) fn with_launch(view: &'v View<'a>, launch: Option<&Need<'_>>, now: Millis) -> Self {
         let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
         let waiting = view.state.runners_in_back_off(now).filter_map(|(_, id)| view.state.runner(id));
         for host in waiting.filter_map(|runner| runner.hosts_that_failed_to_start().next()) {
             *failures.entry(host).or_default() += 1;
         }
-        let has_sessions = view.state.sessions().next().is_some();
+        let has_sessions =
+            view.state.sessions().next().is_some() || launch.is_some_and(|need| need.feature.is_some());
         Self {
             view,
             hosts: Hosts::new(view, |host| {

@@ -8,9 +8,10 @@ mod lab;
 use lab::{Lab, lab_at_cluster_version};
 use stratavore_model::command::RecordPrograms;
 use stratavore_model::constraints::Constraints;
+use stratavore_model::session::GIT_MISSING_FEATURE;
 use stratavore_model::session::start::environment_feature;
-use stratavore_model::{Command, HostId, Isolation, RunnerId};
-use stratavore_scheduler::{View, explain, plan};
+use stratavore_model::{Command, HostId, Isolation, Need, RunnerId};
+use stratavore_scheduler::{View, explain, plan, plan_speculatively};
 
 const FEATURES: [&str; 4] = ["pidns", "sessions", "isolation:sandbox", "repositories"];
 
@@ -77,4 +78,16 @@ fn a_session_waits_for_a_host_that_fetches_repositories() {
     assert!(advice.contains("update its stratavore-agent"), "{advice}");
     lab.connect_with_features(cold, &FEATURES);
     assert_eq!(place(&mut lab), [cold]);
+}
+
+#[test]
+fn even_the_first_session_of_a_cluster_avoids_a_host_without_git() {
+    for bare in 0..2 {
+        let (mut lab, hosts) = cluster(4, &FEATURES);
+        lab.connect_with_features(hosts[bare], &[&FEATURES[..], &[GIT_MISSING_FEATURE]].concat());
+        let spec = lab.launch_command("web", 1).spec;
+        let feature = "sessions".to_owned();
+        let need = Need { feature: Some(&feature), ..Need::of_spec(&spec, None) };
+        assert_eq!(plan_speculatively(&View::of(&lab.state), &need, 1, lab.now), [hosts[1 - bare]]);
+    }
 }
