@@ -10,6 +10,7 @@ import schemathesis
 from schemathesis.cli import schemathesis as run
 
 url, token, examples, receiver_url, spare_id = sys.argv[1:]
+START_TIMEOUT_SECONDS = 20
 # Reading stops after the first heartbeat and one more event. A subscription may have no second event for a long time.
 CONFIGURATION = """
 max-stream-events = 2
@@ -19,19 +20,20 @@ max-stream-events = 1
 """
 
 
-def get(path):
-    request = urllib.request.Request(f"{url}/api/v1/{path}", headers={"Authorization": f"Bearer {token}"})
+def call(path, body=None):
+    headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+    request = urllib.request.Request(f"{url}/api/v1/{path}", body and json.dumps(body).encode(), headers)
     return json.load(urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request))
 
 
 operations = {
     (method.upper(), path): operation
-    for path, methods in get("openapi.json")["paths"].items()
+    for path, methods in call("openapi.json")["paths"].items()
     for method, operation in methods.items()
 }
-own_name = get("whoami")["name"]
+own_name = call("whoami")["name"]
 own_id = own_name.removeprefix("api-")
-creator = next(it["created_by"] for it in get("tokens")["tokens"] if it["id"] == own_id).removeprefix("user/")
+creator = next(it["created_by"] for it in call("tokens")["tokens"] if it["id"] == own_id).removeprefix("user/")
 # The fuzzer reuses names from earlier responses. It must not remove its own token, or the admin on whom that token depends.
 SUBSTITUTES = {own_name: f"api-{spare_id}", creator: f"api-{spare_id}", own_id: spare_id}
 calls = collections.Counter()
@@ -64,6 +66,9 @@ def after_call(_context, case, response):
     # A stream that fails after its start has the status 200, which the checks of schemathesis accept.
     if b'"code":"INTERNAL"' in response.content:
         internal_errors.append((case.operation.path, response.content))
+    # A terminal's request waits this long for its runner to start, and without hosts none does. Once is enough.
+    if response.elapsed >= START_TIMEOUT_SECONDS:
+        call("rpc/KillRunners", {"all": True})
 
 
 checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
@@ -78,7 +83,7 @@ with tempfile.NamedTemporaryFile("w", suffix=".toml") as configuration:
     try:
         run(arguments)
     except SystemExit as end:
-        assert get("whoami")["roles"]["global"] == "admin", "the token must have been valid throughout"
+        assert call("whoami")["roles"]["global"] == "admin", "the token must have been valid throughout"
         assert calls.keys() == operations.keys(), f"never called: {operations.keys() - calls.keys()}"
         assert not internal_errors, internal_errors
         raise end
