@@ -90,7 +90,7 @@ impl Vault {
         Ok(Lock(file))
     }
 
-    /// Borrows objects from a local repository, so that the shared packs need not be fetched. That is enough for [`Self::diff`],
+    /// Borrows objects from a local repository, so that the shared packs need not be fetched. That is enough for [`Self::patches`],
     /// and for [`Self::pull`], which copies the session's work to a branch of the user's repository.
     ///
     /// [`Self::restore`] recreates the whole work tree, and needs every branch of the checkpoint. If the local repository lacks
