@@ -29,9 +29,22 @@ use crate::{Checkpoint, Progress, PulledBranch, ReachableObjects, Vault, config}
 /// detect commits that the user has added.
 const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
 
+/// How many paths a note names.
+const NAMES_MAX: usize = 8;
+
 /// Whether a ref only records what was pulled.
 pub(crate) fn is_bookkeeping(name: &[u8]) -> bool {
     [PULLED_REF_PREFIX, branch::OWNER_REF_PREFIX].iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+}
+
+/// The first `count` of `names`, and how many others there are.
+fn name_first(names: &[impl AsRef<[u8]>], count: usize) -> String {
+    let first =
+        Vec::from_iter(names.iter().take(count).map(|name| printable_tail(name.as_ref(), 80))).join(", ");
+    match names.len().saturating_sub(count) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }
 
 /// The name of the branch to set, and what happens if another session's work has it.
@@ -66,6 +79,8 @@ struct Pull<'a> {
     /// The files of the session's work tree, without those that git ignores.
     files: &'a [Entry],
     branch: &'a str,
+    /// The linked worktree whose work this is, if `branch` is one of the further branches.
+    further_worktree: Option<&'a str>,
     /// The message for the commit of the uncommitted work.
     message: &'a str,
     progress: Progress<'a>,
@@ -105,6 +120,7 @@ impl Vault {
             checkpoint,
             files: &files,
             branch,
+            further_worktree: None,
             message: &options.message,
             progress,
         };
@@ -189,13 +205,8 @@ impl Pull<'_> {
         let added = new_files.keys().filter(|name| !parent_files.contains_key(*name));
         let mut ignored = self.find_ignored(local, subdirectory.is_some(), &new_files, added)?;
         ignored.retain(|name| !is_staged(name));
-        if let Some(first) = ignored.first() {
-            let more =
-                if ignored.len() > 1 { format!(" and {} more", ignored.len() - 1) } else { String::new() };
-            notes.push(format!(
-                "Not committed, because git ignores it here: {}{more}.",
-                printable_tail(first, 80)
-            ));
+        if !ignored.is_empty() {
+            notes.push(format!("Not committed, because git ignores it here: {}.", name_first(&ignored, 1)));
         }
         ignored.iter().for_each(|name| drop(new_files.remove(name)));
         let gitlinks = submodule_gitlinks(&parent_files, state);

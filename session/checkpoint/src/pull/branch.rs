@@ -1,5 +1,7 @@
 //! Sets a pulled branch, and remembers whose it is.
 
+use std::collections::BTreeSet;
+
 use super::{PULLED_REF_PREFIX, Pull};
 use crate::error::{Error, Result};
 use crate::git::split_at_nul;
@@ -17,6 +19,13 @@ fn owners(local: &Repository) -> Result<Vec<(String, String)>> {
 }
 
 impl Pull<'_> {
+    /// The commits to which pulls of this session have last set their branches, whatever their names.
+    pub(super) fn earlier_tips(&self, local: &Repository) -> Result<BTreeSet<String>> {
+        let of_session = format!("{OWNER_REF_PREFIX}{}/", self.session);
+        let tips = local.query("for-each-ref --format=%(objectname)").args([of_session]).run_to_string()?;
+        Ok(tips.lines().map(String::from).collect())
+    }
+
     /// The name under which this session has been pulled in place of `wanted`, or else `wanted`.
     pub(super) fn known_name(&self, local: &Repository, wanted: &str) -> Result<String> {
         let is_variant = |branch: &str| {

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::Pull;
+use super::{NAMES_MAX, Pull, name_first};
 use crate::Checkpoint;
 use crate::error::Result;
-use crate::git::{printable_tail, split_at_nul};
+use crate::git::split_at_nul;
 use crate::manifest::SUBMODULE_MODE;
 use crate::repository::Repository;
 use crate::store::{Entry, Files, list_tree_files};
 use crate::workbench::differences;
-
-const NAMES_MAX: usize = 8;
 
 /// How a pulled commit differs from the commit that the session began with.
 #[derive(Debug, Default)]
@@ -28,25 +26,50 @@ impl Changes {
         if !self.earlier.is_empty()
             && let Some(head) = local.resolve("HEAD")?
         {
-            let differing = local.git("diff-tree -r -z --name-only").args([&head, commit]).run()?;
-            let differing = BTreeSet::from_iter(split_at_nul(&differing));
-            self.earlier.retain(|path| differing.contains(&path[..]));
+            let differing = differing_paths(local, &head, commit)?;
+            self.earlier.retain(|path| differing.contains(path));
         }
-        let mut names =
-            Vec::from_iter(self.earlier.iter().take(NAMES_MAX).map(|path| printable_tail(path, 80)))
-                .join(", ");
-        if self.earlier.len() > NAMES_MAX {
-            names += &format!(" and {} more", self.earlier.len() - NAMES_MAX);
-        }
-        Ok((!names.is_empty()).then(|| {
+        Ok((!self.earlier.is_empty()).then(|| {
             format!(
-                "The branch also has what was uncommitted when the session began: {names}. Commit or stash that here before you merge."
+                "The branch also has what was uncommitted when the session began: {}. Commit or stash that here before you merge.",
+                name_first(&self.earlier, NAMES_MAX)
             )
         }))
     }
 }
 
+fn differing_paths(local: &Repository, old: &str, new: &str) -> Result<BTreeSet<Vec<u8>>> {
+    let paths = local.git("diff-tree -r -z --name-only").args([old, new]).run()?;
+    Ok(split_at_nul(&paths).map(<[u8]>::to_vec).collect())
+}
+
 impl Pull<'_> {
+    /// For a session that has put work aside. To a merge, that looks as if the session had undone it.
+    pub(super) fn warn_of_removal(
+        &self,
+        local: &Repository,
+        head: Option<&String>,
+        commit: &str,
+    ) -> Result<Option<String>> {
+        let mut paths = BTreeSet::new();
+        for earlier in self.pulled_parents(local, commit)? {
+            let mut changed = differing_paths(local, &earlier, commit)?;
+            if let Some(head) = head
+                && let Some(base) = local.git("merge-base").args([head, &earlier]).run_to_optional_string()?
+            {
+                changed = &changed & &differing_paths(local, &base, &earlier)?;
+            }
+            paths.extend(changed);
+        }
+        Ok((!paths.is_empty()).then(|| {
+            format!(
+                "{} changes what an earlier pull has brought: {}. If the session has only put that work aside, a merge removes it here.",
+                self.branch,
+                name_first(&Vec::from_iter(paths), NAMES_MAX)
+            )
+        }))
+    }
+
     pub(super) fn changes(
         &self,
         local: &Repository,

@@ -1,5 +1,7 @@
 //! Makes the commit at the tip of a pulled branch.
 
+use std::collections::BTreeSet;
+
 use super::other_work::OwnTips;
 use super::{PULLED_REF_PREFIX, Pull};
 use crate::error::Result;
@@ -16,7 +18,7 @@ impl Pull<'_> {
         let has_tree =
             |commit: &str| Result::Ok(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree));
         let last = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?;
-        let parents = self.parents(local, head, last.as_deref())?;
+        let parents = self.parents(local, head)?;
         if let [parent] = &parents[..]
             && has_tree(parent)?
         {
@@ -41,31 +43,76 @@ impl Pull<'_> {
         Ok(lossy_string(git.run_with_input(&message)?.trim_ascii_end()))
     }
 
+    /// It has no character with a meaning in a pattern.
     fn trailer(&self) -> String {
-        format!("{PULLED_TRAILER}{}", self.session)
+        let worktree =
+            self.further_worktree.map(|name| name.replace(|c: char| !c.is_ascii_alphanumeric(), "-"));
+        format!(
+            "{PULLED_TRAILER}{}{}",
+            self.session,
+            worktree.map(|name| format!(" {name}")).unwrap_or_default()
+        )
     }
 
-    /// An earlier pull that the person has merged or pushed stays in the history. Beside it, the same work would conflict with itself.
-    fn parents(&self, local: &Repository, head: Option<String>, last: Option<&str>) -> Result<Vec<String>> {
-        let Some(last) = last else { return Ok(Vec::from_iter(head)) };
-        let beyond_head = |arguments: &str, filter: Option<String>| {
-            let excluded = head.iter().map(|head| format!("^{head}"));
-            local.git(arguments).args(filter).args([last]).args(excluded).run_to_string()
-        };
-        // Other commits are another session's, or the session has left them. Merging a descendant would undo their work.
-        let others = beyond_head("rev-list -1 --invert-grep", Some(format!("--grep=^{}$", self.trailer())))?;
-        if !others.is_empty() {
+    fn trailer_filter(&self) -> String {
+        format!("--grep=^{}$", self.trailer())
+    }
+
+    /// The parents of `commit` that earlier pulls have made.
+    pub(super) fn pulled_parents(&self, local: &Repository, commit: &str) -> Result<Vec<String>> {
+        let git = local.git("rev-list --no-walk").args([self.trailer_filter()]);
+        let parents = local.query("rev-parse").args([format!("{commit}^@")]).run_to_string()?;
+        if parents.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(git.args(parents.lines()).run_to_string()?.lines().map(String::from).collect())
+    }
+
+    /// An earlier pull that the person has made their own stays in the history. Beside it, the same work would conflict with itself.
+    fn parents(&self, local: &Repository, head: Option<String>) -> Result<Vec<String>> {
+        let tips = self.earlier_tips(local)?;
+        if tips.is_empty() {
             return Ok(Vec::from_iter(head));
         }
         let own = OwnTips::read(local)?;
+        let mut parents = Vec::from_iter(head.clone());
+        for tip in &tips {
+            parents.extend(self.newest_kept(local, &own, head.as_ref(), tip)?);
+        }
+        if parents.len() < 2 {
+            return Ok(parents);
+        }
+        let newest = local.git("merge-base --independent").args(&parents).run_to_string()?;
+        let mut newest = BTreeSet::from_iter(newest.lines());
+        parents.retain(|parent| newest.remove(parent.as_str()));
+        Ok(parents)
+    }
+
+    /// The newest pulled commit up to `tip` that is in the person's own history.
+    fn newest_kept(
+        &self,
+        local: &Repository,
+        own: &OwnTips,
+        head: Option<&String>,
+        tip: &str,
+    ) -> Result<Option<String>> {
+        let beyond_head = |arguments: &str, filter: Option<String>| {
+            local
+                .git(arguments)
+                .args(filter)
+                .args([tip])
+                .args(head.map(|head| format!("^{head}")))
+                .run_to_string()
+        };
+        // Other commits are of a further branch, or the session has left them. Merging a descendant would undo their work.
+        if !beyond_head("rev-list -1 --invert-grep", Some(self.trailer_filter()))?.is_empty() {
+            return Ok(None);
+        }
         for pulled in beyond_head("rev-list --topo-order", None)?.lines() {
             if !own.lack(local, pulled, None)? {
-                let is_new = |head: &String| local.git("rev-list -1").args([head, "--not", pulled]).run();
-                let has_new_commits =
-                    head.as_ref().map(is_new).transpose()?.is_some_and(|new| !new.is_empty());
-                return Ok(head.filter(|_| has_new_commits).into_iter().chain([pulled.into()]).collect());
+                return Ok(Some(pulled.into()));
             }
         }
-        Ok(Vec::from_iter(head))
+        Ok(None)
     }
 }

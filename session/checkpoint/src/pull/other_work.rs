@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{PULLED_REF_PREFIX, Pull, is_bookkeeping};
+use super::{PULLED_REF_PREFIX, Pull, is_bookkeeping, name_first};
 use crate::PulledBranch;
 use crate::error::{Error, Result};
 use crate::git::{is_object_id, join_terminated, lossy_string, printable_tail};
@@ -12,20 +12,28 @@ use crate::state::{RepositoryState, STASH_REF};
 /// More are named instead of pulled.
 const BRANCHES_MAX: usize = 20;
 
-/// The commits at which the person's own refs point: all but those that pulls have set.
+/// The commits at which the person's own refs point. A pulled branch is theirs once they have checked it out or moved it.
 pub(super) struct OwnTips(BTreeSet<String>);
 
 impl OwnTips {
     pub(super) fn read(local: &Repository) -> Result<Self> {
-        let text = local.query("for-each-ref --format=%(objectname):%(refname)").run_to_string()?;
-        let refs = || text.lines().filter_map(|line| line.split_once(':'));
-        let pulled: BTreeSet<_> =
-            refs().filter_map(|(_, name)| name.strip_prefix(PULLED_REF_PREFIX)).collect();
-        let is_own = |name: &str| {
-            !is_bookkeeping(name.as_bytes())
-                && !name.strip_prefix("refs/heads/").is_some_and(|branch| pulled.contains(branch))
+        let text = local
+            .query("for-each-ref --format=%(objectname):%(refname):%(if)%(worktreepath)%(then)out%(end)")
+            .run_to_string()?;
+        let refs = || {
+            text.lines().filter_map(|line| {
+                let mut fields = line.split(':');
+                Some((fields.next()?, fields.next()?, fields.next() == Some("out")))
+            })
         };
-        Ok(Self(refs().filter(|(_, name)| is_own(name)).map(|(id, _)| id.to_owned()).collect()))
+        let pulled: BTreeSet<_> =
+            refs().filter_map(|(id, name, _)| Some((id, name.strip_prefix(PULLED_REF_PREFIX)?))).collect();
+        let is_own = |&(id, name, is_checked_out): &(&str, &str, bool)| {
+            let is_as_pulled =
+                name.strip_prefix("refs/heads/").is_some_and(|branch| pulled.contains(&(id, branch)));
+            !is_bookkeeping(name.as_bytes()) && (is_checked_out || !is_as_pulled)
+        };
+        Ok(Self(refs().filter(is_own).map(|(id, ..)| id.to_owned()).collect()))
     }
 
     /// Whether `commit` is neither in the person's own history nor in that of `also`.
@@ -104,8 +112,8 @@ impl Pull<'_> {
                 continue;
             }
             let branch = format!("{}-{name}", self.branch);
-            let commit =
-                Pull { branch: &branch, ..*self }.create_commit(local, &state.prefix.0, &mut pulled.notes)?;
+            let further = Pull { branch: &branch, further_worktree: Some(&name), ..*self };
+            let commit = further.create_commit(local, &state.prefix.0, &mut pulled.notes)?;
             if own.lack(local, &commit, Some(&pulled.commit))? {
                 work.push(("worktree", name, commit));
             }
@@ -143,16 +151,19 @@ impl Pull<'_> {
             }
         }
 
+        let has_work_aside = !work.is_empty() || !left.is_empty();
         for (what, name, commit) in work {
             self.set_other_branch(local, what, &name, &commit, pulled)?;
         }
         if !left.is_empty() {
-            let more = if left.len() > 5 { format!(" and {} more", left.len() - 5) } else { String::new() };
-            left.truncate(5);
             pulled.notes.push(format!(
-                "Not pulled: {}{more}. `--into DIR` fetches the whole repository.",
-                printable_tail(left.join(", ").as_bytes(), 400)
+                "Not pulled: {}. `--into DIR` fetches the whole repository.",
+                name_first(&left, 5)
             ));
+        }
+        if has_work_aside && own.lack(local, &pulled.commit, None)? {
+            let head = self.find_repository(place).and_then(|(_, state)| state.head.as_ref());
+            pulled.notes.extend(self.warn_of_removal(local, head, &pulled.commit)?);
         }
         Ok(())
     }

@@ -240,6 +240,64 @@ fn a_later_pull_merges_cleanly_after_an_earlier_one() {
 }
 
 #[test]
+fn a_pull_under_another_name_merges_cleanly_after_an_earlier_one() {
+    for kept in
+        ["git merge s", "git merge s; git branch -d s", "git switch s", "git switch s; touch mine; save mine"]
+    {
+        let mut world = session_elsewhere(SMALL, "a", "echo 2 >f");
+        world.pull("a").unwrap();
+        world.sh("a", kept);
+        for (number, branch) in [("3", "t"), ("4", "u")] {
+            world.sh("b", &format!("echo {number} >f"));
+            world.take("b");
+            assert_eq!(world.pull_with("a", pull_to(branch)).unwrap().notes, [""; 0]);
+            assert_eq!(
+                world.sh("a", &format!("git merge -q --no-edit {branch} >&2; cat f")),
+                number,
+                "{kept}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_later_pull_keeps_the_merged_work_of_a_further_worktree() {
+    let work = "git worktree add -q side; touch side/kept; echo 2 >f";
+    let mut world = session_elsewhere(SMALL, "a", work);
+    assert_eq!(world.pull("a").unwrap().others, ["s-side"]);
+    world.sh("a", "git merge s-side");
+    world.sh("b", "echo 3 >f");
+    world.take("b");
+    world.pull("a").unwrap();
+    assert_eq!(world.sh("a", "git merge -q --no-edit s >&2; test -e kept; cat f"), "3");
+}
+
+#[test]
+fn merged_work_that_the_session_has_put_aside_is_named() {
+    for (second, named) in [
+        ("git stash -qu", Some("f, new")),
+        ("git stash -qu; echo 3 >f; touch later", Some("f, new")),
+        ("git stash -q; touch later; git add later; git commit -qm later", Some("f")),
+        ("git switch -qc side; save side; git switch -q main", Some("f, new")),
+        ("echo 2 >d/g; git stash push -q d/g; touch later", None),
+        ("rm new; echo 3 >f", None),
+    ] {
+        let mut world = session_elsewhere(SMALL, "a", "echo 2 >f; touch new");
+        world.pull("a").unwrap();
+        world.sh("a", "git merge s");
+        world.sh("b", second);
+        world.take("b");
+        let warned = |world: &World| {
+            let notes = world.pull("a").unwrap().notes.concat();
+            Some(notes.split_once("an earlier pull has brought: ")?.1.split_once('.')?.0.to_owned())
+        };
+        assert_eq!(warned(&world).as_deref(), named, "{second}");
+        world.sh("a", "git merge --no-edit s");
+        assert_eq!(warned(&world), None, "{second}");
+    }
+}
+
+#[test]
 fn a_later_pull_undoes_no_merged_work_of_another_session_or_branch() {
     let other = PullOptions { session: "12".into(), ..pull_to("s") };
     for (first, second, options) in [
