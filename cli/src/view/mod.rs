@@ -37,6 +37,7 @@ pub(crate) mod token;
 pub(crate) mod user;
 pub(crate) mod work;
 
+use std::borrow::Borrow;
 use std::io::Write;
 
 use serde::Serialize;
@@ -61,6 +62,14 @@ pub(crate) fn print_message(text: &str) {
     // A write error is ignored: the program should not fail just because a message cannot be shown.
     let mut stderr = anstream::stderr().lock();
     drop(writeln!(stderr, "{}", suggested_commands::adapt_suggestions(text)));
+}
+
+/// The first `count` of `names`, and how many others there are.
+pub(crate) fn name_first(names: &[impl Borrow<str>], count: usize) -> String {
+    match names.split_at_checked(count) {
+        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
+    }
 }
 
 /// Prints a list in the format that `output` selects: a table, or a JSON object with the fields `apiVersion`, `kind` and `items`.

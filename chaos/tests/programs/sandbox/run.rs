@@ -179,12 +179,19 @@ fn uncommitted_work_is_named_before_it_is_published() {
         &[("README", "first\n")],
     );
     farm.laptop("git init -q; echo key >.env");
-    let mut terminal = farm.terminal(&words("run --project web --pr hello"), 40, 200);
-    terminal.shows("your uncommitted work: .env");
-    terminal.shows("[y/N]");
-    terminal.type_bytes(b"\r");
-    assert_eq!(terminal.wait().code(), Some(5));
-    assert!(farm.cli(&words("sessions -o json")).items("SessionList").is_empty());
+    farm.cli(&words("profiles set publish --pr")).ok();
+    for option in ["--pr", "--profile publish"] {
+        let mut terminal = farm.terminal(&words(&format!("run --project web {option} hello")), 40, 200);
+        terminal.shows("your uncommitted work: .env");
+        terminal.shows("[y/N]");
+        terminal.type_bytes(b"\r");
+        assert_eq!(terminal.wait().code(), Some(5));
+        assert!(farm.cli(&words("sessions -o json")).items("SessionList").is_empty());
+    }
+    for launch in ["launch web --from . --task hello -d", "run --project web hello -d"] {
+        assert!(!farm.cli(&words(launch)).ok().stderr.contains("uncommitted"));
+        farm.cli(&words(&format!("{launch} --pr"))).ok().says(&["your uncommitted work: .env"]);
+    }
 }
 
 #[test]

@@ -283,10 +283,7 @@ fn group<'a, T: Ord>(hosts: &[&'a Host], finding: impl Fn(&'a Host) -> Option<T>
 }
 
 pub(super) fn list(names: &[&str]) -> String {
-    if names.len() <= NAMES_MAX {
-        return names.join(", ");
-    }
-    format!("{} and {} more", names[..NAMES_MAX].join(", "), names.len() - NAMES_MAX)
+    crate::view::name_first(names, NAMES_MAX)
 }
 
 #[cfg(test)]

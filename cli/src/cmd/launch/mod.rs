@@ -6,6 +6,7 @@ mod file;
 mod file_warnings;
 pub(super) mod session_args;
 pub(super) mod tuning;
+pub(super) mod uncommitted;
 pub(super) mod workflow;
 
 use std::io::IsTerminal;

@@ -16,6 +16,7 @@ use stratavore_settings::project::ProjectFile;
 use uuid::Uuid;
 
 use super::LaunchArgs;
+use super::uncommitted::{OnUncommitted, confirm_publishing};
 use crate::app::App;
 use crate::args::value;
 use crate::cmd::new;
@@ -75,6 +76,8 @@ pub(crate) struct SessionArgs {
     /// Publish the work as a pull request on the project's forge.
     #[arg(long)]
     pub(crate) pr: bool,
+    #[arg(skip)]
+    pub(crate) on_uncommitted: OnUncommitted,
     /// Use the options and instructions of this profile; `stratavore profiles` lists them.
     #[arg(long, value_name = "NAME", add = crate::complete::profiles(), help_heading = heading::SESSION)]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -242,6 +245,13 @@ pub(super) async fn prepare_session(
     }
     let specs = Box::pin(expected_specs(app, &spec, &choices, &project)).await?;
     let mut expected = specs.first().cloned().unwrap_or_default();
+    // A profile can ask for the pull request too.
+    let publishes = expected.session.as_ref().is_some_and(|session| session.publishing.is_some());
+    if let Some(dir) = from.as_ref().filter(|_| publishes && choices.after.is_empty()) {
+        let local = Project { dir: dir.clone(), uploaded: None };
+        let uploaded = if launch.session.whole_repository { local.root() } else { dir };
+        confirm_publishing(app, uploaded, launch.session.on_uncommitted)?;
+    }
     for (number, of_attempt) in specs.iter().enumerate().filter(|(_, spec)| spec.session.is_some()) {
         let local = match from.clone() {
             Some(dir) if choices.after.is_empty() => {

@@ -13,6 +13,7 @@ use stratavore_checkpoint::CheckSettings;
 use stratavore_proto::v1::{ListAttemptsRequest, Session};
 
 use self::prompt::Prompt;
+use super::launch::uncommitted::OnUncommitted;
 use super::launch::workflow::{Attempts, parse_attempts};
 use super::launch::{self, LaunchArgs};
 use super::shared::follow::{Followed, OnInterrupt, follow};
@@ -25,14 +26,12 @@ use crate::args::isolation::Isolation;
 use crate::args::{Output, value};
 use crate::command_line::help::heading;
 use crate::errors::{Exit, Failure, OK, Result};
-use crate::term::prompt::{Usually, can_ask, offer};
 use crate::{complete, session, view};
 
 /// See docs/guides/run.md. The first two are the codes of the runner.
 const CHECKS_FAILED: u8 = 10;
 const NOT_PUBLISHED: u8 = 11;
 const NEEDS_ANSWER: u8 = 12;
-const NAMES_MAX: usize = 8;
 const PUBLISHING_TIMEOUT: Duration = Duration::from_secs(180);
 const PUBLISHING_PAUSE: Duration = Duration::from_millis(500);
 
@@ -162,14 +161,12 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     launch.session.agent = args.agent;
     launch.session.checks.clone_from(&args.checks);
     launch.session.pr = args.pr;
+    launch.session.on_uncommitted = OnUncommitted::Ask;
     launch.session.profile.clone_from(&args.profile);
     launch.tuning.model.clone_from(&args.model);
     launch.workflow.attempts.clone_from(&args.attempts);
     launch.isolation.isolation = args.isolation;
     preflight::complete(app, &mut launch).await?;
-    if let Some(repository) = repository.as_ref().filter(|_| args.pr) {
-        confirm_publishing(app, repository)?;
-    }
     launch.session.task = Some(prompt.upload(app).await?);
     let all = launch_to_follow(app, &launch).await?;
     if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
@@ -178,27 +175,6 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         );
     }
     Ok(all)
-}
-
-/// Nobody looks at the branch before it is pushed, and a file such as `.env` is easily forgotten.
-fn confirm_publishing(app: &App, repository: &Repository) -> Result<()> {
-    let paths = repository.uncommitted_paths()?;
-    if paths.is_empty() {
-        return Ok(());
-    }
-    let mut names = paths[..paths.len().min(NAMES_MAX)].join(", ");
-    if paths.len() > NAMES_MAX {
-        names += &format!(" and {} more", paths.len() - NAMES_MAX);
-    }
-    view::print_message(&crate::filter::one_line(&format!(
-        "warning: the pull request will also have your uncommitted work: {names}"
-    )));
-    if can_ask(app) && !offer(app, "Publish that too?", Usually::No)? {
-        return Err(Failure::new(Exit::Conflict, "no task was started")
-            .cause("your uncommitted work would be published")
-            .advise("run `git stash --include-untracked`, or leave out --pr"));
-    }
-    Ok(())
 }
 
 /// A host would notice a mistake in the file only when the task has begun.

@@ -80,15 +80,18 @@ impl Repository {
         }
     }
 
-    /// The paths that differ from HEAD, and those that are untracked.
-    pub(crate) fn uncommitted_paths(&self) -> Result<Vec<String>> {
+    /// The paths below `dir` that differ from HEAD or are untracked.
+    pub(crate) fn uncommitted_paths(&self, dir: &Path) -> Result<Vec<String>> {
         let status = self.list_with_git(&[
             "--no-optional-locks",
+            "--literal-pathspecs",
             "status",
             "--porcelain",
             "-z",
             "--no-renames",
             "--untracked-files=normal",
+            "--",
+            &dir.to_string_lossy(),
         ])?;
         Ok(status.iter().filter_map(|line| line.get(3..)).map(String::from).collect())
     }
