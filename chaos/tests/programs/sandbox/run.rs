@@ -216,8 +216,13 @@ fn worktrees_and_clones_share_a_project_and_a_namesake_does_not_get_it() {
         ),
         ("new tool https://git.test/team/tool; git worktree add -q ../fix; cd ../fix", "tool-1"),
         ("new misnamed/api https://git.test/team/shop", "shop-2"),
+        ("git clone -q copy again/api; cd again/api", "api-6"),
+        ("git clone -q file://$PWD/second/.git third; cd third", "api-7"),
     ] {
-        assert_eq!(run_in(prepare).ok().stdout.trim(), name, "{prepare}");
+        let ran = run_in(prepare).ok();
+        assert_eq!(ran.stdout.trim(), name, "{prepare}");
+        let is_guessed = ["api-3", "api-4", "shop-2", "api-7"].contains(&name);
+        assert_eq!(ran.stderr.contains("this is a clone of the project"), is_guessed, "{prepare}");
     }
     run_in("new client/api https://git.test/client/api")
         .refused(2, &["belongs to another repository", "--project"]);

@@ -12,6 +12,10 @@ use crate::cmd::{launch, new};
 use crate::errors::{Failure, Result};
 use crate::session::failed_to;
 use crate::session::tree::check_uploadable_directory;
+use crate::view;
+
+/// How far a chain of clones on this machine is followed. Clones can name each other.
+const SOURCES_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Repository {
@@ -56,11 +60,28 @@ impl Repository {
             _ => name,
         };
         let namesake = projects.iter().find(|project| project.name == name);
-        if namesake.is_some_and(|project| !own.is_other_than(&Addresses::of_project(project))) {
+        let sources = std::iter::successors(own.read_source(), Addresses::read_source);
+        let sources = Vec::from_iter(sources.take(SOURCES_MAX));
+        if let Some(namesake) = namesake.map(Addresses::of_project)
+            && (!own.is_other_than(&namesake) || sources.iter().any(|source| source.is_same_as(&namesake)))
+        {
             return Ok(name);
         }
-        let mut fitting =
-            Vec::from_iter(projects.iter().filter(|project| own.is_same_as(&Addresses::of_project(project))));
+        let known = Vec::from_iter(projects.iter().map(|project| (project, Addresses::of_project(project))));
+        let projects_of = |repository: &Addresses| {
+            Vec::from_iter(
+                known
+                    .iter()
+                    .filter(|(_, addresses)| repository.is_same_as(addresses))
+                    .map(|(project, _)| *project),
+            )
+        };
+        let mut fitting = [&own]
+            .into_iter()
+            .chain(&sources)
+            .map(projects_of)
+            .find(|found| !found.is_empty())
+            .unwrap_or_default();
         if fitting.iter().any(|project| Path::new(&project.path) == self.root) {
             fitting.retain(|project| Path::new(&project.path) == self.root);
         }
@@ -68,7 +89,16 @@ impl Repository {
             format!("name a project with --project, or with `project: {{name: NAME}}` in {}", project::NAME);
         match (&fitting[..], namesake) {
             ([], None) => Ok(name),
-            ([only], _) => Ok(only.name.clone()),
+            ([only], _) => {
+                // Two products can begin as clones of one template, and nothing tells them from two clones of one product.
+                if own.main_work_tree != Addresses::of_project(only).main_work_tree {
+                    view::print_message(&format!(
+                        "this is a clone of the project {}, and gets its secrets and budget; --project names another",
+                        only.name
+                    ));
+                }
+                Ok(only.name.clone())
+            }
             ([], Some(_)) => Err(Failure::usage(format!("the project {name} belongs to another repository"))
                 .cause(
                     "its remote is none of those here, and a task would get its secrets and spend its budget",
@@ -115,22 +145,33 @@ struct Addresses {
     main_work_tree: Option<PathBuf>,
     /// Without their protocols.
     remotes: Vec<String>,
+    /// The directory that it is a clone of.
+    source: Option<PathBuf>,
 }
 
 impl Addresses {
     fn of_dir(dir: &Path) -> Self {
         let urls = stratavore_checkpoint::remote_urls(dir).unwrap_or_default();
+        let source = urls
+            .first()
+            .map(|url| Path::new(url.trim_start_matches("file://")))
+            .filter(|path| path.is_absolute());
         Self {
             main_work_tree: stratavore_checkpoint::main_work_tree(dir).unwrap_or_default(),
             remotes: urls.iter().map(|url| without_protocol(url)).collect(),
+            source: source
+                .and_then(|path| if path.ends_with(".git") { path.parent() } else { Some(path) })
+                .map(Into::into),
         }
+    }
+
+    fn read_source(&self) -> Option<Self> {
+        self.source.as_deref().map(Self::of_dir)
     }
 
     fn of_project(project: &v1::Project) -> Self {
         match &project.repository {
-            Some(repository) => {
-                Self { main_work_tree: None, remotes: vec![without_protocol(&repository.url)] }
-            }
+            Some(repository) => Self { remotes: vec![without_protocol(&repository.url)], ..Self::default() },
             None if Path::new(&project.path).is_absolute() => Self::of_dir(project.path.as_ref()),
             None => Self::default(),
         }
