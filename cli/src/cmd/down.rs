@@ -11,7 +11,7 @@ use crate::app::App;
 use crate::args::{DownArgs, Globals};
 use crate::context::LOCAL;
 use crate::errors::{OK, Result};
-use crate::local::record::LocalClusterRecord;
+use crate::local::record::{LocalClusterRecord, Member};
 use crate::local::{Layout, stop};
 use crate::{session, view};
 
@@ -36,15 +36,23 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
             // `stop_all` spares the supervisor (the process that restarts the others) if its pid is `spared_pid`. No process has
             // pid 0, so the supervisor is stopped too.
             let spared_pid = 0;
-            let has_nodes = record.nodes.iter().any(|node| node.running_process().is_some());
-            let unfinished =
-                if has_nodes && !args.purge { Box::pin(busy_sessions(app)).await } else { Vec::new() };
+            let runs = |members: &[Member]| members.iter().any(|member| member.running_process().is_some());
+            let unfinished = match (runs(&record.nodes), runs(&record.agents)) {
+                _ if args.purge => Some(Vec::new()),
+                (true, _) => Box::pin(busy_sessions(app)).await.ok(),
+                (false, true) => None,
+                (false, false) => Some(Vec::new()),
+            };
             stop::stop_all(&app.globals, &layout, &mut record, spared_pid).await?;
-            if let Some(first) = unfinished.first() {
-                view::print_message(&format!(
+            match unfinished.as_deref() {
+                Some([]) => {}
+                Some(all @ [first, ..]) => view::print_message(&format!(
                     "stopped in the middle of their work: {}; `stratavore run --continue {first} 'go on'` continues one",
-                    unfinished.join(", ")
-                ));
+                    all.join(", ")
+                )),
+                None => view::print_message(
+                    "the nodes did not say whether sessions were at work; after `stratavore up`, `stratavore sessions` shows them",
+                ),
             }
             view::print_message("the local cluster is down");
         }
@@ -62,7 +70,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
 }
 
 /// The names of the coding agents' sessions that are within a turn. Nodes that do not answer must not keep the cluster from stopping.
-async fn busy_sessions(app: &App) -> Vec<String> {
+async fn busy_sessions(app: &App) -> Result<Vec<String>> {
     let local = App::new(Globals { timeout: Some(stop::REQUEST_TIMEOUT), ..app.globals.with_context(LOCAL) });
     let states = [
         SessionState::Starting,
@@ -75,7 +83,7 @@ async fn busy_sessions(app: &App) -> Vec<String> {
         states: states.map(|state| state.as_str().into()).into(),
         ..Default::default()
     };
-    let (sessions, _) = session::list(&local, request).await.unwrap_or_default();
+    let (sessions, _) = session::list(&local, request).await?;
     let of_agents = sessions.into_iter().filter(|found| session::coding_agent_kind(found) != Kind::Command);
-    of_agents.map(|found| found.name).collect()
+    Ok(of_agents.map(|found| found.name).collect())
 }

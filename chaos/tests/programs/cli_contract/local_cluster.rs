@@ -106,9 +106,10 @@ fn down_works_with_a_dead_node_and_a_dead_supervisor() {
     let farm = LocalFarm::empty();
     let (id, word) = with_runner(&farm);
     kill_control_plane(&farm);
-    farm.bare(&["down"]).ok();
+    farm.bare(&["down"]).ok().says(&["did not say whether sessions were at work"]);
     assert!(with_argument(&word).is_empty());
     farm.leaves_no_process();
+    assert!(!farm.bare(&["down"]).ok().stderr.contains("sessions"));
     farm.up(&[]).ok();
     eventually("the runner to be shown ended", SOON, || {
         let after = runner(&farm, &id);
