@@ -1,6 +1,7 @@
 //! The `forge` command, which connects a project to the server that has its issues and pull requests.
 
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -197,12 +198,26 @@ impl TryFrom<Rules> for ConnectForgeRequest {
     }
 }
 
+const TOKEN_ADVICE: &str = "The cluster pushes and comments with a token that no session sees. Make it for an account of its own, the bot,
+that may write to the repository. It needs these scopes:
+  GitHub          repo
+  GitLab          api
+  Gitea, Forgejo  write:repository, write:issue, read:user";
+
 pub(crate) async fn run(app: &App, args: ForgeArgs) -> Result<ExitCode> {
     match args.action.map_or(Action::List, |action| *action) {
         Action::List => {}
         Action::Set(rules) => return connect(app, "change the forge's settings", rules.try_into()?).await,
         Action::Connect { app_id, kind, api_url, rules } => {
             app.client()?;
+            if std::io::stdin().is_terminal() {
+                if app_id.is_some() {
+                    return Err(Failure::usage("an App's private key cannot be typed")
+                        .cause("it has several lines")
+                        .advise("add `<KEY.pem` to this command"));
+                }
+                view::print_message(TOKEN_ADVICE);
+            }
             let secret = Some(super::secrets::read_value("The bot's token").await?);
             let [app_id, kind, api_url] = [app_id, kind, api_url].map(Option::unwrap_or_default);
             return connect(

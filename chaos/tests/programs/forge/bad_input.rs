@@ -110,3 +110,17 @@ fn g7_an_app_connects_and_a_signed_webhook_only_makes_it_poll() {
     assert!(farm.pulls().is_empty());
     farm.forge.assert_conforms();
 }
+
+#[test]
+fn at_a_terminal_connect_says_which_token_it_needs() {
+    let farm = farm(Kind::GitHub);
+    let mut terminal = farm.terminal(&words("forge connect web --app-id 7"), 40, 200);
+    terminal.shows("add `<KEY.pem`");
+    assert_eq!(terminal.wait().code(), Some(2));
+
+    let mut terminal = farm.terminal(&words("forge connect web"), 40, 200);
+    terminal.shows("write:repository");
+    terminal.shows("(not shown)");
+    terminal.type_bytes(format!("{}\r", farm.forge.new_token()).as_bytes());
+    assert!(terminal.wait().success());
+}
