@@ -45,6 +45,15 @@ impl MessageFetcher {
         self.unconfirmed.extend(new.iter().map(|id| (id.clone(), journal.length)));
     }
 
+    /// Names the confirmed messages in the next call again, since a restore may have brought them back. `length` is what the store
+    /// must have of the journal for them to be confirmed.
+    pub(super) fn repeat_confirmations(&mut self, journal: &JournalFacts, length: u64) {
+        let is_confirmed = |id: &&String| self.unconfirmed.iter().all(|(other, _)| other != *id);
+        let confirmed =
+            Vec::from_iter(journal.recent.iter().filter(is_confirmed).map(|id| (id.clone(), length)));
+        self.unconfirmed.extend(confirmed);
+    }
+
     /// `done` are the messages whose turn has ended.
     pub(super) fn see_turns(&mut self, done: &[String], journal: &JournalFacts, now_ms: u64) {
         let unrecorded = journal.pending.iter().filter(|id| done.contains(id));

@@ -452,6 +452,9 @@ impl Run {
                     (Phase::Confirm, (self.uploaded < self.journal.length).then_some(Action::Upload))
                 }
                 Phase::Confirm => {
+                    // Only the last checkpoint has made sure that a restored store has what `uploaded` says.
+                    let length = if self.files_problem.is_empty() { self.journal.length } else { u64::MAX };
+                    self.fetcher.repeat_confirmations(&self.journal, length);
                     let call =
                         self.fetcher.call(Take::Nothing, self.uploaded, self.upload_problem.is_empty());
                     (Phase::Report, call.map(|(call, ticket)| Action::Mail { call, ticket }))

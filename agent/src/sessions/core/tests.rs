@@ -8,7 +8,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::Exit;
 
 use super::opening::{Circumstances, Opening};
-use super::{Action, Entry, Event, History, Job, Look, Process, Run, Settings};
+use super::{Action, Collected, Entry, Event, History, Job, Look, Process, Run, Settings};
 
 fn say(history: &mut History, role: &str, text: &str) {
     let message = json!({"role": role, "id": text, "stop_reason": "end_turn", "content": [{"type": "text", "text": text}]});
@@ -224,6 +224,43 @@ fn a_run_whose_last_checkpoint_is_refused_closes_with_the_reason_and_not_as_stor
         report.map(|summary| (summary.closed, summary.problem)),
         Some((true, "not stored: full".into()))
     );
+}
+
+#[test]
+fn s11_the_last_call_releases_no_delivered_message_that_a_restore_has_brought_back() {
+    for (checkpoint, expected) in [(Ok(()), (1, 0)), (Err("full".to_owned()), (0, 1))] {
+        let (mut run, mut history) = (Run::new(Settings::default(), 0), after_one_turn());
+        history.apply(Record::Delivered("m1".into()));
+        run.observe(Event::Journal(history.facts(1).into()), 0);
+        run.observe(Event::Uploaded(Ok(1)), 0);
+        looked(&mut run, Process::Running);
+        let mut calls = Vec::new();
+        while calls.len() < 2 {
+            let actions = run.next_actions(0);
+            assert!(!actions.is_empty(), "{calls:?}");
+            for action in actions {
+                match &action {
+                    Action::Write(entry) => {
+                        history
+                            .records_for(entry.clone())
+                            .into_iter()
+                            .for_each(|record| history.apply(record));
+                        run.observe(Event::Journal(history.facts(1).into()), 0);
+                    }
+                    Action::Checkpoint { .. } => run.observe(Event::Checkpointed(checkpoint.clone()), 0),
+                    Action::Report => drop(run.take_report(0)),
+                    Action::Mail { call, .. } => {
+                        calls.push((call.releases, (call.delivered.len(), call.handled.len())));
+                        run.observe(Event::Collected(Collected::default()), 0);
+                        looked(&mut run, Process::Ended(Some(Exit::default())));
+                    }
+                    _ => {}
+                }
+                run.observe(Event::Done(action.job().unwrap_or(Job::Look), Ok(())), 0);
+            }
+        }
+        assert_eq!(calls, [(false, (1, 0)), (true, expected)]);
+    }
 }
 
 #[test]
