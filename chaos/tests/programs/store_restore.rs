@@ -5,7 +5,7 @@ use std::fs;
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::ran::run;
-use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 
 fn back_up(farm: &SessionFarm) {
     farm.cli(&["cluster", "snapshot", "../backup"]).ok();
@@ -146,6 +146,52 @@ fn s6_a_resume_right_after_a_restore_waits_for_the_host_that_has_the_newest_turn
     let request = farm.request_with("after the restore");
     assert!(request.contains("sorrel") && !request.contains("did not answer"), "{request}");
     assert_eq!(farm.beside(&name, "cat plant"), "sorrel\n");
+}
+
+/// A task that is queued in the backup, and that has since run on host-1, whose agent is killed. The cluster is restored.
+fn restored_with_a_queued_task(farm: &mut SessionFarm) -> String {
+    farm.repository();
+    for host in ["host-0", "host-1"] {
+        farm.cli(&["hosts", "cordon", host]).ok();
+    }
+    let task = [&CLAUDE[..], &["-p", "run: echo sorrel >>plant"]].concat();
+    let name = text(&farm.launch("web", &["--from", "."], &task), "name");
+    back_up(farm);
+    farm.cli(&["hosts", "uncordon", "host-1"]).ok();
+    farm.await_session(&name, "closed", |session| session["closed"] == true);
+    farm.cli(&["resume", &name, "--detach", "-m", "run: echo chard >>plant"]).ok();
+    farm.await_session(&name, "closed again", |session| session["turns"] == 2 && session["closed"] == true);
+    farm.kill_agent(1);
+    restore(farm);
+    farm.cli_until_ok(&["hosts", "uncordon", "host-0"]);
+    name
+}
+
+#[test]
+fn s6_a_task_that_is_queued_in_the_backup_waits_for_the_host_on_which_it_has_run_since() {
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
+    let name = restored_with_a_queued_task(&mut farm);
+    with_journals(&farm, 1, "mv $0 $0.hidden");
+    farm.boot(1);
+    let has_ended = || farm.session(&name)["closed"] == true;
+    let is_waiting = || farm.cli(&["logs", &name]).stdout.contains("host-1 has not yet sent");
+    eventually_true("the start", TIMEOUT, || is_waiting() || has_ended());
+    with_journals(&farm, 1, "mv $0 ${0%.hidden}");
+
+    eventually_true("the end", TIMEOUT, has_ended);
+    farm.cli(&["pull", &name]).ok();
+    assert_eq!(farm.laptop(&format!("git show stratavore/{name}:plant")), "sorrel\nchard\n");
+}
+
+#[test]
+fn s6_a_task_that_is_queued_in_the_backup_runs_with_a_notice_if_a_host_is_gone() {
+    let mut farm = SessionFarm::start(Plan::default().quick_restore(), 2);
+    let name = restored_with_a_queued_task(&mut farm);
+    farm.cli(&["hosts", "remove", "host-1", "--force"]).ok();
+    let ended = farm.await_session(&name, "closed", |session| session["closed"] == true);
+    assert!(text(&ended, "missing").contains("host-1 did not answer"), "{ended}");
+    farm.cli(&["pull", &name]).ok();
+    assert_eq!(farm.laptop(&format!("git show stratavore/{name}:plant")), "sorrel\n");
 }
 
 #[test]

@@ -46,9 +46,15 @@ fn might_have_lost_runs(state: &State, session: &SessionRecord, run: SessionRun)
         true => point.after.filter(|end| end.epoch > 0).map(|end| names::unpack_epoch(end.epoch).incarnation),
         false => Some(point.epoch.incarnation),
     });
-    // A session without a known run might have been queued in the backup, unless this is the runner of its launch.
-    let is_resumed = session.owning_runner(state).is_some_and(|owner| owner.created_at != session.created_at);
-    previous.or_else(|| is_resumed.then_some(1)).is_some_and(|incarnation| incarnation < state.incarnation())
+    // A session without a known run might have been queued in the backup, unless it was launched since. A later runner, or one that
+    // was queued again, does not tell.
+    let raised_at_index = state.cluster().map_or(0, |cluster| cluster.raised_at_index);
+    let might_be_older = session.owning_runner(state).is_some_and(|owner| {
+        owner.queued.index <= raised_at_index || owner.restarts > 0 || owner.created_at != session.created_at
+    });
+    previous
+        .or_else(|| might_be_older.then_some(1))
+        .is_some_and(|incarnation| incarnation < state.incarnation())
 }
 
 /// The hosts that might have had such a run. The run's own host has sent its journals before it asked to open the run.
