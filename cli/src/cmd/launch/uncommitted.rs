@@ -23,14 +23,13 @@ pub(crate) enum OnUncommitted {
 pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnUncommitted) -> Result<()> {
     // Outside a repository nothing is uncommitted.
     let Ok(repository) = Repository::around(uploaded) else { return Ok(()) };
-    let paths = repository.uncommitted_paths(uploaded)?;
-    if paths.is_empty() {
-        return Ok(());
-    }
-    view::print_message(&filter::one_line(&format!(
-        "warning: the pull request will also have your uncommitted work: {}",
-        view::name_first(&paths, NAMES_MAX)
-    )));
+    let warning = match repository.uncommitted_paths(uploaded) {
+        Ok(paths) if paths.is_empty() => return Ok(()),
+        Ok(paths) => format!("your uncommitted work: {}", view::name_first(&paths, NAMES_MAX)),
+        // Git refuses another user's repository, for example, which need not stop the launch.
+        Err(_) => "any uncommitted work, which `git status` has failed to list".into(),
+    };
+    view::print_message(&filter::one_line(&format!("warning: the pull request will also have {warning}")));
     if on_uncommitted == OnUncommitted::Ask && can_ask(app) && !offer(app, "Publish that too?", Usually::No)?
     {
         return Err(Failure::new(Exit::Conflict, "no task was started")
