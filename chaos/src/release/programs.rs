@@ -33,34 +33,45 @@ fn of(commit: &str, variable: &str) -> Binaries {
         return Binaries::of(Path::new(&directory));
     }
     let home = std::env::var_os("HOME").expect("HOME is set");
-    let cache = PathBuf::from(home).join(".cache/stratavore/releases").join(commit);
-    let built = cache.join("target/debug");
-    std::fs::create_dir_all(&cache).expect("create the release's cache directory");
+    let cache = PathBuf::from(home).join(".cache/stratavore/releases");
+    let built = cache.join(commit).join("bin");
+    std::fs::create_dir_all(&built).expect("create the release's cache directory");
     // Tests run at the same time: one builds, and the others wait for it.
     let lock_file = File::create(cache.join("lock")).expect("make a lock file");
-    lock_file.lock().expect("take the release's build lock");
+    lock_file.lock().expect("take the releases' build lock");
     if !PROGRAMS.iter().all(|program| built.join(program).exists()) {
         build(commit, &cache);
+        for program in PROGRAMS {
+            std::fs::rename(cache.join("target/debug").join(program), built.join(program))
+                .expect("keep the release's program");
+        }
     }
     Binaries::of(&built)
 }
 
-/// Extracts a commit's sources from Git and compiles them in `cache`.
+/// Extracts a commit's sources from Git and compiles them in `cache`. The releases share one target directory, since they have
+/// RocksDB and most other dependencies in common.
 fn build(commit: &str, cache: &Path) {
     eprintln!("building the release at {commit} in {}; this is done once", cache.display());
-    let source = cache.join("source");
+    let source = cache.join(commit).join("source");
     std::fs::create_dir_all(&source).expect("create the source directory");
     let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
     let archive = source.with_extension("tar");
     let mut git = Command::new("git");
     git.current_dir(repository).args(["-C", ".."]).args(["archive", "--output"]).arg(&archive).arg(commit);
     succeeds(&mut git, "this clone lacks the history: git fetch --unshallow");
-    succeeds(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source), "look at the disk");
+    // With the commit's times on the files, cargo would take another release's crates for up to date.
+    succeeds(
+        Command::new("tar").args(["--touch", "-xf"]).arg(&archive).arg("-C").arg(&source),
+        "look at the disk",
+    );
     std::fs::remove_file(&archive).ok();
     let mut cargo = Command::new("cargo");
     cargo.current_dir(&source).args(["build", "--locked", "--target-dir"]).arg(cache.join("target"));
     // A release has the RocksDB that it bundles.
     cargo.env_remove("ROCKSDB_LIB_DIR");
+    // That of CI would hold a release to today's lints.
+    cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     succeeds(
         cargo.args(["-p", "stratavore-cli", "-p", "stratavore-node", "-p", "stratavore-agent"]),
         "see above",
