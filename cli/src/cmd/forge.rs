@@ -200,7 +200,7 @@ impl TryFrom<Rules> for ConnectForgeRequest {
 
 const TOKEN_ADVICE: &str = "The cluster pushes and comments with a token that no session sees. Make it for an account of its own, the bot,
 that may write to the repository. It needs these scopes:
-  GitHub          repo
+  GitHub          repo, and workflow if the agent may change workflows (a classic token)
   GitLab          api
   Gitea, Forgejo  write:repository, write:issue, read:user";
 
