@@ -12,8 +12,8 @@ pub(crate) mod tunnel;
 use stratavore_adapter::Kind;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
-    AdoptSessionRequest, DeleteSessionRequest, GetSessionRequest, ListAttemptsRequest, ListAttemptsResponse,
-    ListSessionsRequest, Session, SessionSpec, SessionSummary,
+    AcceptTaskRequest, AdoptSessionRequest, DeleteSessionRequest, GetSessionRequest, ListAttemptsRequest,
+    ListAttemptsResponse, ListSessionsRequest, Session, SessionSpec, SessionSummary,
 };
 
 use crate::app::App;
@@ -64,6 +64,17 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
 pub(crate) async fn attempts(app: &App, request: ListAttemptsRequest) -> Result<ListAttemptsResponse> {
     let call = async |channel| client::workflows(channel).list_attempts(request.clone()).await;
     Box::pin(app.client()?.read(&format!("list the attempts at {}", request.session), call)).await
+}
+
+/// Lets a task count as if it had succeeded.
+pub(crate) async fn accept(app: &App, session: &Session, reason: Option<&str>) -> Result<()> {
+    let call = async |channel, request_id| {
+        let reason = reason.unwrap_or_default().into();
+        client::workflows(channel)
+            .accept_task(AcceptTaskRequest { request_id, session: session.id.clone(), reason })
+            .await
+    };
+    Box::pin(app.client()?.mutate(&format!("accept {}", session.name), None, call)).await.map(drop)
 }
 
 pub(crate) async fn delete(app: &App, session: &Session) -> Result<()> {

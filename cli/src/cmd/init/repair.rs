@@ -9,8 +9,8 @@ use super::say;
 use crate::app::App;
 use crate::cmd::shared::{preflight, report};
 use crate::errors::Result;
-use crate::session::content;
 use crate::session::tree::TempVault;
+use crate::session::{self, content};
 use crate::view;
 
 const ROUNDS: usize = 2;
@@ -57,11 +57,21 @@ pub(super) async fn repair(
             }
             Err(why) => Proof::failed(format!("the repaired file is refused: {why}")),
         };
-        let Some(failure) = &proof.failure else { break };
+        let Some(failure) = &proof.failure else {
+            Box::pin(accept(prover.app, &session)).await;
+            break;
+        };
         proof.show_output();
         say(failure);
     }
     Ok((draft, proof))
+}
+
+/// The checks of the broken file have judged the session, so it would be listed as a failure that needs the person.
+async fn accept(app: &App, repair: &Session) {
+    if let Err(failure) = session::accept(app, repair, Some("its file has passed the proof of init")).await {
+        say(&format!("note: {}", failure.render_one_line()));
+    }
 }
 
 fn task(proof: &Proof) -> String {

@@ -1,11 +1,10 @@
 //! `stratavore sessions accept`.
 
 use clap::Args;
-use stratavore_proto::v1::AcceptTaskRequest;
 
 use crate::app::App;
 use crate::errors::Result;
-use crate::{client, complete, session, view};
+use crate::{complete, session, view};
 
 #[derive(Debug, Clone, Args)]
 pub(super) struct AcceptArgs {
@@ -19,13 +18,7 @@ pub(super) struct AcceptArgs {
 
 pub(super) async fn run(app: &App, args: AcceptArgs) -> Result<()> {
     let found = session::get(app, &args.session).await?;
-    let call = async |channel, request_id| {
-        let reason = args.reason.clone().unwrap_or_default();
-        client::workflows(channel)
-            .accept_task(AcceptTaskRequest { request_id, session: found.id.clone(), reason })
-            .await
-    };
-    Box::pin(app.client()?.mutate(&format!("accept {}", found.name), None, call)).await?;
+    session::accept(app, &found, args.reason.as_deref()).await?;
     let accepted = session::get(app, &found.id).await?;
     view::session::print(app.output(), std::slice::from_ref(&accepted))?;
     view::result::announce(&accepted);
