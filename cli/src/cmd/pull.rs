@@ -155,9 +155,9 @@ async fn fetch_newest(
     let checkpoint = &content.checkpoint_of_turn(session, None)?.checkpoint;
     vault.fetch(app, session, checkpoint).await?;
     tree::warn_about_omitted_files(checkpoint);
-    if !content.conflicts.is_empty() {
+    if !content.terms.conflicts.is_empty() {
         let newest = checkpoint.clone();
-        let paths = content.conflicts.clone();
+        let paths = content.terms.conflicts.clone();
         let left = vault
             .run_blocking("look for conflicts", move |vault, _| vault.unresolved_conflicts(&newest, &paths))
             .await?;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
-use stratavore_journal::{CheckpointRecord, Point, Record};
+use stratavore_journal::{CheckpointRecord, Point, Record, Terms};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
@@ -37,8 +37,7 @@ pub(crate) struct Content {
     pub(crate) checkpoints: Vec<(Point, CheckpointRecord)>,
     /// The files with which the session's predecessors began, if it has any.
     pub(crate) chain_root: Option<Box<Checkpoint>>,
-    /// The files in which they conflicted.
-    pub(crate) conflicts: Vec<String>,
+    pub(crate) terms: Box<Terms>,
     /// The coding agent's own transcript files by name, if the caller asked for them.
     pub(crate) transcript_files: BTreeMap<String, String>,
 }
@@ -144,7 +143,7 @@ async fn collect_records(
             Record::Turn(ended_turn) => turn = ended_turn.saturating_add(1),
             Record::Checkpoint(checkpoint) => content.checkpoints.push((records.position(), *checkpoint)),
             Record::Handover(handover) => content.chain_root = Some(Box::new(handover.root)),
-            Record::Terms(terms) => content.conflicts = terms.conflicts,
+            Record::Terms(terms) => content.terms = terms,
             Record::Line { file, text, .. } if with_transcript_files => {
                 content.transcript_files.entry(file).or_default().extend([&text, "\n"])
             }

@@ -195,6 +195,21 @@ fn uncommitted_work_is_named_before_it_is_published() {
 }
 
 #[test]
+fn a_continued_task_names_the_checks_that_it_does_not_have() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    farm.cli(&words("run --check ls hello")).ok();
+    for (change, named) in [
+        ("true", None),
+        ("echo 'checks: [test ! -e bad, ls, make lint]' >.stratavore.yaml", Some("`make lint`")),
+        ("git init -q ../other; cp .stratavore.yaml ../other; cd ../other", None),
+    ] {
+        let ran = shell(&farm, &format!("{change}; sv run -c web-1 again")).ok();
+        let warning = ran.stderr.lines().find(|line| line.contains("keeps the checks"));
+        assert_eq!(warning.and_then(|line| line.rsplit(": ").next()), named, "{ran}");
+    }
+}
+
+#[test]
 fn worktrees_and_clones_share_a_project_and_a_namesake_does_not_get_it() {
     let Some(farm) = Farm::start(1) else { return };
     let run_in = |prepare: &str| {

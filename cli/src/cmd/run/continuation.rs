@@ -5,6 +5,7 @@ use std::time::Duration;
 use stratavore_adapter::{ChatCommand, Kind, Mode};
 use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session};
 
+use super::checks;
 use super::prompt::Prompt;
 use crate::app::App;
 use crate::cmd::resume;
@@ -57,6 +58,7 @@ pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Resu
     let mut followed = Followed::from_now_on(app, session).await?;
     followed.turn = Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?)).await?;
     followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    Box::pin(checks::warn_of_new(app, &followed.session)).await;
     Ok(vec![followed])
 }
 

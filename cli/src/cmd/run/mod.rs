@@ -1,5 +1,6 @@
 //! `stratavore run`: launches a task with the node's defaults, follows it, and reports what has come of it.
 
+mod checks;
 mod continuation;
 mod prompt;
 
@@ -9,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_adapter::Kind;
-use stratavore_checkpoint::CheckSettings;
 use stratavore_proto::v1::{ListAttemptsRequest, Session};
 
 use self::prompt::Prompt;
@@ -148,7 +148,7 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         Err(_) if args.project.is_some() => None,
         found => Some(found?),
     };
-    let lacks_checks = repository.as_ref().map(has_checks).transpose()? == Some(false);
+    let lacks_checks = repository.as_ref().map(checks::read).transpose()?.is_some_and(|all| all.is_empty());
     preflight::offer_local_cluster(app).await?;
     let project = match (&args.project, &repository) {
         (None, Some(repository)) => repository.project(app).await?,
@@ -175,18 +175,6 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         );
     }
     Ok(all)
-}
-
-/// A host would notice a mistake in the file only when the task has begun.
-fn has_checks(repository: &Repository) -> Result<bool> {
-    let path = repository.settings_file();
-    let invalid = |why: String| {
-        Failure::usage(format!("cannot use {}", path.display()))
-            .cause(why)
-            .advise("correct that file; nothing was launched")
-    };
-    stratavore_checkpoint::Settings::read(&repository.root).map_err(|error| invalid(error.to_string()))?;
-    Ok(!CheckSettings::parse(&std::fs::read(&path).unwrap_or_default()).map_err(invalid)?.commands.is_empty())
 }
 
 pub(super) async fn launch_to_follow(app: &App, launch: &LaunchArgs) -> Result<Vec<Followed>> {
