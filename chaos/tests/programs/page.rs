@@ -38,6 +38,14 @@ fn the_page_alone_leads_from_a_first_message_through_comments_on_lines_to_a_corr
 }
 
 #[test]
+fn uncommitted_work_is_named_before_the_page_publishes_it() {
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &[("a", "")]);
+    farm.laptop("git init -q; git commit -q --allow-empty -m first; echo key >.env");
+    farm.cli(&["run", "--project", "web", "run: echo made >new"]).ok();
+    drive(&farm, &farm.endpoints(), "publish", &[]);
+}
+
+#[test]
 fn a_long_conversation_has_markdown_folded_calls_edits_and_waiting_messages() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
 
+use super::launch::uncommitted;
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
@@ -63,6 +64,9 @@ async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
         .await?
         .pull
         .unwrap_or_default();
+    if session.pull.is_none() {
+        Box::pin(uncommitted::warn_for_session(app, &session)).await;
+    }
     let mut said = String::new();
     while pull.state == "working" && !detach {
         tokio::time::sleep(POLL_INTERVAL).await;

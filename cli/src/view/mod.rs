@@ -66,9 +66,15 @@ pub(crate) fn print_message(text: &str) {
 
 /// The first `count` of `names`, and how many others there are.
 pub(crate) fn name_first(names: &[impl Borrow<str>], count: usize) -> String {
-    match names.split_at_checked(count) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
+    name_first_of(names, count, names.len())
+}
+
+/// Like [`name_first`], if `names` is only the beginning of a list of length `total`.
+pub(crate) fn name_first_of(names: &[impl Borrow<str>], count: usize, total: usize) -> String {
+    let first = names.get(..count).unwrap_or(names);
+    match total.saturating_sub(first.len()) {
+        0 => first.join(", "),
+        more => format!("{} and {more} more", first.join(", ")),
     }
 }
 

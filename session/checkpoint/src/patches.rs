@@ -7,6 +7,7 @@ use crate::error::{Result, WithPath, damaged_error};
 use crate::git::{Git, bytes_to_path, lossy_string, split_at_nul};
 use crate::store::Store;
 use crate::vault::{Skipped, Vault, only_work};
+use crate::workbench::{Work, differences};
 
 /// What has happened to one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -61,6 +62,14 @@ impl Patches {
     /// The files that differ, without looking for renames.
     pub fn changed_files(&self) -> Result<Vec<crate::Change>> {
         crate::vault::changed_files(&self.store, &self.trees[0], &self.trees[1])
+    }
+
+    /// The paths that a commit of all work in `checkpoint` would change. It must be one of the two.
+    pub fn uncommitted_paths(&self, checkpoint: &Checkpoint) -> Result<Vec<String>> {
+        let work = Work::read(&self.store, checkpoint)?;
+        let Some((state, head)) = work.repository(b"") else { return Ok(Vec::new()) };
+        let files = differences(&self.store, &[head, &work.tree_to_commit(state, head)?])?;
+        Ok(files.iter().map(|file| lossy_string(&file.new.path)).collect())
     }
 
     /// In the order of the patch.

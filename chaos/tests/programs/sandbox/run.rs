@@ -195,6 +195,33 @@ fn uncommitted_work_is_named_before_it_is_published() {
 }
 
 #[test]
+fn a_later_pr_names_what_was_uncommitted_when_the_work_began() {
+    let farm = ForgeFarm::start(
+        SessionFarm::start(Plan::default(), 1),
+        TestForge::github(),
+        &[("README", "first\n")],
+    );
+    farm.laptop("git init -q; git commit -q --allow-empty -m first");
+    let cases = [
+        ("clean", "true", "web --from .", None),
+        ("fetched", "echo key >.env", "web", None),
+        ("sent", "true", "web --from .", Some(".env")),
+        ("successor", "true", "web --after sent", Some(".env")),
+        ("many", "touch $(seq 9)", "web --from .", Some(".env, 1, 2, 3, 4, 5, 6, 7 and 2 more")),
+    ];
+    for (name, before, source, _) in cases {
+        farm.laptop(before);
+        farm.cli(&words(&format!("launch {source} -d --name {name} -- touch {name}"))).ok();
+        farm.cli(&["wait", name]).ok();
+    }
+    for (name, _, _, named) in cases {
+        let ran = farm.cli(&["pr", "-d", name]).ok();
+        let warning = ran.stderr.lines().find(|line| line.contains("uncommitted"));
+        assert_eq!(warning.and_then(|line| line.rsplit(": ").next()), named, "{ran}");
+    }
+}
+
+#[test]
 fn a_continued_task_names_the_checks_that_it_does_not_have() {
     let Some(farm) = with_check(SessionFarm::start) else { return };
     farm.cli(&words("run --check ls hello")).ok();

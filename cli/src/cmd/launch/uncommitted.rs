@@ -1,9 +1,12 @@
-//! Names the uncommitted work that a launch would publish. Nobody looks at the branch before it is pushed, and a file such as
+//! Names the uncommitted work that a launch or `pr` would publish. Nobody looks at the branch before it is pushed, and a file such as
 //! `.env` is easily forgotten.
 
 use std::path::Path;
 
+use stratavore_proto::v1::Session;
+
 use crate::app::App;
+use crate::cmd::shared::report;
 use crate::cmd::shared::repository::Repository;
 use crate::errors::{Exit, Failure, Result};
 use crate::term::prompt::{Usually, can_ask, offer};
@@ -29,7 +32,7 @@ pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnU
         // Git refuses another user's repository, for example, which need not stop the launch.
         Err(_) => "any uncommitted work, which `git status` has failed to list".into(),
     };
-    view::print_message(&filter::one_line(&format!("warning: the pull request will also have {warning}")));
+    warn(&warning);
     if on_uncommitted == OnUncommitted::Ask && can_ask(app) && !offer(app, "Publish that too?", Usually::No)?
     {
         return Err(Failure::new(Exit::Conflict, "no task was started")
@@ -37,4 +40,21 @@ pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnU
             .advise("run `git stash --include-untracked`, or start the task without a pull request"));
     }
     Ok(())
+}
+
+/// For a session that was launched without a pull request. Scripts rely on `pr` asking nothing.
+pub(crate) async fn warn_for_session(app: &App, session: &Session) {
+    let began = format!("was uncommitted when {} began", session.name);
+    match report::uncommitted_at_start(app, session).await {
+        Ok(Some(work)) if work.files == 0 => {}
+        Ok(Some(work)) => {
+            let names = view::name_first_of(&work.paths, NAMES_MAX, work.files as usize);
+            warn(&format!("what {began}, unless it has undone that: {names}"));
+        }
+        Ok(None) | Err(_) => warn(&format!("anything that {began}, which cannot be listed now")),
+    }
+}
+
+fn warn(work: &str) {
+    view::print_message(&filter::one_line(&format!("warning: the pull request will also have {work}")));
 }

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use stratavore_proto::v1::{BillLine, GetDiffRequest, GetDiffResponse, GetSessionCostsRequest, Session};
+use stratavore_proto::v1::{
+    BillLine, GetDiffRequest, GetDiffResponse, GetSessionCostsRequest, Session, UncommittedWork,
+};
 
 use crate::app::App;
 use crate::client;
@@ -36,6 +38,21 @@ pub(crate) async fn changes(app: &App, session: &Session) -> Result<GetDiffRespo
         context_lines: Some(0),
         ..Default::default()
     };
+    await_diff(app, session, request).await
+}
+
+/// `None` if the session has stored no files yet, or the node is of an earlier release.
+pub(crate) async fn uncommitted_at_start(app: &App, session: &Session) -> Result<Option<UncommittedWork>> {
+    let request = GetDiffRequest {
+        session: session.id.clone(),
+        by_file: true,
+        uncommitted_at_start: true,
+        ..Default::default()
+    };
+    Ok(await_diff(app, session, request).await?.uncommitted_at_start)
+}
+
+async fn await_diff(app: &App, session: &Session, request: GetDiffRequest) -> Result<GetDiffResponse> {
     let began = Instant::now();
     while began.elapsed() < DIFF_TIMEOUT {
         let call = async |channel| client::page(channel).get_diff(request.clone()).await;

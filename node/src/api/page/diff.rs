@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use stratavore_checkpoint::{FileSummary, Patches};
+use stratavore_checkpoint::{Checkpoint, FileSummary, Patches};
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{CheckpointRecord, Record, progress};
 use stratavore_model::Millis;
@@ -32,6 +32,13 @@ const CONTEXT_LINES_MAX: u32 = 1_000_000;
 const HISTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for the session's host to take a checkpoint.
 const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Checkpoints {
+    /// The files with which the session or its chain of tasks began.
+    root: Checkpoint,
+    from: CheckpointRecord,
+    to: CheckpointRecord,
+}
 
 /// Whether the host's last message in answer to a checkpoint request reports success.
 fn is_success(end: &v1::AttachExit) -> bool {
@@ -66,7 +73,8 @@ impl Api {
         }
         // `problem` says why the session cannot be stored at the moment.
         response.notes.extend([summary.problem, summary.missing].into_iter().filter(|text| !text.is_empty()));
-        let Some([from, to]) = Box::pin(self.find_checkpoints(&session.id, request.turn)).await? else {
+        let found = Box::pin(self.find_checkpoints(&session.id, request.turn)).await?;
+        let Some(Checkpoints { root, from, to }) = found else {
             response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);
         };
@@ -80,7 +88,7 @@ impl Api {
             response.notes.push(format!("Paths left out of the checkpoint: {paths}"));
         }
         response.stored_at_unix_ms = id::millis_to_proto(Millis(to.at_ms));
-        if from.checkpoint.tree == to.checkpoint.tree {
+        if from.checkpoint.tree == to.checkpoint.tree && !request.uncommitted_at_start {
             return Ok(response);
         }
         if request.by_file {
@@ -95,6 +103,12 @@ impl Api {
                 response.notes.push(format!("This node is verifying the project's history, of which {} are left. It keeps that for later diffs.", progress::format_size(left)));
                 return Ok(GetDiffResponse { is_pending: true, ..response });
             }
+        }
+        if request.uncommitted_at_start {
+            let pair = [root.clone(), to.checkpoint];
+            let listed = self.sessions.diff(&session, pair, move |patches| patches.uncommitted_paths(&root));
+            response.uncommitted_at_start = Some(uncommitted_to_proto(Box::pin(listed).await?));
+            return Ok(response);
         }
         let pair = [from.checkpoint, to.checkpoint];
         Box::pin(self.sessions.diff(&session, pair, move |patches| describe(patches, &request, response)))
@@ -119,19 +133,20 @@ impl Api {
 
     /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. For turn 0, and for a turn that has not
     /// ended, the second checkpoint is the session's newest checkpoint.
-    async fn find_checkpoints(
-        &self,
-        session: &str,
-        turn: u32,
-    ) -> Result<Option<[CheckpointRecord; 2]>, ApiError> {
+    async fn find_checkpoints(&self, session: &str, turn: u32) -> Result<Option<Checkpoints>, ApiError> {
         // Each time a session is started or resumed, it writes a new journal. Read the session's records up to the end of the
         // newest journal.
         let end = conversation::journal_ends(&self.sessions, session).await?.pop();
         let mut records = Records::until(&self.sessions, session, end).await?;
         // The first checkpoint for which `covers_turn` is true has the files as of the end of the given turn.
         let (mut from, mut to) = (None::<CheckpointRecord>, None);
+        let mut root = None;
         while let Some(record) = records.next(&self.sessions).await? {
+            if let Record::Handover(handover) = &record {
+                root = Some(handover.root.clone());
+            }
             let Record::Checkpoint(checkpoint) = record else { continue };
+            root.get_or_insert_with(|| checkpoint.checkpoint.clone());
             if from.is_none() && covers_turn(&checkpoint, turn.saturating_sub(1)) {
                 from = Some((*checkpoint).clone());
             }
@@ -141,7 +156,7 @@ impl Api {
                 break;
             }
         }
-        Ok(from.zip(to).map(Into::into))
+        Ok(root.zip(from).zip(to).map(|((root, from), to)| Checkpoints { root, from, to }))
     }
 }
 
@@ -199,6 +214,13 @@ fn list_files(all: &[FileSummary], skipped: usize, response: &mut GetDiffRespons
         bytes <= LIST_BYTES_MAX
     };
     response.files = all.iter().skip(skipped).take(FILES_MAX).map(file_to_proto).take_while(fits).collect();
+}
+
+fn uncommitted_to_proto(mut paths: Vec<String>) -> v1::UncommittedWork {
+    let files = u32::try_from(paths.len()).unwrap_or(u32::MAX);
+    paths.truncate(FILES_MAX);
+    paths.iter_mut().for_each(|path| path.truncate(path.floor_char_boundary(PATH_BYTES_MAX)));
+    v1::UncommittedWork { paths, files }
 }
 
 fn file_to_proto(file: &FileSummary) -> ChangedFile {

@@ -446,6 +446,7 @@ export interface GetDiffRequest {
   session: string;
   skip_files: number;
   turn: number;
+  uncommitted_at_start: boolean;
 }
 
 export interface GetDiffResponse {
@@ -458,6 +459,7 @@ export interface GetDiffResponse {
   patch: string;
   stored_at_unix_ms: number;
   truncated: boolean;
+  uncommitted_at_start?: UncommittedWork;
 }
 
 export interface GetOutcomesRequest {
@@ -1579,6 +1581,11 @@ export interface TestChannelRequest {
 
 export interface TestChannelResponse {
   failure: string;
+}
+
+export interface UncommittedWork {
+  files: number;
+  paths: string[];
 }
 
 export interface UpdateProjectRequest {

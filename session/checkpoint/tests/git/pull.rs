@@ -331,6 +331,29 @@ fn what_was_uncommitted_at_the_start_is_named_until_the_person_commits_it() {
 }
 
 #[test]
+fn the_uncommitted_paths_of_a_checkpoint_are_those_that_git_would_commit() {
+    for (before, paths) in [
+        ("true", ""),
+        ("echo key >d/.env; echo mine >>f", "d/.env f"),
+        ("git mv f moved; rm d/g", "d/g f moved"),
+        ("chmod +x f", "f"),
+        ("echo 2 >f; git stash", ""),
+        (
+            "echo .env >.gitignore; touch .env; echo 'workspace: {carry: [.env]}' >.stratavore.yaml; save carry",
+            "",
+        ),
+        ("echo 'f eol=crlf' >.gitattributes; save crlf; rm f; git checkout f", ""),
+        ("git sparse-checkout set other", ""),
+        ("git clone . ../sub; git submodule add ../sub; save sub", ""),
+    ] {
+        let world = session_elsewhere(&format!("{SMALL}; {before}"), "a", "touch new; save all");
+        let root = world.root.as_ref().unwrap();
+        let patches = world.fetch(world.new_vault()).patches(root, world.last()).unwrap();
+        assert_eq!(patches.uncommitted_paths(root).unwrap().join(" "), paths, "{before}");
+    }
+}
+
+#[test]
 fn a_pull_says_when_it_moves_a_branch_of_the_person_or_meets_another_history() {
     let script = format!("{SMALL}; git branch s; git init ../other; cd ../other; touch x; save unrelated");
     let world = session_elsewhere(&script, "a", "echo 2 >f");

@@ -3,13 +3,15 @@
 import { useState } from "preact/hooks";
 import { change } from "../../../api/http";
 import type { Pull, Session } from "../../../api/types";
-import { count, reference, revealed } from "../../../format";
+import { count, number, reference, revealed } from "../../../format";
 import { Dialog } from "../../../parts/Dialog";
 import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
 import type { Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
 import { Link, Mark } from "../Work";
+
+const NAMES_MAX = 8;
 
 export function Checks({ row, session }: { row: Item; session?: Session }) {
   const { results = [], round = 0 } = session?.summary?.checks ?? {};
@@ -65,6 +67,28 @@ function PullFacts({ pull }: { pull: Pull }) {
   );
 }
 
+/** The diff begins after this work, so the person has not reviewed it. */
+function Uncommitted({ session }: { session: string }) {
+  const { data, failure } = useQuery("GetDiff", { session, uncommitted_at_start: true });
+  const work = data?.uncommitted_at_start;
+  if (!data && !failure) return <p class="quiet">Looking for work that was uncommitted when it began…</p>;
+  if (!work) {
+    return (
+      <p class="note waiting">
+        Anything that was uncommitted when it began is published too, and cannot be listed now.
+      </p>
+    );
+  }
+  if (work.files === 0) return null;
+  return (
+    <p class="note waiting">
+      The diff does not show what was uncommitted when the session began. That is published too, unless it was undone:{" "}
+      <code>{revealed(work.paths.slice(0, NAMES_MAX).join(", "))}</code>
+      {work.files > NAMES_MAX && ` and ${number(work.files - NAMES_MAX)} more`}
+    </p>
+  );
+}
+
 export function PullRequest({ row, unsent }: { row: Item; unsent: number }) {
   const { pull } = row;
   const mayPublish = !pull || pull.state === "merged" || pull.state === "closed";
@@ -99,6 +123,7 @@ export function PullRequest({ row, unsent }: { row: Item; unsent: number }) {
             Its work becomes a pull request in <strong>{forge?.repository}</strong>, and so does that of each later
             turn.
           </p>
+          {!pull && <Uncommitted session={row.id} />}
           {unsent > 0 && <p class="note waiting">You have {count(unsent, "comment")} that the agent has not seen.</p>}
           {row.checks === "failed" && <p class="note waiting">Its checks have failed.</p>}
           <Problem failure={action.failure} />
