@@ -173,6 +173,7 @@ packages:
 releases:
   gate:
     - "programs/releases::"
+    - "sim/project_files::"
   rest:
     - "programs/releases::stored::a_stored_cluster_resumes_after_years"
 

@@ -3,6 +3,7 @@
 mod embedder;
 mod mail;
 mod ntfy;
+mod oauth;
 mod server;
 mod telegram;
 mod tls;
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub use self::embedder::Embedder;
 pub use self::mail::{Mail, MailServer};
 pub use self::ntfy::Ntfy;
+pub use self::oauth::OAuthProvider;
 pub use self::server::Request;
 pub use self::telegram::Telegram;
 pub use self::tls::TlsProxy;

@@ -1,7 +1,7 @@
 //! A scenario that performs each kind of user action once. Compatibility tests record what a release stores, sends and
 //! prints during it, and check later versions against that record. This file has what the first release offered;
-//! [`super::sessions`] has what the second added, and [`super::automation`] the third. A later release adds steps, and
-//! takes none away.
+//! [`super::sessions`] has what the second added, [`super::automation`] the third and [`super::team`] the fourth. A later
+//! release adds steps, and takes none away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -73,9 +73,16 @@ pub(super) fn empty(programs: &Binaries) -> SessionFarm {
 pub fn configure(farm: &LocalFarm, sections: &str) {
     let archive = farm.path("archive");
     std::fs::create_dir_all(&archive).expect("make the archive's directory");
+    configure_without_archive(
+        farm,
+        &format!("{sections}sessions:\n  archive: file://{}\n", archive.display()),
+    );
+}
+
+/// Like [`configure`], for a cluster whose backups must contain its sessions.
+pub fn configure_without_archive(farm: &LocalFarm, sections: &str) {
     // Fewer heartbeats, as in every other farm of debug builds. In the file, they do not show among the recorded defaults.
-    let text =
-        format!("{sections}raft:\n  heartbeat_ms: 300\nsessions:\n  archive: file://{}\n", archive.display());
+    let text = format!("{sections}raft:\n  heartbeat_ms: 300\n");
     std::fs::write(farm.configuration(), text).expect("write the configuration");
 }
 
@@ -295,6 +302,10 @@ impl<'a> Life<'a> {
         self.run_and_record("cluster maintenance", &["--for", "10m"]);
         self.run_and_record("cluster maintenance", &["--end"]);
         self.run_and_record("cluster finalize", &[]);
+        // The removal replaces the CA. The recorded login then trusts only the new one, so the backup must have it.
+        eventually_true("the CA to be replaced", SOON, || {
+            self.farm.events().iter().any(|event| event["type"] == "cluster.ca_changed")
+        });
         let backup = self.farm.path("backup");
         self.run_and_record("cluster snapshot", &[&backup.to_string_lossy()]);
     }

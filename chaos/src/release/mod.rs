@@ -9,6 +9,7 @@ pub mod promises;
 pub mod record;
 pub mod sessions;
 pub mod stored;
+pub mod team;
 
 mod doors;
 pub mod grammar;
@@ -45,5 +46,13 @@ pub fn with_sessions() -> Vec<PathBuf> {
 pub fn automation_records() -> Vec<PathBuf> {
     let found = Vec::from_iter(all().iter().skip(2).map(|release| release.join(automation::DIRECTORY)));
     assert!(!found.is_empty(), "chaos/releases lacks the third release");
+    found
+}
+
+/// The records of the scenario in [`team`], which came with the fourth release.
+#[must_use]
+pub fn team_records() -> Vec<PathBuf> {
+    let found = Vec::from_iter(all().iter().skip(3).map(|release| release.join(team::DIRECTORY)));
+    assert!(!found.is_empty(), "chaos/releases lacks the fourth release");
     found
 }

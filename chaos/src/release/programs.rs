@@ -26,6 +26,12 @@ pub fn third() -> Binaries {
     of("80eafea9", "STRATAVORE_THIRD_RELEASE_DIR")
 }
 
+/// Returns the programs of release 0.4.0.
+#[must_use]
+pub fn fourth() -> Binaries {
+    of("2011bcde", "STRATAVORE_FOURTH_RELEASE_DIR")
+}
+
 /// Returns the programs in the directory that `variable` names, if it is set. Otherwise builds them from the Git history and
 /// caches them.
 fn of(commit: &str, variable: &str) -> Binaries {

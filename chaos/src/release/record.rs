@@ -14,14 +14,14 @@ use crate::services::{Consumer, Postgres, Rabbitmq};
 use super::automation::{self, Scenario, pools, pulls};
 use super::life::{self, Life};
 use super::promises::Promises;
-use super::stored;
+use super::{stored, team};
 
 /// Files omitted from the record: locks, sockets, the database's diagnostic files, the file that reserves disk
 /// space, and the examples that git puts into a repository.
 const LEFT_OUT: [&str; 8] =
     ["reserve", "LOCK", "LOG", "LOG.old.*", "OPTIONS-*", "*.sock", "*.sample", "exclude"];
 
-/// Runs both scenarios with a release's programs, and writes their public interface and stored data to `into`.
+/// Runs all scenarios with a release's programs, and writes their public interface and stored data to `into`.
 ///
 /// # Panics
 /// When a step of the scenario fails, or a file cannot be written.
@@ -30,22 +30,26 @@ pub fn record(programs: &Binaries, into: &Path) {
         rustix::process::getuid().is_root(),
         "record as root: the owners of files are part of the record"
     );
-    fs::create_dir_all(into.join(automation::DIRECTORY)).expect("make the release's directory");
+    fs::create_dir_all(into).expect("make the release's directory");
     // Make the path absolute, because the programs have different working directories.
     let into = &into.canonicalize().expect("find the release's directory");
-    record_automation(programs, &into.join(automation::DIRECTORY));
+    let farm = team::found(programs);
+    assert!(automation::offers_sandboxes(&farm), "recording needs bubblewrap");
+    save(team::run(farm), &team::SHOWN, &team::FILES, &into.join(team::DIRECTORY));
+    let scenario = Scenario::run(automation::found(programs));
+    await_archive(&scenario.farm);
+    save(scenario, &automation::SHOWN, &["archive", pools::OPEN_ORDER], &into.join(automation::DIRECTORY));
     record_life(programs, into);
 }
 
-fn record_automation(programs: &Binaries, into: &Path) {
-    let farm = automation::found(programs);
-    assert!(automation::offers_sandboxes(&farm), "recording needs bubblewrap");
-    let Scenario { mut farm, seen } = Scenario::run(farm);
+/// Saves a cluster with its forge, the output of `commands`, and the `files` in the farm's directory.
+fn save(scenario: Scenario, commands: &[(&str, &str)], files: &[&str], into: &Path) {
+    let Scenario { mut farm, seen } = scenario;
+    fs::create_dir_all(into).expect("make the record's directory");
     Promises::observed(&farm, seen).save(into);
-    await_archive(&farm);
     let kept = farm.path("kept");
     fs::create_dir(&kept).expect("make a directory");
-    for (name, command) in automation::SHOWN.into_iter().chain([("events.json", "events --no-follow")]) {
+    for (name, command) in commands.iter().chain(&[("events.json", "events --no-follow")]) {
         let shown = farm.line(&format!("{command} -o json")).stdout;
         fs::write(kept.join(name), shown).expect("write the command's output");
     }
@@ -53,7 +57,9 @@ fn record_automation(programs: &Binaries, into: &Path) {
     fs::write(into.join("export.json"), format!("{export:#}\n")).expect("write the export");
     stop_and_copy(&mut farm.farm, &kept);
     farm.forge.save(&kept.join(pulls::FORGE));
-    fs::copy(farm.path(pools::OPEN_ORDER), kept.join(pools::OPEN_ORDER)).expect("keep the order");
+    for file in files {
+        copy(&farm.path(file), &kept.join(file));
+    }
     stored::pack(&kept, into);
 }
 
@@ -92,6 +98,7 @@ fn record_life(programs: &Binaries, into: &Path) {
     fs::write(kept.join("tables.sql"), postgres.dump()).expect("write the tables");
     fs::rename(farm.path("backup"), kept.join("backup")).expect("keep the backup");
     stop_and_copy(&mut farm, &kept);
+    copy(&farm.path("archive"), &kept.join("archive"));
     stored::pack(&kept, into);
     drop(farm);
     let export = stored::Stored::open(into, programs).export();
@@ -110,7 +117,6 @@ fn stop_and_copy(farm: &mut LocalFarm, kept: &Path) {
         copy(&node.data, &kept.join(format!("node-{at}")));
     }
     copy(&farm.agents[0].data, &kept.join("agent"));
-    copy(&farm.path("archive"), &kept.join("archive"));
     fs::copy(farm.admin_context(), kept.join("admin.yaml")).expect("keep the context");
 }
 

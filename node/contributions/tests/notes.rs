@@ -28,15 +28,20 @@ fn assert_kept(then: &Value, now: &Value, place: &str) {
 fn assert_notes_kept(json: &str) {
     let newest = Notes::from_json(json, 7).unwrap().to_json(NotesFormat::Newest);
     assert!(Notes::from_json(&newest.replace("\"version\":2", "\"version\":3"), 7).is_err());
-    let written = Notes::from_json(&newest, 7).unwrap().to_json(NotesFormat::First);
-    assert_kept(&json.parse().unwrap(), &written.parse().unwrap(), "notes");
+    let then: Value = json.parse().unwrap();
+    let format = if then["version"].is_null() { NotesFormat::First } else { NotesFormat::Newest };
+    let written = Notes::from_json(&newest, 7).unwrap().to_json(format);
+    assert_kept(&then, &written.parse().unwrap(), "notes");
 }
 
 #[test]
 fn the_recorded_notes_of_every_state_keep_their_fields() {
     let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../chaos/releases");
-    let exports =
-        releases.read_dir().unwrap().map(|entry| entry.unwrap().path().join("automation/export.json"));
+    let exports = releases
+        .read_dir()
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .flat_map(|release| ["automation", "team"].map(|name| release.join(name).join("export.json")));
     let mut states = BTreeSet::new();
     for file in exports.filter(|file| file.exists()) {
         let export: Value = std::fs::read_to_string(file).unwrap().parse().unwrap();

@@ -1,4 +1,4 @@
-//! Saves the fake in a directory, and starts it again from there. The records in `chaos/releases` have such directories, so a
+//! Saves a fake GitHub or GitLab in a directory, and starts it again from there. The records in `chaos/releases` have such directories, so a
 //! new field of a saved type needs a default.
 
 use std::collections::HashMap;
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::logins::Login;
 use super::{NEXT_ID, Repository, new_id};
 use crate::git::{self, Bare};
-use crate::{Kind, TestForge};
+use crate::{Kind, Server, TestForge, gitlab};
 
 const FILE: &str = "forge.json";
 
@@ -22,18 +22,26 @@ const FILE: &str = "forge.json";
 struct Saved {
     url: String,
     next_id: u64,
+    #[serde(default)]
     tokens: HashMap<String, Login>,
+    #[serde(default)]
     repositories: Vec<Repository>,
+    /// A GitLab has this instead of the two fields above.
+    gitlab: Option<gitlab::State>,
 }
 
 impl TestForge {
     /// Saves the fake's tokens and repositories, but not its App or the jobs of Actions.
     pub fn save(&self, dir: &Path) {
-        let state = self.fake();
         copy_contents(self.0.dir.path(), dir);
-        let saved = json!({
-            "url": self.url(), "next_id": new_id(), "tokens": state.logins.tokens, "repositories": state.repositories,
-        });
+        let mut saved = json!({"url": self.url(), "next_id": new_id()});
+        if let Server::GitLab(gitlab) = &self.0.server {
+            saved["gitlab"] = json!(*gitlab.state.lock());
+        } else {
+            let state = self.fake();
+            saved["tokens"] = json!(state.logins.tokens);
+            saved["repositories"] = json!(state.repositories);
+        }
         fs::write(dir.join(FILE), saved.to_string()).expect("save the forge");
     }
 
@@ -43,8 +51,13 @@ impl TestForge {
         let mut saved: Saved = serde_json::from_slice(&json).expect("the fields of a saved forge");
         NEXT_ID.fetch_max(saved.next_id, Ordering::Relaxed);
         let listener = TcpListener::bind(saved.url.trim_start_matches("http://")).expect("the saved address");
-        let forge = Self::start_at(Kind::GitHub, listener);
+        let forge =
+            Self::start_at(if saved.gitlab.is_some() { Kind::GitLab } else { Kind::GitHub }, listener);
         copy_contents(dir, forge.0.dir.path());
+        if let (Server::GitLab(gitlab), Some(state)) = (&forge.0.server, saved.gitlab) {
+            gitlab.restore(state);
+            return forge;
+        }
         for repository in &mut saved.repositories {
             repository.git = Bare(forge.0.dir.path().join(repository.id.to_string()));
         }

@@ -13,12 +13,14 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub use pipelines::Pipelines;
 pub use project::Project;
 
 use crate::fake::{new_id, own_token, serve_git};
+use crate::git::Bare;
 use crate::{Reply, Request, items, text};
 
 /// Every project lies in a subgroup of this.
@@ -33,7 +35,8 @@ pub(crate) struct GitLab {
     pub(crate) state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct State {
     url: String,
     /// The user and the scopes of each.
@@ -111,6 +114,16 @@ impl GitLab {
     pub(crate) fn new(dir: &Path, url: &str) -> Self {
         let tokens = ACCOUNTS.map(|name| (own_token(name), (name.into(), vec!["api".into()]))).into();
         Self { dir: dir.into(), state: State { url: url.into(), tokens, ..State::default() }.into() }
+    }
+
+    /// Continues from a saved state, whose repositories are already in this fake's directory.
+    pub(crate) fn restore(&self, mut saved: State) {
+        for project in &mut saved.projects {
+            project.git = Bare(self.dir.join(word(&project.fields["id"])));
+        }
+        let mut state = self.state.lock();
+        saved.tokens.append(&mut state.tokens);
+        *state = saved;
     }
 
     pub(crate) fn create_project(&self, path: &str) {

@@ -1,5 +1,6 @@
 //! Notes, the discussions that they form, and the quick actions in them.
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::merge_requests::diff_lines;
@@ -12,6 +13,7 @@ const COMMANDS: &str = "approve assign assign_reviewer cc close confidential dra
 /// `ThrottledTouch`.
 const TOUCH_INTERVAL: jiff::SignedDuration = jiff::SignedDuration::from_secs(60);
 
+#[derive(Serialize, Deserialize)]
 pub(super) struct Note {
     pub(super) discussion: String,
     pub(super) fields: Value,

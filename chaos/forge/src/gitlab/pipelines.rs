@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{Call, Outcome, failure, no_route, not_found, stamp, word};
@@ -11,7 +12,8 @@ use crate::{Reply, number, text};
 /// The first of these that a job has is its pipeline's.
 const STATUSES: [&str; 6] = ["running", "pending", "manual", "failed", "canceled", "success"];
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Pipelines {
     /// Bridges are served only under their newer name, `trigger_jobs`.
     pub has_renamed_bridges: bool,

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::threads::Thread;
@@ -20,7 +21,8 @@ const SIGNED: &str = r#"git -c gpg.ssh.allowedSignersFile=../signers log --forma
 "#;
 
 /// The public fields are what its owner sets on GitLab's pages.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Project {
     /// As `GET /projects/:id` has them.
     pub fields: Value,
@@ -36,6 +38,7 @@ pub struct Project {
     site: String,
     /// The present one first.
     pub(super) paths: Vec<String>,
+    #[serde(skip)]
     pub(crate) git: Bare,
     pub(super) heads: BTreeMap<String, String>,
     protected: BTreeSet<String>,

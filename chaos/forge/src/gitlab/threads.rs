@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::notes::Note;
@@ -11,7 +12,8 @@ use super::{
 use crate::fake::{merged, new_id};
 use crate::{items, text};
 
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct Thread {
     pub(super) fields: Value,
     pub(super) notes: Vec<Note>,

@@ -4,6 +4,7 @@
 
 mod fuzz;
 mod leases;
+mod project_files;
 mod pulls;
 mod seeds;
 mod sessions;

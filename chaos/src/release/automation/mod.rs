@@ -56,8 +56,13 @@ const READ: [&str; 9] = [
 #[must_use]
 #[track_caller]
 pub fn found(programs: &Binaries) -> SessionFarm {
-    let mut farm = life::empty(programs);
+    let farm = life::empty(programs);
     life::configure(&farm, BACKUPS);
+    start(farm)
+}
+
+#[track_caller]
+pub(super) fn start(mut farm: SessionFarm) -> SessionFarm {
     farm.nodes[0].address = address(5);
     farm.init_node();
     farm.start_node();
@@ -91,10 +96,7 @@ impl Scenario {
     /// When a command has an unexpected result.
     #[must_use]
     pub fn run(farm: SessionFarm) -> Self {
-        let listener = TcpListener::bind((address(9), Ports::free().grpc)).expect("a port for the forge");
-        let forge = TestForge::start_at(Kind::GitHub, listener);
-        let repo = forge.create_repo(pulls::PROJECT, &[("README", "first\n")]);
-        let mut scenario = Self { farm: ForgeFarm { farm, forge, repo }, seen: Seen::default() };
+        let mut scenario = Self::with_forge(farm, Kind::GitHub, &[("README", "first\n")]);
         scenario.project_and_profiles();
         scenario.workflows();
         scenario.chats();
@@ -109,15 +111,23 @@ impl Scenario {
         scenario
     }
 
+    /// Starts a forge with one repository that has `files`.
+    pub(super) fn with_forge(farm: SessionFarm, kind: Kind, files: &[(&str, &str)]) -> Self {
+        let listener = TcpListener::bind((address(9), Ports::free().grpc)).expect("a port for the forge");
+        let forge = TestForge::start_at(kind, listener);
+        let repo = forge.create_repo(pulls::PROJECT, files);
+        Self { farm: ForgeFarm { farm, forge, repo }, seen: Seen::default() }
+    }
+
     /// Runs a command that has to succeed, and records the fields that it prints. The arguments have no spaces.
     #[track_caller]
-    fn does(&mut self, command: &str, arguments: &str) -> Ran {
+    pub(super) fn does(&mut self, command: &str, arguments: &str) -> Ran {
         self.gives(command, arguments, "")
     }
 
     /// Like [`Self::does`], with `input` on stdin.
     #[track_caller]
-    fn gives(&mut self, command: &str, arguments: &str, input: &str) -> Ran {
+    pub(super) fn gives(&mut self, command: &str, arguments: &str, input: &str) -> Ran {
         let line = format!("-o json {command} {arguments}");
         let ran = self.farm.cli_with_input(&Vec::from_iter(line.split_whitespace()), input).ok();
         if let Err(error) = self.seen.shapes.add(command, &ran.stdout) {
@@ -128,7 +138,7 @@ impl Scenario {
 
     /// Checks that a command exits with `code`, and records the code under the description `what`.
     #[track_caller]
-    fn refused(&mut self, line: &str, code: i32, what: &str) {
+    pub(super) fn refused(&mut self, line: &str, code: i32, what: &str) {
         self.farm.cli(&Vec::from_iter(line.split_whitespace())).exits(code);
         self.seen.codes.insert(format!("{what}: {code}"));
     }
@@ -155,9 +165,14 @@ impl Scenario {
         ] {
             self.does(command, arguments);
         }
+        self.read_rest(&READ);
+    }
+
+    /// Records the fields of the answers for `paths` below `/api/v1/`.
+    pub(super) fn read_rest(&mut self, paths: &[&str]) {
         let (_, token) = rest::api_token(&self.farm, "--as admin");
         let client = Rest::anonymous(&self.farm).bearing(&token);
-        for path in READ {
+        for path in paths {
             self.seen.answers.add_value(&format!("GET {path}"), &client.get(path).ok());
         }
     }

@@ -24,13 +24,17 @@ pub const STUCK: &str = "web-issue-1";
 pub const WORKING: &str = "web-issue-2";
 
 impl Scenario {
-    pub(super) fn connect_forge(&mut self) {
+    pub(in crate::release) fn forge_project(&mut self) {
         self.does("new", &format!("{PROJECT} --max-runners 20 --repo {}", self.farm.repo.git_url()));
         for (name, value) in
             [("ANTHROPIC_BASE_URL", self.farm.stub.url().as_str()), ("ANTHROPIC_API_KEY", KEY)]
         {
             self.farm.cli_with_input(&["secrets", "set", name, "--project", PROJECT], value).ok();
         }
+    }
+
+    pub(super) fn connect_forge(&mut self) {
+        self.forge_project();
         let connection = format!("{PROJECT} --poll 1s");
         self.gives("forge connect", &connection, &self.farm.forge.token());
         self.farm.forge.revoke_token();

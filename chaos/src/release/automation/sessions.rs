@@ -34,7 +34,7 @@ impl Scenario {
     }
 
     #[track_caller]
-    pub(super) fn launch_script(&self, project: &str, flags: &str, script: &str) {
+    pub(in crate::release) fn launch_script(&self, project: &str, flags: &str, script: &str) {
         let line = format!("launch {project} --detach {flags} -- sh -c");
         self.farm.cli(&Vec::from_iter(line.split_whitespace().chain([script]))).ok();
     }

@@ -2,6 +2,7 @@
 //! field of the pulls' notes.
 
 use std::fs;
+use std::path::PathBuf;
 
 use serde_json::Value;
 use stratavore_chaos::binaries::Binaries;
@@ -23,7 +24,7 @@ use super::sessions::open_as_just_recorded;
 use super::stored::{is_kept, items, shown, use_stub};
 use crate::sandbox::has_overlays;
 
-fn has_sandboxes(farm: &LocalFarm) -> bool {
+pub(super) fn has_sandboxes(farm: &LocalFarm) -> bool {
     let is_offered = automation::offers_sandboxes(farm);
     if !is_offered {
         eprintln!("not tested: sandboxes need bubblewrap, and root or user namespaces");
@@ -64,10 +65,13 @@ fn everything_that_a_release_has_promised_of_its_automation_is_there() {
     if !has_sandboxes(&farm) {
         return;
     }
-    let scenario = Scenario::run(farm);
+    assert_promises_kept(Scenario::run(farm), &release::automation_records());
+}
+
+pub(super) fn assert_promises_kept(scenario: Scenario, records: &[PathBuf]) {
     let today = Promises::observed(&scenario.farm, scenario.seen);
-    for record in release::automation_records() {
-        let broken = Promises::load(&record).broken(&today);
+    for record in records {
+        let broken = Promises::load(record).broken(&today);
         assert!(
             broken.is_empty(),
             "{} promised, and today's programs lack:\n{}",

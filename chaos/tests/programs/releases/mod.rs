@@ -4,3 +4,4 @@ mod automation;
 mod promises;
 mod sessions;
 mod stored;
+mod team;

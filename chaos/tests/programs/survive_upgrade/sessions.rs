@@ -83,6 +83,12 @@ fn p22_sessions_of_the_third_release_work_through_an_upgrade_and_its_open_questi
     survival::each_round(|| upgrade(&old));
 }
 
+#[test]
+fn p22_sessions_of_the_fourth_release_work_through_an_upgrade_and_its_open_question_is_answered() {
+    let old = programs::fourth();
+    survival::each_round(|| upgrade(&old));
+}
+
 fn upgrade(old: &Binaries) {
     let new = Binaries::locate();
     let mut farm = SessionFarm::start(Plan::default().nodes(3).programs(old), 0);

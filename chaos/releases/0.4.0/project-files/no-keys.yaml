@@ -1,0 +1,6 @@
+# Every section without keys.
+project:
+quotas: {}
+claude: ~
+workspace: null
+checks:

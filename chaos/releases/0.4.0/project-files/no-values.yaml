@@ -1,0 +1,27 @@
+# Every key without a value.
+project:
+  name:
+  description:
+quotas:
+  max_runners:
+  max_cpu:
+  max_memory:
+  max_tokens_per_day:
+claude:
+  model:
+  max_tokens:
+workspace:
+  carry:
+  setup:
+  inputs:
+  refresh:
+  secrets:
+  timeout:
+  services:
+  devcontainer:
+checks:
+  commands:
+  rounds:
+  timeout:
+  protect:
+  tests:

@@ -1,0 +1,77 @@
+//! Checks that each `.stratavore.yaml` recorded in `chaos/releases` keeps its meaning. It is here because this crate already
+//! links all readers of that file for fuzzing.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+use stratavore_checkpoint::{CheckSettings, Settings};
+use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::quotas::Quota;
+
+/// Set by `make record`. A meaning that is already recorded is never replaced.
+const RECORD_VARIABLE: &str = "STRATAVORE_RECORD_PROJECT_FILES";
+
+/// The records use these names, so they stay the same when the readers' types change.
+fn meaning(content: &[u8]) -> Value {
+    let tree = tempfile::tempdir().unwrap();
+    fs::write(tree.path().join(NAME), content).unwrap();
+    let project = ProjectFile::read(tree.path()).unwrap();
+    let workspace = Settings::read(tree.path()).unwrap();
+    let checks = CheckSettings::parse(content).unwrap();
+    json!({
+        "project": {"name": project.name, "description": project.description},
+        "quotas": {
+            "runners": project.quota(Quota::Runners), "cpu_milli": project.quota(Quota::Cpu),
+            "memory_bytes": project.quota(Quota::Memory), "tokens_per_day": project.quota(Quota::TokensPerDay),
+        },
+        "claude": {"model": project.model, "max_tokens": project.max_tokens},
+        "workspace": {
+            "carry": workspace.carry, "setup": workspace.setup, "inputs": workspace.inputs, "refresh": workspace.refresh,
+            "secrets": workspace.secrets, "timeout_seconds": workspace.timeout.map(|time| time.as_secs()),
+            "services": workspace.services.map(|services| json!({"files": services.files, "only": services.only})),
+            "devcontainer": workspace.devcontainer,
+        },
+        "checks": {
+            "commands": checks.commands, "rounds": checks.rounds, "timeout_seconds": checks.timeout.map(|time| time.as_secs()),
+            "protect": checks.protect, "tests": checks.tests,
+        },
+    })
+}
+
+fn encodings(text: &str) -> [(&str, Vec<u8>); 5] {
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    [
+        ("UTF-8", text.into()),
+        ("CRLF", text.replace('\n', "\r\n").into()),
+        ("UTF-16LE", windows.encode_utf16().flat_map(u16::to_le_bytes).collect()),
+        ("UTF-16BE", windows.encode_utf16().flat_map(u16::to_be_bytes).collect()),
+        ("UTF-8 with a byte order mark", windows.into()),
+    ]
+}
+
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    directory.read_dir().unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+#[test]
+fn a_project_file_of_a_release_means_the_same_in_every_encoding() {
+    let releases = entries(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../releases"));
+    let directories =
+        releases.iter().map(|release| release.join("project-files")).filter(|path| path.exists());
+    let mut files = Vec::from_iter(directories.flat_map(|directory| entries(&directory)));
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "yaml"));
+    assert!(!files.is_empty());
+    for file in files {
+        let text = fs::read_to_string(&file).unwrap();
+        let record = file.with_extension("json");
+        eprintln!("reading {}", file.display());
+        if std::env::var_os(RECORD_VARIABLE).is_some() && !record.exists() {
+            fs::write(&record, format!("{:#}\n", meaning(text.as_bytes()))).unwrap();
+        }
+        let recorded: Value = fs::read_to_string(&record).unwrap().parse().unwrap();
+        for (encoding, content) in encodings(&text) {
+            assert_eq!(meaning(&content), recorded, "{} in {encoding}", file.display());
+        }
+    }
+}
