@@ -1,6 +1,6 @@
 //! The replicated command `Finalize`, which implements `stratavore cluster finalize`. An operator runs it after upgrading all
 //! nodes. It raises the cluster version, a replicated number that says which commands and behaviour are in force (rule P22 in
-//! docs/internals/protocol.md). Release 0.1.0 has cluster version 5 (`FIRST_RELEASE`), 0.2.0 has 6, 0.3.0 has 7, and 0.4.0 has 8.
+//! docs/internals/protocol.md). Release 0.1.0 has cluster version 5 (`FIRST_RELEASE`), and each later release has the next number.
 
 use std::sync::Arc;
 

@@ -76,7 +76,7 @@ pub(crate) fn version_7() -> Lab {
     lab
 }
 
-/// The history of version 7, continued with an upgrade and everything that version 8 changes or adds.
+/// The history of version 7, continued with an upgrade and everything that version 8 changed or added.
 pub(crate) fn version_8() -> Lab {
     let mut lab = version_7();
     upgrade(&mut lab, 8);
@@ -84,6 +84,13 @@ pub(crate) fn version_8() -> Lab {
     pulls::outcome(&mut lab);
     busy_host(&mut lab);
     single_sign_on(&mut lab);
+    lab
+}
+
+/// The history of version 8, continued with an upgrade and everything that version 9 changes or adds.
+pub(crate) fn version_9() -> Lab {
+    let mut lab = version_8();
+    upgrade(&mut lab, 9);
     lab
 }
 
