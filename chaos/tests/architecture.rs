@@ -77,10 +77,7 @@ const EDGES: [(&str, &[&str]); 28] = [
             "settings",
         ],
     ),
-    (
-        "chaos",
-        &["certs", "checkpoint", "join", "proto", "screen", "servers", "settings", "stub", "test-forge"],
-    ),
+    ("chaos", &["certs", "join", "proto", "screen", "servers", "settings", "stub", "test-forge"]),
     (
         "sim",
         &[

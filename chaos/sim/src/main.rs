@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use stratavore_checkpoint::{CheckpointRequest, Vault};
 use stratavore_raft::fault::{self, DigestHandling};
 use stratavore_sim::{command, decisions, fuzz, hunt, million, pulls, spending, steady, store, workflows};
 
@@ -54,6 +55,8 @@ enum Command {
     },
     /// Give a stopped cluster of one node the sessions and hosts of a past year, as copies of its one resting session.
     Age(stratavore_sim::age::Arguments),
+    /// Take the first checkpoint of a work tree, for a benchmark to time.
+    Checkpoint { tree: PathBuf, vault: PathBuf },
     /// Change the path of every project in the state database of a stopped node, so that it differs from the others'.
     AlterRow {
         /// Data directory of the node.
@@ -86,6 +89,7 @@ fn main() -> ExitCode {
             Ok(true)
         }
         Some(Command::Age(arguments)) => stratavore_sim::age::run(&arguments).map(|()| true),
+        Some(Command::Checkpoint { tree, vault }) => first_checkpoint(&tree, &vault).map(|()| true),
         Some(Command::AlterRow { data_dir, fit_digest }) => alter_row(&data_dir, fit_digest),
     };
     match passed {
@@ -96,6 +100,21 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn first_checkpoint(tree: &Path, vault: &Path) -> anyhow::Result<()> {
+    let request = CheckpointRequest {
+        tree,
+        agent_dir: None,
+        agent_files: &[],
+        base: None,
+        last: None,
+        baseline: None,
+        histories: &[],
+        secrets: &[],
+    };
+    Vault::open(vault)?.take(&request, &drop)?;
+    Ok(())
 }
 
 fn alter_row(data_dir: &Path, fit_digest: bool) -> anyhow::Result<bool> {

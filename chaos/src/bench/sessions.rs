@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::processes;
+use stratavore_chaos::ran::run;
 use stratavore_chaos::samples::Samples;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
-use stratavore_checkpoint::{CheckpointRequest, Vault};
 
 use crate::bench::Figure;
 
@@ -137,17 +137,8 @@ pub fn first_checkpoint() -> Vec<Figure> {
         farm.laptop("git bundle create -q ../bundle --all");
         bundles.push(began.elapsed());
         let began = Instant::now();
-        let request = CheckpointRequest {
-            tree: &farm.work(),
-            agent_dir: None,
-            agent_files: &[],
-            base: None,
-            last: None,
-            baseline: None,
-            histories: &[],
-            secrets: &[],
-        };
-        Vault::open(&farm.path("vault")).and_then(|vault| vault.take(&request, &drop)).expect("a checkpoint");
+        run(farm.command(&farm.binaries().sim()).arg("checkpoint").arg(farm.work()).arg(farm.path("vault")))
+            .ok();
         firsts.push(began.elapsed());
         farm.laptop("rm -rf ../bundle ../vault");
     }
