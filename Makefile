@@ -14,10 +14,23 @@ RELEASE_BUILD := cargo build --release --workspace
 # Debug and quick builds link a prebuilt RocksDB where one is at hand. It is looked for once, by the first recipe that asks.
 ROCKSDB = $(eval ROCKSDB := $(shell chaos/tools/rocksdb.sh))$(ROCKSDB)
 WITH_ROCKSDB = $(if $(ROCKSDB),ROCKSDB_LIB_DIR="$(ROCKSDB)")
-# `make up` and the demos optimise only a little, to start sooner. With UP_PROFILE=release they use the programs of `make build`.
+# The development build: incremental, linted, and shared by the tests, the lints, CI and short simulations. Cargo keeps our crates
+# apart for each path of the wrapper, so clones share only their dependencies.
+HAS_CLIPPY = $(shell clippy-driver --version 2>/dev/null)
+DEV = $(WITH_ROCKSDB) $(if $(HAS_CLIPPY),RUSTC_WORKSPACE_WRAPPER="$(CURDIR)/chaos/tools/lint-rustc.sh")
+# The feature adds the test binaries that plain `cargo test` leaves out.
+WORKSPACE := --workspace --features real-programs
+DEV_BUILD = $(DEV) cargo build $(WORKSPACE)
+DEV_DIR = $(CARGO_TARGET_DIR)/debug
+# The command that builds a profile, and the directory of its programs.
+build_of = $(if $(filter dev,$1),$(DEV_BUILD),$(if $(filter quick,$1),$(WITH_ROCKSDB)) cargo build --profile $1 --workspace)
+dir_of = $(CARGO_TARGET_DIR)/$(patsubst dev,debug,$1)
+# `make up` and the demos optimise only a little, to start sooner. With UP_PROFILE=dev they use the programs of `make test`,
+# and with UP_PROFILE=release those of `make build`.
 UP_PROFILE ?= quick
-UP_BUILD = $(if $(filter quick,$(UP_PROFILE)),$(WITH_ROCKSDB)) cargo build --profile $(UP_PROFILE) --workspace
-UP_DIR = $(CARGO_TARGET_DIR)/$(UP_PROFILE)
+UP_BUILD = $(call build_of,$(UP_PROFILE))
+UP_DIR = $(call dir_of,$(UP_PROFILE))
+FUZZ_PROFILE ?= release
 # The test harness and the child program that it starts.
 CHAOS := --bin stratavore-chaos --bin stratavore-probe
 # Options of `stratavore-chaos trial`, for `make chaos`.
@@ -31,9 +44,8 @@ TARGETS ?= x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darw
 
 SIM_FROM ?= 1
 SIM_TO ?= 20001
-# The feature adds the test binaries that plain `cargo test` leaves out.
-TESTS = --workspace --tests --features real-programs
-SUITE = $(WITH_ROCKSDB) "$(CARGO_TARGET_DIR)/debug/stratavore-suite" run --strictness $(if $(STRATAVORE_ALL_TESTS),ci,local)
+TESTS = $(WORKSPACE) --tests
+SUITE = $(DEV) "$(DEV_DIR)/stratavore-suite" run --strictness $(if $(STRATAVORE_ALL_TESTS),ci,local)
 SELECTION = $(if $(AREA),--area '$(AREA)') $(if $(ONLY),--only '$(ONLY)')
 # Where the output and the times of each test are kept.
 RECORDS ?= target/tests
@@ -46,12 +58,13 @@ PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
 TARGET ?=
 SECONDS ?= 10
-# Of `make run-daemon` and `make run-cli`: the node's directory, and what the program is given.
+# Of `make run-daemon` and `make run-cli`: the node's directory.
 DEV_NODE ?= target/dev-node
+# What those two and `make sim-short` pass to their program.
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual site stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories check-forge lint-python optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories check check-forge lint-python lint-rust sim-short optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -131,8 +144,8 @@ check-forge: packages cargo ## try the forge client on the scratch repository RE
 demo-install: cargo ## the README's commands make a farm of five bare systems, which is upgraded, lost and restored; needs root
 	@test -e dist/SHA256SUMS || $(MAKE) package TARGETS=$(firstword $(TARGETS))
 	@chaos/tools/packages.sh test && chaos/tools/agents.sh claude
-	@cargo build --quiet -p stratavore-stub --bin stratavore-stub
-	@chaos/demos/install.sh dist "$(CARGO_TARGET_DIR)/debug/stratavore-stub" "$(CACHE)/agents/bin/claude"
+	@$(DEV_BUILD) --quiet --bin stratavore-stub
+	@chaos/demos/install.sh dist "$(DEV_DIR)/stratavore-stub" "$(CACHE)/agents/bin/claude"
 
 demo-failover: quick ## kill nodes, silence and shut down hosts, put a clock wrong, and check what survives
 	@chaos/demos/failover.sh target/release/stratavore
@@ -157,7 +170,12 @@ optional-tools: packages cargo
 	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS)
 
 test-build: packages cargo
-	$(WITH_ROCKSDB) cargo build --bins $(TESTS) $(BUILD_FLAGS)
+	@$(DEV) cargo build --bins $(TESTS)
+
+check: packages cargo ## check formatting, types and clippy's lints, without linking or running anything
+	@cargo fmt --all --check
+	@$(if $(HAS_CLIPPY),,echo "warning: clippy is not installed, so its lints are not checked" >&2)
+	@$(DEV) chaos/tools/deny-warnings.sh cargo check $(WORKSPACE) --all-targets --keep-going
 
 test: optional-tools test-build ## the gate; AREA=forge for all tests of an area, ONLY=kill_tree for tests by name
 	@$(SUITE) --records "$(RECORDS)" $(SELECTION) -- $(TESTS)
@@ -181,10 +199,11 @@ chaos: build ## sessions, workflows, a pool and pull requests under overlapping 
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 
-record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.4.0
+record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.5.0
 	@chaos/tools/packages.sh test && chaos/tools/github.sh
-	$(WITH_ROCKSDB) cargo build --workspace --bins
-	"$(CARGO_TARGET_DIR)/debug/stratavore-chaos" record --programs "$(CARGO_TARGET_DIR)/debug" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
+	$(DEV_BUILD) --bins
+	"$(DEV_DIR)/stratavore-chaos" record --programs "$(DEV_DIR)" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))
+	STRATAVORE_RECORD_PROJECT_FILES=1 $(MAKE) test ONLY=sim/project_files::
 
 # The tests in manual::text write nothing, and would judge the pages before they are written.
 manual: ## write the manual's lists, its examples' output and the page's types; ONLY='test(/^manual::lists::/)' for the lists alone
@@ -212,11 +231,15 @@ lint-python:
 	"$(CACHE)/ruff/bin/ruff" format --diff --quiet --no-cache --line-length 120 chaos/tools/site
 	"$(CACHE)/mypy/bin/mypy" --strict --no-error-summary --cache-dir "$(CACHE)/mypy/cache" chaos/tools/site
 
+lint-rust: packages cargo
+	@test -n "$(HAS_CLIPPY)" || { echo "error: clippy is missing" >&2; echo "next: rustup component add clippy" >&2; exit 2; }
+	@$(DEV) chaos/tools/deny-warnings.sh cargo build $(WORKSPACE) --lib --bins --tests --examples --keep-going
+
 lint: packages cargo deny lint-python site ## format and lints
 	chaos/tools/toolchain.sh cargo fmt --all --check
 	@chaos/tools/packages.sh npm
 	chaos/tools/page.sh lint
-	$(WITH_ROCKSDB) chaos/tools/toolchain.sh cargo clippy --workspace --all-targets --features real-programs -- -D warnings
+	chaos/tools/toolchain.sh $(MAKE) lint-rust
 
 bench: export PATH := $(CACHE)/bin:$(PATH)
 bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="fleet events" for some
@@ -237,6 +260,10 @@ sim: packages cargo ## play 500 seeds of the simulation, two days of steady load
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" pulls --seeds 1..501
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" workflows --seeds 1..2001
 
+sim-short: packages cargo ## play 20 seeds with the build of the tests, or others: make sim-short ARGS="sessions --seeds 1..50"
+	@$(DEV_BUILD) --bin stratavore-sim
+	@"$(DEV_DIR)/stratavore-sim" $(or $(ARGS),--seeds 1..21)
+
 mutants: packages cargo ## make mistakes on purpose, and see which seed notices each
 	@$(RELEASE_BUILD) --bin stratavore-sim --features stratavore-sim/mutants
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" mutants
@@ -246,8 +273,8 @@ sim-long: packages cargo ## play seeds up to 20,000; go on with make sim-long SI
 	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" --seeds $(SIM_FROM)..$(SIM_TO)
 
 fuzz: cargo ## give every reader of foreign bytes what nobody would write; make fuzz TARGET=frame SECONDS=600
-	@$(RELEASE_BUILD) --bin stratavore-sim
-	@"$(CARGO_TARGET_DIR)/release/stratavore-sim" fuzz $(TARGET) --seconds $(SECONDS)
+	@$(call build_of,$(FUZZ_PROFILE)) --bin stratavore-sim
+	@"$(call dir_of,$(FUZZ_PROFILE))/stratavore-sim" fuzz $(TARGET) --seconds $(SECONDS)
 
 install: ## install what build made under PREFIX, as root with systemd units; ISOLATION=user keeps colleagues apart
 	@deploy/install.sh install "$(PREFIX)" $(PROGRAMS)
@@ -273,11 +300,11 @@ proto: packages cargo ## generate the code of the .proto files, as every build d
 	cargo build -p stratavore-proto
 
 run-daemon: packages cargo ## run a debug build of one node in the foreground, on loopback, with its data in target/dev-node
-	@$(WITH_ROCKSDB) cargo build --workspace --bin stratavored
-	@test -e "$(DEV_NODE)/admin.yaml" || "$(CARGO_TARGET_DIR)/debug/stratavored" init --data-dir "$(DEV_NODE)" --advertise 127.0.0.1 $(ARGS)
-	"$(CARGO_TARGET_DIR)/debug/stratavored" run --data-dir "$(DEV_NODE)" $(ARGS)
+	@$(DEV_BUILD) --bin stratavored
+	@test -e "$(DEV_NODE)/admin.yaml" || "$(DEV_DIR)/stratavored" init --data-dir "$(DEV_NODE)" --advertise 127.0.0.1 $(ARGS)
+	"$(DEV_DIR)/stratavored" run --data-dir "$(DEV_NODE)" $(ARGS)
 
 run-cli: packages cargo ## run a debug build of the command line against that node: make run-cli ARGS=hosts
 	@test -e "$(DEV_NODE)/admin.yaml" || { echo "error: there is no node in $(DEV_NODE)" >&2; echo "next: make run-daemon" >&2; exit 2; }
-	@$(WITH_ROCKSDB) cargo build --quiet --workspace --bin stratavore
-	@"$(CARGO_TARGET_DIR)/debug/stratavore" --context "$(DEV_NODE)/admin.yaml" $(or $(ARGS),status)
+	@$(DEV_BUILD) --quiet --bin stratavore
+	@"$(DEV_DIR)/stratavore" --context "$(DEV_NODE)/admin.yaml" $(or $(ARGS),status)

@@ -76,7 +76,7 @@ fn build(commit: &str, cache: &Path) {
     cargo.current_dir(&source).args(["build", "--locked", "--target-dir"]).arg(cache.join("target"));
     // A release has the RocksDB that it bundles.
     cargo.env_remove("ROCKSDB_LIB_DIR");
-    // That of CI would hold a release to today's lints.
+    // A release is not checked with today's lints.
     cargo.env_remove("RUSTC_WORKSPACE_WRAPPER");
     succeeds(
         cargo.args(["-p", "stratavore-cli", "-p", "stratavore-node", "-p", "stratavore-agent"]),

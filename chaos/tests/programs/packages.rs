@@ -59,7 +59,7 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
 #[test]
 fn the_scripts_of_installation_pass_shellcheck() {
     needs::require_programs(&["shellcheck"]);
-    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh chaos/demos/install.sh chaos/systems.sh chaos/mirror.sh chaos/own-network.sh chaos/stacks/*.sh chaos/tools/*.sh .ci/run .ci/copy";
+    let check = "shellcheck -x deploy/package/*.sh deploy/isolation/*.sh deploy/container/*.sh deploy/helm/*.sh chaos/demos/install.sh chaos/systems.sh chaos/mirror.sh chaos/own-network.sh chaos/stacks/*.sh chaos/tools/*.sh .ci/run";
     run(Command::new("sh").args(["-c", check]).current_dir(project())).ok();
 }
 

@@ -15,7 +15,7 @@ fn in_project(name: &str) -> PathBuf {
 fn shell(dir: &Path, script: &str) -> String {
     let mut sh = Command::new("sh");
     sh.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", dir);
-    run(sh.env("COPY", in_project(".ci/copy")).args(["-ec", script]).current_dir(dir)).ok().stdout
+    run(sh.args(["-ec", script]).current_dir(dir)).ok().stdout
 }
 
 /// Has all that a build needs but libclang. Its user is an ordinary one, who may use sudo without a password.
@@ -152,16 +152,38 @@ fn a_nodejs_that_is_too_old_for_the_page_is_named_before_it_is_used() {
 }
 
 #[test]
-fn the_copy_for_ci_follows_the_content_of_any_clone_and_keeps_the_times_of_the_rest() {
+fn a_lint_does_not_stop_a_build_but_fails_the_check_of_that_same_build() {
+    needs::require_programs(&["clippy-driver"]);
     let dir = tempfile::tempdir().unwrap();
-    let script = r#"git init -q a; cd a; echo ignored >.gitignore
-        for name in same edited deleted spoiled; do echo old >$name; done
-        git add .; git -c user.name=T -c user.email=t@example.invalid commit -qm first; cd ..
-        "$COPY" a copy; echo new | tee copy/spoiled copy/stray >copy/ignored; touch -d 2001-01-01 copy/*
-        git clone -q --depth 1 "file://$PWD/a" b; rm b/deleted; echo new | tee b/edited b/ignored >'b/not added'
-        touch -d 2001-01-01 b/edited
-        "$COPY" b copy; cd copy; grep . *; find * ! -newermt 2002-01-01"#;
-    assert_eq!(shell(dir.path(), script), "edited:new\nnot added:new\nsame:old\nspoiled:old\nsame\n");
+    let manifest =
+        "[package]\nname = 'sample'\nedition = '2024'\n[lints.clippy]\ndbg_macro = 'deny'\n[workspace]\n";
+    std::fs::write(dir.path().join("Cargo.toml"), manifest).unwrap();
+    let build = |program: &Path| {
+        let mut command = Command::new(program);
+        command.args([
+            env!("CARGO"),
+            "build",
+            "--offline",
+            "--color=never",
+            "--target-dir=target",
+            "--lib",
+            "--bins",
+            "--tests",
+        ]);
+        run(command.env("RUSTC_WORKSPACE_WRAPPER", in_project("chaos/tools/lint-rustc.sh")).current_dir(&dir))
+    };
+    for (file, body, warning) in [
+        ("lib.rs", "dbg!(1);", Some("dbg_macro")),
+        ("lib.rs", "#[cfg(not(test))] let unused = 1;", Some("unused variable")),
+        ("lib.rs", "", None),
+        ("bin/stratavore.rs", "dbg!(1);", Some("dbg_macro")),
+    ] {
+        shell(dir.path(), &format!("mkdir -p src/bin; echo 'pub fn main() {{ {body} }}' >src/{file}"));
+        build(Path::new("env")).ok();
+        let checked = build(&in_project("chaos/tools/deny-warnings.sh"));
+        assert!(!checked.stderr.contains("Compiling"), "{checked}");
+        checked.exits(i32::from(warning.is_some())).says(warning.as_slice());
+    }
 }
 
 #[test]
