@@ -44,7 +44,6 @@ TARGETS ?= x86_64-unknown-linux-gnu aarch64-unknown-linux-gnu aarch64-apple-darw
 
 SIM_FROM ?= 1
 SIM_TO ?= 20001
-TESTS = $(WORKSPACE) --tests
 SUITE = $(DEV) "$(DEV_DIR)/stratavore-suite" run --strictness $(if $(STRATAVORE_ALL_TESTS),ci,local)
 SELECTION = $(if $(AREA),--area '$(AREA)') $(if $(ONLY),--only '$(ONLY)')
 # Where the output and the times of each test are kept.
@@ -64,7 +63,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual site stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories check check-forge lint-python lint-rust sim-short optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: advisories check check-forge lint-python lint-rust sim-short suite optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -170,28 +169,32 @@ optional-tools: packages cargo
 	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS)
 
 test-build: packages cargo
-	@$(DEV) cargo build --bins $(TESTS)
+	@$(DEV_BUILD) --bins --tests
+
+# It builds the selected tests, and the programs that they start.
+suite: packages cargo
+	@$(DEV_BUILD) --bin stratavore-suite
 
 check: packages cargo ## check formatting, types and clippy's lints, without linking or running anything
 	@cargo fmt --all --check
 	@$(if $(HAS_CLIPPY),,echo "warning: clippy is not installed, so its lints are not checked" >&2)
 	@$(DEV) chaos/tools/deny-warnings.sh cargo check $(WORKSPACE) --all-targets --keep-going
 
-test: optional-tools test-build ## the gate; AREA=forge for all tests of an area, ONLY=kill_tree for tests by name
-	@$(SUITE) --records "$(RECORDS)" $(SELECTION) -- $(TESTS)
+test: optional-tools suite ## the gate; AREA=forge for all tests of an area, ONLY=kill_tree for tests by name
+	@$(SUITE) --records "$(RECORDS)" $(SELECTION)
 
 test-long: export STRATAVORE_SURVIVAL_ROUNDS ?= 10
 test-long: export PROPTEST_CASES ?= 500
 test-long: export STRATAVORE_LONG := 1
 test-long: AREA = all
 # openraft looks over its own state, too, which is too slow for every day.
-test-long: TESTS += --config profile.dev.package.validit.debug-assertions=true
-test-long: optional-tools test-build ## all areas, with more rounds and cases; PART=1 to 6 for a sixth, or AREA and ONLY as above
-	@$(SUITE) --records "$(RECORDS)" $(SELECTION) $(if $(PART),--partition slice:$(PART)/$(PARTS)) -- $(TESTS) --profile long
+test-long: LONG_BUILD := --config profile.dev.package.validit.debug-assertions=true
+test-long: optional-tools suite ## all areas, with more rounds and cases; PART=1 to 6 for a sixth, or AREA and ONLY as above
+	@$(SUITE) --records "$(RECORDS)" $(SELECTION) $(if $(PART),--partition slice:$(PART)/$(PARTS)) --profile long -- $(LONG_BUILD)
 ifeq ($(AREA)$(ONLY)$(filter-out 1,$(PART)),)
 	@$(MAKE) doc
 	@chaos/tools/agents.sh --newest
-	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents)' -- $(TESTS)
+	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents)' -- $(LONG_BUILD)
 endif
 
 chaos: build ## sessions, workflows, a pool and pull requests under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS

@@ -90,6 +90,12 @@ impl Areas {
         })
     }
 
+    /// The prefixes of all tests in `areas`, which can include `all`.
+    pub(crate) fn prefixes(&self, areas: &[String]) -> Vec<&str> {
+        let is_asked = |name: &str| areas.iter().any(|area| area.trim().eq_ignore_ascii_case(name));
+        self.rules().filter(|rule| is_asked("all") || is_asked(rule.area)).map(|rule| rule.prefix).collect()
+    }
+
     fn union(&self, is_wanted: impl Fn(&Rule<'_>) -> bool) -> String {
         let term = |rule: Rule<'_>| {
             let exceptions =
@@ -104,7 +110,6 @@ impl Areas {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::{DIRECTORY_VARIABLE, LIST_FILE};
 
     const SAMPLE: &str = "a: {gate: [x/, x/slow_but_good], rest: [x/slow]}\nb: {rest: [x/other]}";
 
@@ -124,11 +129,7 @@ mod tests {
 
     #[test]
     fn every_test_has_one_tier_and_every_rule_has_a_test() {
-        let Some(records) = std::env::var_os(DIRECTORY_VARIABLE) else {
-            return stratavore_needs::not_tested("only `make test` has the list of all tests");
-        };
-        let list = std::fs::read(Path::new(&records).join(LIST_FILE)).unwrap();
-        let tests: Vec<Test> = serde_json::from_slice(&list).unwrap();
+        let Some(tests) = crate::record::all_tests() else { return };
         let faults = faults(&Areas::read(Path::new("areas.yaml")).unwrap(), &tests);
         assert!(faults.is_empty(), "mend chaos/suite/areas.yaml:\n{}", faults.join("\n"));
     }
@@ -161,6 +162,8 @@ mod tests {
             areas.area_of(&Test { binary: "stratavore-x".into(), name: "other::t".into() }),
             Some("b")
         );
+        assert_eq!(areas.prefixes(&[" B".into()]), ["x/other"]);
+        assert_eq!(areas.prefixes(&["all".into()]).len(), 4);
         assert!(areas.filter(&["c".into()], None).unwrap_err().to_string().ends_with("a, b"));
     }
 }

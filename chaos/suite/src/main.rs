@@ -1,11 +1,13 @@
-//! What `make test` runs. cargo-nextest schedules the tests. This program selects them by `areas.yaml`, measures each one,
-//! repeats those that may be flaky, and reports.
+//! What `make test` runs. cargo-nextest schedules the tests. This program selects them by `areas.yaml`, builds what they need,
+//! measures each one, repeats those that may be flaky, and reports.
 
 mod areas;
+mod build;
 mod measure;
 mod nextest;
 mod record;
 mod report;
+mod targets;
 
 use std::ffi::OsString;
 use std::fs;
@@ -19,11 +21,13 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser};
 
 use crate::areas::Areas;
+use crate::build::Scope;
 use crate::nextest::{Nextest, Test};
 use crate::record::Record;
 use crate::report::{Entry, Report, Strictness};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
+const NO_MATCH: &str = "no test matches\nnext: correct AREA or ONLY";
 
 #[derive(Debug, Parser)]
 enum Command {
@@ -53,7 +57,10 @@ struct Options {
     /// Run only this partition, as cargo-nextest names it.
     #[arg(long)]
     partition: Option<String>,
-    /// Options for cargo-nextest that say what is built.
+    /// The profile in `.config/nextest.toml`.
+    #[arg(long)]
+    profile: Option<String>,
+    /// Further options for every build, such as `--config`.
     #[arg(last = true)]
     build: Vec<String>,
 }
@@ -77,14 +84,23 @@ fn run(options: &Options) -> Result<ExitCode> {
     let first = empty_directory(&options.records.join("first"))?;
     let again = empty_directory(&options.records.join("again"))?;
 
-    let nextest = Nextest::new(&options.build);
-    let all = nextest.list(&[])?;
-    fs::write(first.join(record::LIST_FILE), serde_json::to_vec(&all)?)?;
+    let scope = scope(options, &areas)?;
+    let mut nextest_options = [scope.cargo_options(), options.build.clone()].concat();
+    nextest_options.extend(options.profile.iter().map(|profile| format!("--profile={profile}")));
+    let nextest = Nextest::new(&nextest_options);
     let selected = nextest.list(&selection)?;
-    ensure!(!selected.is_empty(), "no test matches\nnext: correct AREA or ONLY");
+    ensure!(!selected.is_empty(), NO_MATCH);
+    let left_out = match scope {
+        Scope::Workspace => {
+            let all = nextest.list(&["--cargo-quiet".to_owned()])?;
+            fs::write(first.join(record::LIST_FILE), serde_json::to_vec(&all)?)?;
+            Some(all.len() - selected.len())
+        }
+        Scope::Targets(_) => None,
+    };
+    build::programs(&selected, &options.build)?;
     with_progress(&selected, &first, || nextest.run(&selection, &first))?;
 
-    let left_out = all.len() - selected.len();
     let entries =
         selected.into_iter().map(|test| Entry { first: Record::read(&first, &test), again: None, test });
     let mut report =
@@ -97,6 +113,20 @@ fn run(options: &Options) -> Result<ExitCode> {
     fs::write(options.records.join("times.tsv"), report.times())?;
     print!("\nThe output and the times of each test are in {}.\n{report}", options.records.display());
     Ok(if report.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Chooses the test binaries that can contain a selected test.
+fn scope(options: &Options, areas: &Areas) -> Result<Scope> {
+    let mut targets = targets::read()?;
+    if let Some(only) = &options.only {
+        targets.retain(|target| target.can_match(only));
+    }
+    if !options.area.is_empty() {
+        let prefixes = areas.prefixes(&options.area);
+        targets.retain(|target| prefixes.iter().any(|prefix| target.can_match(prefix)));
+    }
+    ensure!(!targets.is_empty(), NO_MATCH);
+    Ok(Scope::of(targets))
 }
 
 /// cargo-nextest shows its progress only on a terminal, and a silent log looks like a hang.

@@ -26,6 +26,10 @@ pub(crate) struct Test {
 }
 
 impl Test {
+    pub(crate) fn is_black_box(&self) -> bool {
+        self.binary == PROGRAMS
+    }
+
     pub(crate) fn filter(&self) -> String {
         format!("binary_id(={}) & test(={})", self.binary, self.name)
     }
@@ -33,11 +37,14 @@ impl Test {
 
 impl fmt::Display for Test {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let package = self.binary.split("::").next().unwrap_or_default();
-        let group =
-            if self.binary == PROGRAMS { "programs" } else { package.trim_start_matches("stratavore-") };
-        write!(f, "{group}/{}", self.name)
+        write!(f, "{}/{}", group_of(&self.binary), self.name)
     }
+}
+
+/// The `CRATE` in the `CRATE/NAME` of this binary's tests.
+pub(crate) fn group_of(binary: &str) -> &str {
+    let package = binary.split("::").next().unwrap_or_default();
+    if binary == PROGRAMS { "programs" } else { package.trim_start_matches("stratavore-") }
 }
 
 /// The filter for the tests whose `CRATE/NAME` begins with `prefix`.
@@ -96,15 +103,16 @@ impl<'a> Nextest<'a> {
 
     fn command(&self, verb: &str, selection: &[String]) -> Command {
         let mut command = Command::new("cargo");
-        command.args(["nextest", verb, "--cargo-quiet"]).args(self.build).args(selection);
+        command.args(["nextest", verb]).args(self.build).args(selection);
         command
     }
 
+    /// Builds the test binaries, and lists their selected tests.
     pub(crate) fn list(&self, selection: &[String]) -> Result<Vec<Test>> {
         let mut command = self.command("list", selection);
         command.arg("--message-format=json").stderr(Stdio::inherit());
         let output = command.output().context("cannot start cargo")?;
-        ensure!(output.status.success(), "cargo-nextest cannot list the tests, and has said why above");
+        ensure!(output.status.success(), "cannot build or list the tests; see the errors above");
         let listing: Listing =
             serde_json::from_slice(&output.stdout).context("cannot read the list of tests")?;
         let mut tests = Vec::new();
@@ -120,7 +128,7 @@ impl<'a> Nextest<'a> {
     pub(crate) fn run(&self, selection: &[String], records: &Path) -> Result<()> {
         let runner = serde_json::json!([std::env::current_exe()?, "measure", "--"]);
         let mut command = self.command("run", selection);
-        command.arg(format!("--config=target.'cfg(unix)'.runner={runner}"));
+        command.arg("--cargo-quiet").arg(format!("--config=target.'cfg(unix)'.runner={runner}"));
         command.env(record::DIRECTORY_VARIABLE, records);
         if std::env::var_os("NEXTEST_TEST_THREADS").is_none() {
             let slots = SLOTS_MAX.min(SLOTS_PER_CORE * std::thread::available_parallelism()?.get());

@@ -80,3 +80,13 @@ impl Record {
         self.output.lines().filter_map(|line| Some(line.split_once(marker)?.1)).collect()
     }
 }
+
+/// Reads [`LIST_FILE`]. Without it, says that the calling test cannot run.
+#[cfg(test)]
+pub(crate) fn all_tests() -> Option<Vec<Test>> {
+    let Some(records) = std::env::var_os(DIRECTORY_VARIABLE) else {
+        stratavore_needs::not_tested("only `make test` has the list of all tests");
+        return None;
+    };
+    Some(serde_json::from_slice(&fs::read(Path::new(&records).join(LIST_FILE)).unwrap()).unwrap())
+}

@@ -41,8 +41,8 @@ impl Entry {
 pub(crate) struct Report<'a> {
     pub(crate) areas: &'a Areas,
     pub(crate) entries: Vec<Entry>,
-    /// How many tests were not selected.
-    pub(crate) left_out: usize,
+    /// How many tests were not selected. It is unknown unless all were built.
+    pub(crate) left_out: Option<usize>,
     pub(crate) strictness: Strictness,
 }
 
@@ -89,11 +89,10 @@ impl Report<'_> {
                 seconds.iter().fold(0.0, |sum, part| sum + part)
             )?;
         }
-        if self.left_out > 0 {
+        if let Some(left_out @ 1..) = self.left_out {
             writeln!(
                 f,
-                "\n{} more tests were not selected. `make test AREA=NAME` runs a whole area:",
-                self.left_out
+                "\n{left_out} more tests were not selected. `make test AREA=NAME` runs a whole area:"
             )?;
             writeln!(f, "  {}", self.areas.names())?;
         }
@@ -208,7 +207,7 @@ mod tests {
         ] {
             for (strictness, green) in [Strictness::Local, Strictness::Ci].into_iter().zip(green) {
                 let entries = vec![entry("t", record(succeeded, output)), entry("u", record(Some(true), ""))];
-                let report = Report { areas: &areas, entries, left_out: 0, strictness };
+                let report = Report { areas: &areas, entries, left_out: None, strictness };
                 assert_eq!(report.is_green(), green, "{report}");
                 assert!(report.to_string().contains(said), "{report}");
             }
@@ -218,7 +217,7 @@ mod tests {
     #[test]
     fn a_run_that_tested_nothing_fails() {
         let entries = vec![entry("t", record(Some(true), "not tested: why"))];
-        let report = Report { areas: &areas(), entries, left_out: 0, strictness: Strictness::Local };
+        let report = Report { areas: &areas(), entries, left_out: None, strictness: Strictness::Local };
         assert!(!report.is_green());
         let text = report.to_string();
         assert!(text.contains("none of the selected") && text.contains("0        0 s"), "{text}");
@@ -235,7 +234,7 @@ mod tests {
             (Strictness::Local, "looks", 1, 1, 0),
         ] {
             let entries = (0..failures).map(|_| entry(name, record(Some(false), &FAILURE.repeat(panics))));
-            let mut report = Report { areas: &areas, entries: entries.collect(), left_out: 0, strictness };
+            let mut report = Report { areas: &areas, entries: entries.collect(), left_out: None, strictness };
             assert_eq!(report.repeatable().len(), repeated, "{report}");
         }
     }
@@ -245,7 +244,7 @@ mod tests {
         let areas = areas();
         for (passes, heading) in [(true, "FLAKY x/looks"), (false, "FAILED x/looks")] {
             let entries = vec![entry("looks", record(Some(false), FAILURE))];
-            let mut report = Report { areas: &areas, entries, left_out: 0, strictness: Strictness::Ci };
+            let mut report = Report { areas: &areas, entries, left_out: None, strictness: Strictness::Ci };
             report.repeatable()[0].again = Some(record(Some(passes), ""));
             assert_eq!(report.is_green(), passes);
             let text = report.to_string();
