@@ -53,6 +53,8 @@ cluster:
     - "programs/join_login::a_used_token"
     - "programs/request_id::twenty_concurrent"
   rest:
+    - "model/sequences::a_shuffled_log"
+    - "raft/tests::crash_points::p1_an_interrupted"
     - "model/command::trim::tests::p25_p26_repeated_trims"
     - "model/runner::end::tests::a_reported_exit_decides"
     - "programs/changed_ca::"
@@ -93,7 +95,6 @@ forge:
     - "contributions/"
     - "forge/"
     - "test-forge/"
-    - "programs/forge::gitlab::confidential"
     - "programs/forge::one_conversation_goes_from_the_issue_to_the_merge::on_github"
     - "programs/forge::strangers::g4_nothing_of_a_reader_starts_work_or_reaches_the_model::on_gitea"
   rest:
@@ -132,8 +133,6 @@ interfaces:
     - "programs/roles::variables::s12_a_withheld_edit"
     - "programs/page::the_built_files"
     - "programs/page::the_first_page"
-    - "programs/page::nothing_is_answered"
-    - "programs/sign_on::a_wrong_state"
     - "signon/"
   rest:
     - "programs/sign_on::"
@@ -175,7 +174,8 @@ releases:
     - "programs/releases::"
     - "sim/project_files::"
   rest:
-    - "programs/releases::stored::a_stored_cluster_resumes_after_years"
+    - "programs/releases::sessions::after_years"
+    - "programs/releases::stored::a_stored_cluster_resumes_after_"
 
 runners:
   gate:
@@ -185,6 +185,8 @@ runners:
     - "programs/kill_tree::kill_ends_a_daemonised"
     - "programs/restart_policy::on_failure_restarts"
   rest:
+    - "agent/supervisor::tests::the_hello_of_a_full_host"
+    - "agent/egress::resolver::tests::x3_a_million"
     - "programs/attach_"
     - "programs/earlier_output::"
     - "programs/ends::"
@@ -203,11 +205,8 @@ sandbox:
   gate:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
-    - "programs/sandbox::large_trees::make_"
     - "programs/sandbox::evidence::g8_"
     - "programs/sandbox::second_opinion::a_change_that"
-    - "programs/sandbox::redirection::x3"
-    - "programs/sandbox::files::work_in"
     - "programs/sandbox::disk::the_"
   rest:
     - "programs/isolation"
@@ -216,11 +215,12 @@ sandbox:
 scheduling:
   gate:
     - "scheduler/"
-    - "programs/burst::"
     - "programs/placement::groups_are_spread"
     - "programs/queue::a_higher_priority"
     - "programs/pools::a_session_outlives"
   rest:
+    - "scheduler/large::five_projects"
+    - "programs/burst::"
     - "programs/placement::"
     - "programs/pools::"
     - "programs/queue::"
@@ -237,11 +237,25 @@ sessions:
     - "programs/sessions::deaths::a_session_whose_host_dies"
     - "programs/sessions::checks::failures_go_back"
     - "programs/sessions::results::w5_"
-    - "programs/sessions::merges::w2_"
-    - "programs/sessions::habits::a_successor_that_enters"
+    - "programs/sessions::merges::w2_a_merge_keeps"
     - "programs/sessions::messages::a_task_takes_messages"
     - "programs/sessions::laptop::a_large_repository"
   rest:
+    - "checkpoint/large_clones::"
+    - "checkpoint/merge::a_submodule_gets"
+    - "checkpoint/merge::every_kind_of_conflict"
+    - "checkpoint/merge::histories_merge"
+    - "checkpoint/merge::the_same_files"
+    - "checkpoint/overlaps::only_changes"
+    - "checkpoint/pull::a_later_pull_merges"
+    - "checkpoint/pull::a_pull_under_another"
+    - "checkpoint/pull::merged_work_that"
+    - "checkpoint/random_merges::"
+    - "checkpoint/spares::no_damage"
+    - "checkpoint/storage::many_checkpoints"
+    - "checkpoint/times::a_checkpoint_has_the_bytes"
+    - "store/archive::a_cluster_is_restored"
+    - "store/backups::a_backup_adds"
     - "store/backups::every_"
     - "store/backups::what_"
     - "checkpoint/states::a_database_that_is_being_written"
@@ -257,6 +271,10 @@ simulation:
   gate:
     - "sim/"
   rest:
+    - "sim/leases::p5_"
+    - "sim/store::s4_some_seeds"
+    - "sim/pulls::g1_g3_nothing"
+    - "sim/workflows::the_judge"
     - "sim/pause::"
     - "sim/seeds::each_rare_situation"
     - "sim/seeds::a_pool_removes"
@@ -267,10 +285,7 @@ simulation:
 
 stacks:
   gate:
-    - "programs/stacks::pnpm_"
-    - "programs/stacks::yarn_"
     - "programs/stacks::the_manual_"
-    - "programs/stacks::docker::x8_"
   rest:
     - "programs/stacks::"
 

@@ -89,6 +89,12 @@ fn the_state_is_the_same_whenever_it_is_opened() {
     }
 }
 
+/// The gate runs only this one of the three, because its cost does not grow with each release.
+#[test]
+fn the_cluster_of_the_newest_release_resumes() {
+    assert_cluster_resumes(release::all().last().unwrap(), 0);
+}
+
 #[test]
 fn a_stored_cluster_resumes_after_a_day() {
     assert_clusters_resume(0);
