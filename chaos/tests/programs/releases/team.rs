@@ -51,7 +51,8 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
         let mut farm = ForgeFarm { farm: stored.farm, forge, repo };
         let then = read_json(&record.join("export.json"));
         let now = farm.line("cluster export").json();
-        for table in ["projects", "sessions", "pulls", "outcomes"] {
+        // The node updates the notes of pulls at its first poll. `node/contributions/tests/notes.rs` checks those.
+        for table in ["projects", "sessions", "outcomes"] {
             assert!(then["tables"][table][0].is_object(), "{table}");
             is_kept(&then["tables"][table], &now["tables"][table], table);
         }
@@ -59,7 +60,14 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
         for (file, command) in SHOWN.into_iter().filter(|(file, _)| *file != "users.json") {
             let now = items(&farm.line(&format!("{command} -o json")).stdout);
             assert!(!now.is_empty(), "{file}");
-            is_kept(&shown(&farm, file).into(), &now.into(), file);
+            let mut recorded = shown(&farm, file);
+            for item in &mut recorded {
+                let pull = if file == "pulls.json" { Some(item) } else { item.get_mut("pull") };
+                if let Some(Value::Object(pull)) = pull {
+                    pull.remove("updated_at");
+                }
+            }
+            is_kept(&recorded.into(), &now.into(), file);
         }
         let screen = farm.cli(&["run", "--continue", FIXED]).ok().stdout;
         for part in [ANSWER, "tests notice it? yes", "Why two?"] {
