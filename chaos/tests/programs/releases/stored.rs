@@ -115,9 +115,17 @@ fn assert_clusters_resume(later_s: i64) {
     });
 }
 
-/// Returns the recorded output in one file of the release's archive.
+/// Returns the recorded output in one file of the release's archive. It leaves out when a pull was last updated,
+/// because a started node polls the forge at once.
 pub(super) fn shown(farm: &LocalFarm, name: &str) -> Vec<Value> {
-    items(&fs::read_to_string(farm.path(name)).unwrap())
+    let mut recorded = items(&fs::read_to_string(farm.path(name)).unwrap());
+    for item in &mut recorded {
+        let pull = if name == "pulls.json" { Some(item) } else { item.get_mut("pull") };
+        if let Some(Value::Object(pull)) = pull {
+            pull.remove("updated_at");
+        }
+    }
+    recorded
 }
 
 /// Parses JSON objects, given either one per line or as a list.

@@ -60,14 +60,7 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
         for (file, command) in SHOWN.into_iter().filter(|(file, _)| *file != "users.json") {
             let now = items(&farm.line(&format!("{command} -o json")).stdout);
             assert!(!now.is_empty(), "{file}");
-            let mut recorded = shown(&farm, file);
-            for item in &mut recorded {
-                let pull = if file == "pulls.json" { Some(item) } else { item.get_mut("pull") };
-                if let Some(Value::Object(pull)) = pull {
-                    pull.remove("updated_at");
-                }
-            }
-            is_kept(&recorded.into(), &now.into(), file);
+            is_kept(&shown(&farm, file).into(), &now.into(), file);
         }
         let screen = farm.cli(&["run", "--continue", FIXED]).ok().stdout;
         for part in [ANSWER, "tests notice it? yes", "Why two?"] {
