@@ -213,6 +213,8 @@ define_event_kinds! {
     /// Its result has any other outcome.
     TaskFailed = "session.task_failed",
     TaskAccepted = "session.task_accepted",
+    /// The first of a person's tasks has begun to wait for a failing service.
+    SessionOutage = "session.outage",
 }
 
 impl fmt::Display for EventKind {

@@ -9,6 +9,7 @@ pub mod checks;
 pub(crate) mod failed_start;
 mod lookup;
 pub mod mailbox; // Messages that wait for a chat or task.
+pub mod outage;
 pub mod overlap;
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
@@ -235,6 +236,8 @@ pub struct Summary {
     pub checks: Option<Box<checks::CheckReport>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub report: Option<Box<report::TaskReport>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outage: Option<Box<outage::Outage>>,
 }
 
 impl Summary {
@@ -248,6 +251,13 @@ impl Summary {
             (copy.takes_messages, copy.missing, copy.start, copy.checks) = Default::default();
         }
         copy.report.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
+        if !state.is_version_at_least(crate::VERSION_9) {
+            copy.outage = None;
+            copy.report.iter_mut().for_each(|report| report.setup_failure.clear());
+        }
+        if let Some(outage) = &mut copy.outage {
+            outage.error.truncate(outage.error.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
+        }
         copy.report.iter_mut().for_each(|report| report.truncate());
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());

@@ -28,6 +28,8 @@ pub struct AgentSection {
     pub runners_socket: Option<PathBuf>,
     /// How long to keep the output of ended runners, once the cluster has acknowledged their end, and the files of sessions.
     pub retain_days: u32,
+    /// How long a task keeps retrying while the model provider or a registry fails. 0 turns retries off.
+    pub retry_seconds: u32,
     /// Keep at most this many ended runners, the newest.
     pub retain_runners: u32,
     /// Keep at most this much of their output.
@@ -78,6 +80,7 @@ impl Default for AgentSection {
             http_proxy: ProxyUrl::default(),
             runners_socket: None,
             retain_days: 7,
+            retry_seconds: 6 * 60 * 60,
             retain_runners: 10_000,
             retain_bytes: 10 * 1024 * 1024 * 1024,
             checkpoint_seconds: 30,

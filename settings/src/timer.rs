@@ -10,6 +10,8 @@ pub enum Timer {
     ForgottenHosts,
     /// The time between two reports of a host about tokens used.
     UsageReport,
+    /// The delay before a task retries after its first transient failure. Later delays are multiples of it.
+    FirstRetry,
 }
 
 impl Timer {
@@ -20,6 +22,7 @@ impl Timer {
             Self::Redial => "STRATAVORE_TEST_REDIAL_MS",
             Self::ForgottenHosts => "STRATAVORE_TEST_FORGOTTEN_HOSTS_MS",
             Self::UsageReport => "STRATAVORE_TEST_USAGE_REPORT_MS",
+            Self::FirstRetry => "STRATAVORE_TEST_FIRST_RETRY_MS",
         }
     }
 

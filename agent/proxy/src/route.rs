@@ -28,8 +28,11 @@ const FEDERATION_VARIABLE: &str = "ANTHROPIC_FEDERATION_RULE_ID";
 /// These variables switch off Claude Code's timeouts, since a request can wait in the proxy for a long time. By default Claude
 /// Code abandons a request after ten minutes, and gives up on the user's message after ten such requests. With the timeouts off,
 /// it is the proxy that detects a provider that has stopped responding.
-const NO_TIMEOUT_VARIABLES: [(&str, &str); 2] =
-    [("API_TIMEOUT_MS", "2147483647"), ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0")];
+const NO_TIMEOUT_VARIABLES: [(&str, &str); 3] = [
+    ("API_TIMEOUT_MS", "2147483647"),
+    ("CLAUDE_ENABLE_STREAM_WATCHDOG", "0"),
+    ("API_FORCE_IDLE_TIMEOUT", "0"),
+];
 
 /// Environment variables by name.
 pub type Variables = BTreeMap<String, String>;

@@ -2,6 +2,8 @@
 
 use std::io;
 
+use super::setup::command::SetupFailure;
+
 /// Its text is the cause, and [`Error::next_step`] the remedy. An `output` is what another program has said.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -43,9 +45,9 @@ pub enum Error {
 
     /// In the words of the program that builds an environment.
     #[error("{0}")]
-    Setup(String),
+    Setup(SetupFailure),
     #[error("in the session that this one has waited for, {0}")]
-    AwaitedSetup(String),
+    AwaitedSetup(SetupFailure),
     #[error("what the setup has installed in the container cannot be kept ({0})")]
     Commit(io::Error),
     #[error("the environment cannot be kept on this host ({0})")]
@@ -62,6 +64,13 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) const fn setup_failure(&self) -> Option<&SetupFailure> {
+        match self {
+            Self::Setup(failure) | Self::AwaitedSetup(failure) => Some(failure),
+            _ => None,
+        }
+    }
+
     #[must_use]
     pub fn next_step(&self) -> String {
         const REFUSED_HOSTS: &str = "`stratavore sessions network` lists the refused destinations";

@@ -39,6 +39,7 @@ pub mod setup;
 mod skeleton;
 pub(crate) mod start_log;
 mod started;
+mod time_limit;
 mod toolchains;
 pub(crate) mod warden;
 pub(crate) mod wire;

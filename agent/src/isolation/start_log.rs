@@ -54,6 +54,8 @@ pub(crate) struct StartLog {
     pub(crate) warnings: Vec<String>,
     /// The first of them that is about a failed setup.
     pub(crate) setup_failure: Option<String>,
+    /// The last lines that the failed command printed.
+    pub(crate) setup_output: Option<String>,
     /// The program has been started.
     pub(crate) is_complete: bool,
     #[serde(skip)]
@@ -106,13 +108,25 @@ impl StartLog {
         self.note(text);
     }
 
+    /// What has failed in the setup, followed by the last lines of its output.
+    pub(crate) fn failure_lines(&self) -> Vec<String> {
+        const LINES_MAX: usize = 7;
+        let output =
+            Vec::from_iter(self.setup_output.iter().flat_map(|output| output.lines()).map(String::from));
+        self.setup_failure.iter().chain(&output[output.len().saturating_sub(LINES_MAX)..]).cloned().collect()
+    }
+
     /// Ends the log, and puts the warnings before the program's first message.
     pub(crate) fn complete(mut self, start: &mut Start) {
         (self.current, self.is_complete) = (None, true);
         self.save();
         let before = if start.mail.is_on { Some(&mut start.mail.notice) } else { start.message.as_mut() };
         if let Some(text) = before.filter(|text| !self.warnings.is_empty() && !text.starts_with('/')) {
-            *text = format!("{NOTICE_MARK}Note that {}.\n\n{text}", self.warnings.join("; also, "))
+            let output = self.setup_output.iter().filter(|output| !output.is_empty());
+            let output = String::from_iter(output.map(|output| {
+                format!(" The setup's output ends with:\n{}", stratavore_adapter::mail::quoted(output))
+            }));
+            *text = format!("{NOTICE_MARK}Note that {}.{output}\n\n{text}", self.warnings.join("; also, "))
                 .trim_end()
                 .into();
         }

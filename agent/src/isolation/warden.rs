@@ -349,6 +349,7 @@ impl<'a> Warden<'a> {
                 io::stderr().write_all(&buffer[..count]).ok();
             }
         })?;
+        super::time_limit::await_reply(&job, self.context, timeout)?;
         job.set_read_timeout(Some(timeout))?;
         let (exit, _) = wire::receive(&job)?;
         let mut bytes = Vec::new();

@@ -28,7 +28,8 @@ use super::start_log::{Phase, StartLog};
 use super::work::{Compose, Purpose, Steward, Work, strays};
 use crate::isolation::SESSION;
 use crate::isolation::exec_socket::STARTING_FILE;
-use crate::isolation::setup::run_command;
+use crate::isolation::setup::Recipe;
+use crate::isolation::setup::command::{Output, run_command, with_retries};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -132,14 +133,11 @@ fn run_plan(
         .refresh
         .iter()
         .map(|command| (command, "the `workspace.refresh` command in .stratavore.yaml"));
-    let set_up = |log: &mut StartLog, (command, source): (&String, &str)| {
-        if let Err(what) = log.time(Phase::Setup, |_| run_command(command, recipe.timeout())) {
-            log.setup_failure.get_or_insert_with(|| format!("{source} {what}"));
-            log.warn(format!("{source} {what}; the session starts anyway, with what it has done so far"));
-        }
-    };
-    let tree = start.tree.clone();
     let secrets = super::work::secret_values(&start);
+    let stays = start.mail.is_on || work.follows(&start) || work.purpose != Purpose::Session;
+    let output = if stays { Output::Captured { secrets: &secrets } } else { Output::Inherited };
+    let set_up = |log: &mut StartLog, step| run_setup_step(step, &recipe, &start.dir, output, log);
+    let tree = start.tree.clone();
     let start_services = |log: &mut StartLog, services| {
         let compose = Compose {
             services,
@@ -181,9 +179,26 @@ fn run_plan(
     if work.purpose == Purpose::Checks {
         return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
     }
+    steward.setup_failure = log.failure_lines();
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
+}
+
+fn run_setup_step(
+    (command, source): (&String, &str),
+    recipe: &Recipe,
+    home: &Path,
+    output: Output<'_>,
+    log: &mut StartLog,
+) {
+    let attempt = || log.time(Phase::Setup, |_| run_command(command, recipe.timeout(), output));
+    let Err(failure) = with_retries(recipe.retry, home, |failure| Some(failure), attempt) else { return };
+    log.warn(format!("{source} {failure}; the session starts anyway, with what it has done so far"));
+    if log.setup_failure.is_none() {
+        log.setup_failure = Some(format!("{source} {failure}"));
+        log.setup_output = Some(failure.output);
+    }
 }
 
 /// `description` is that of the sandbox.

@@ -27,6 +27,7 @@ mod manage;
 mod memory;
 mod meter;
 mod notes;
+mod outage;
 mod owner;
 pub(crate) mod pacing;
 mod prepare;
@@ -282,6 +283,7 @@ impl Sessions {
         let epoch = names::pack_epoch(key.epoch().into());
         let (port, is_new_run) = self.reserve_ports(key, &spec.id)?;
         let mut plan = RunPlan { account: account.cloned(), ..RunPlan::new(key, epoch, start, spec, port) };
+        plan.start.retry = outage::retry_policy(&self.config);
         if let Some((sandbox, unattended)) = sandbox {
             let start = &mut plan.start;
             (start.unattended, start.lacks_web_tools, start.has_egress_list) =

@@ -167,6 +167,7 @@ impl RunPlan {
             is_guarded: spec.guarded,
             instructions: spec.instructions.clone(),
             briefing: String::new(),
+            retry: Default::default(),
             dir: PathBuf::new(),
             tree: PathBuf::new(),
             subdirectory: String::new(),

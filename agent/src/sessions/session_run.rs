@@ -340,6 +340,11 @@ impl SessionRun {
             };
             // The proxy can hold a request back, for a rate limit or a budget. Waiting for a person matters more than both.
             let held = sessions.meter.held_request_status(&plan.runner, run.summary().until_ms);
+            let can_wait = plan.work.is_task && !has_ended && held.is_none();
+            let outage = can_wait.then(|| super::outage::read(run, secrets)).flatten();
+            let held = held.or_else(|| {
+                Some((SessionState::Throttled, String::new(), outage.as_ref()?.retry_at_ms.unwrap_or(0)))
+            });
             let (state, detail, until_ms) =
                 held.filter(|_| shown.0 != SessionState::Waiting).unwrap_or(shown);
             // Checked after the status was read: a program that is being stopped ends its turn, and would look idle.
@@ -354,8 +359,15 @@ impl SessionRun {
             let is_attached = run.shim().is_some_and(|shim| shim.observation().viewers > 0);
             let (asking, outcome) =
                 caught_up.map_or_else(|error| (None, Err(error)), |asking| (Some(asking), Ok(())));
-            let look =
-                Look { process, state, detail: redact(secrets, detail), until_ms, is_attached, asking };
+            let look = Look {
+                process,
+                state,
+                detail: redact(secrets, detail),
+                until_ms,
+                outage,
+                is_attached,
+                asking,
+            };
             let start = (!run.has_started.load(Ordering::Relaxed)).then(|| {
                 let log = StartLog::read(session_dir, plan);
                 run.has_started.store(log.is_complete, Ordering::Relaxed);

@@ -226,8 +226,10 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
         .strays
         .iter_mut()
         .flat_map(|strays| [&mut strays.by_products, &mut strays.ignored, &mut strays.refs]);
-    let lists =
-        [&mut verdict.left_running, &mut verdict.rewritten].into_iter().chain(strays).flat_map(|list| {
+    let lists = [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure]
+        .into_iter()
+        .chain(strays)
+        .flat_map(|list| {
             list.truncate(RESULTS_MAX);
             list
         });

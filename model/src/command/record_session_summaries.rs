@@ -102,6 +102,14 @@ impl RecordSessionSummaries {
                 tx.emit_session_event(kind, &session);
             }
         }
+        if let Some(service) = session.unannounced_outage(tx.state()) {
+            tx.emit_work_event(
+                EventKind::SessionOutage,
+                &session.project,
+                session.runner,
+                service.describe_failure(),
+            );
+        }
         session.active_at = tx.now();
         tx.put(session.into());
     }

@@ -28,6 +28,8 @@ pub struct TaskReport {
     pub ignored: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub assessment: Option<Box<super::assessment::Assessment>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub setup_failure: Vec<String>,
 }
 
 impl TaskReport {
@@ -44,6 +46,7 @@ impl TaskReport {
             &mut self.rewritten,
             &mut self.elsewhere,
             &mut self.ignored,
+            &mut self.setup_failure,
         ] {
             if list.len() > ENTRIES_MAX {
                 let rest = list.split_off(ENTRIES_MAX);
@@ -75,6 +78,7 @@ impl TaskReport {
         .into_iter()
         .filter(|(_, list)| !list.is_empty())
         .map(|(what, list)| format!("{what}: {}", list.join(", ")))
+        .chain(self.setup_failure.first().map(|what| format!("incomplete setup: {what}")))
     }
 }
 

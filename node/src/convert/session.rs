@@ -2,6 +2,7 @@
 //! `stratavore_model`. A *summary* is the host's latest report about a session.
 
 use stratavore_model::session::checks::Checks;
+use stratavore_model::session::outage::{Outage, Service};
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
@@ -21,13 +22,15 @@ macro_rules! summary {
             let start = message.start.map(start_from_proto).map(Box::new);
             let checks = message.checks.map(forge::report_from_proto).map(Box::new);
             let report = message.report.map(result::report_from_proto).map(Box::new);
-            Summary { has_side_data: message.apart, start, checks, report, $($field: message.$field),* }
+            let outage = message.outage.map(outage_from_proto).map(Box::new);
+            Summary { has_side_data: message.apart, outage, start, checks, report, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
             let start = summary.start.map(|start| start_to_proto(*start));
             let checks = summary.checks.map(|report| forge::report_to_proto(*report));
-            v1::SessionSummary { apart: summary.has_side_data, start, checks, report: None, $($field: summary.$field),* }
+            let outage = summary.outage.map(|outage| outage_to_proto(*outage));
+            v1::SessionSummary { apart: summary.has_side_data, outage, start, checks, report: None, $($field: summary.$field),* }
         }
     };
 }
@@ -36,6 +39,23 @@ summary! {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, closed, attached, task, takes_messages, missing
+}
+
+fn outage_from_proto(outage: v1::Outage) -> Outage {
+    let service = match outage.service() {
+        v1::OutageService::Registry => Service::Registry,
+        v1::OutageService::Provider | v1::OutageService::Unspecified => Service::Provider,
+    };
+    let v1::Outage { error, failures, retry_at_ms, deadline_ms, .. } = outage;
+    Outage { service, error, failures, retry_at_ms, deadline_ms }
+}
+
+fn outage_to_proto(Outage { service, error, failures, retry_at_ms, deadline_ms }: Outage) -> v1::Outage {
+    let service = match service {
+        Service::Provider => v1::OutageService::Provider,
+        Service::Registry => v1::OutageService::Registry,
+    };
+    v1::Outage { service: service.into(), error, failures, retry_at_ms, deadline_ms }
 }
 
 fn start_from_proto(v1::SessionStart { phases, waits_for, notes, inputs }: v1::SessionStart) -> Start {

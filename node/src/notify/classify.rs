@@ -130,6 +130,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::SessionTurnEnded
         | Kind::TaskSucceeded
         | Kind::BudgetWarned
+        | Kind::SessionOutage
         | Kind::ScheduleSkipped
         | Kind::PullReady
         | Kind::ForgeRecovered
@@ -286,6 +287,7 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         EventKind::SessionFailed if is_reported_by_runner_end(state, event) => None,
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
         EventKind::TaskFailed => is_late_failure(state, event).then_some(Group::Failures),
+        EventKind::SessionOutage => Some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }

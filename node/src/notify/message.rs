@@ -224,6 +224,9 @@ impl Composer<'_> {
             _ if disclosure < Disclosure::Full => String::new(),
             _ if let Some(task) = task => super::task::describe(self.state, task),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
+            (EventKind::SessionOutage, _) => {
+                format!("{reason}. Your tasks retry by themselves, and each reports its result.")
+            }
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
             (EventKind::RunnerStopped, Some(summary)) => {
                 format!("{reason}\n{}", summary.last_sentence)
@@ -406,6 +409,7 @@ fn build_title(
         EventKind::RunnerStopped => "has ended",
         EventKind::RunnerFailed | EventKind::TaskFailed => "has failed",
         EventKind::TaskSucceeded => "has succeeded",
+        EventKind::SessionOutage => "is waiting out an outage",
         EventKind::TaskAccepted => "was accepted",
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",

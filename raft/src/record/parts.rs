@@ -116,6 +116,8 @@ message!(model::repository::RepositoryChange as RepositoryChange { url, branch, 
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });
 message!(model::session::start::Start as SessionStart { phases, waits_for, notes, inputs });
 message!(model::session::start::Phase as StartPhase { name, ms });
+numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);
+message!(model::session::outage::Outage as Outage { service, error, failures, retry_at_ms, deadline_ms });
 // A coding agent's session can start as a copy of another session, or of a directory tree that a user has uploaded. `scope` is
 // that source's name in the session store. `end` is the position in the source's journals where the copy stops.
 message!(model::session::Origin as Origin { scope, end, turn });
@@ -125,8 +127,8 @@ message!(model::session::JournalPosition as Point { epoch, offset });
 message!(model::session::Summary as SessionSummary {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start,
-    checks, report
+    left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start, checks, report,
+    outage
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

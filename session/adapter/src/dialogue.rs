@@ -79,6 +79,8 @@ pub(crate) enum Effect {
     Ask(Question),
     /// Withdraw the question with this id, because it no longer needs an answer.
     Withdraw(Value),
+    /// Says why the turn is about to fail.
+    Diagnose(crate::failure::Symptom),
     /// The coding agent is ready for the next message. If the last turn failed, this holds the error.
     Ready(Option<String>),
     /// The coding agent cannot continue, for this reason.

@@ -5,10 +5,12 @@
 //! coding agent starts, can also have a thread of its own.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::io::{BufRead, BufReader};
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::failure::Symptom;
 use crate::mail::NOTICE_MARK;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, Kind, Status, TaskFacts, status};
@@ -79,6 +81,8 @@ pub(crate) struct Thread {
     in_turn: bool,
     /// The error with which the newest turn ended.
     error: Option<String>,
+    /// The cause of `error`.
+    pub(crate) symptom: Symptom,
     last_sentence: String,
     /// The sum of the tokens of the responses in the transcript.
     counted_tokens: Tokens,
@@ -233,6 +237,25 @@ impl Reader {
         let silence = || was_never_asked.then(|| "the model was never asked".into());
         facts.error = facts.error.or_else(|| thread.error.clone()).or_else(silence);
         facts
+    }
+
+    /// Reads all transcripts in a coding agent's home.
+    pub(crate) fn of_home(kind: Kind, home: &std::path::Path) -> Self {
+        let mut reader = Self::new(kind);
+        for path in kind.transcripts(home) {
+            let Ok(file) = std::fs::File::open(home.join(&path)) else { continue };
+            for line in BufReader::new(file).split(b'\n').map_while(Result::ok) {
+                reader.read(&path, &line);
+            }
+        }
+        reader
+    }
+
+    /// The cause of the last turn's error.
+    pub(crate) fn symptom(&self) -> Symptom {
+        self.newest_main_thread(|_| true)
+            .filter(|thread| thread.error.is_some())
+            .map_or(Symptom::Other, |thread| thread.symptom)
     }
 
     /// Background commands end with the run that has started them.

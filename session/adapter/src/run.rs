@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::adapter::{Host, Launch};
 use crate::drive::{UserInput, drive, terminal};
 use crate::mail::{MailStart, NOTICE_MARK, quoted};
+use crate::retry::{self, Outage, Retries, RetryPolicy};
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, status, transcript_text};
 
 /// The time limit of [`capture_stdout`]. It is long because the host might be very busy.
@@ -84,6 +85,9 @@ pub struct Start {
     /// See [`Start::brief`].
     #[serde(default)]
     pub briefing: String,
+    /// How a task retries after a transient failure.
+    #[serde(default)]
+    pub retry: RetryPolicy,
     /// The executable that the program runs as a hook to ask the user a question (see [`crate::questions::HOOK_SUBCOMMAND`]). If
     /// this is `None`, questions do not appear in `stratavore inbox`.
     #[serde(skip)]
@@ -223,20 +227,32 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
             terminal::set_canonical(launch.dialogue.is_none());
         }
         if launch.dialogue.is_none() && user_input.mail.stays_open {
+            let before = crate::Reader::of_home(start.kind, &start.dir).summary();
             let exit = command.status().map_err(program_error)?;
             let code = exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0));
-            return Ok(u8::try_from(code).unwrap_or(1));
+            if code == 0 || !await_retry_without_driver(&start, &before, &mut user_input.retries) {
+                user_input.retries.reset();
+                return Ok(u8::try_from(code).unwrap_or(1));
+            }
+            start.message = Some(retry::CONTINUE_TEXT.into());
+            start.own_id = None;
+            start.new_conversation = false;
+            host = inspect_host(&start);
+            continue;
         }
         // `dialogue` is the protocol for exchanging messages with the program. Without one, the program replaces this process.
         let Some(dialogue) = launch.dialogue else { return Err(program_error(command.exec())) };
         let takes_one_message = dialogue.takes_one_message();
         // `drive` runs the program to its end. Messages that the user has typed but that were not sent stay in `user_input`.
         let code = drive(&start, command, dialogue, launch.message, user_input).map_err(program_error)?;
-        if !takes_one_message || code != 0 {
-            return Ok(code);
-        }
-        user_input.mail.queue.end_turn();
-        start.message = user_input.mail.await_last_message(start.mode);
+        start.message = if user_input.retries.await_attempt() {
+            Some(retry::CONTINUE_TEXT.into())
+        } else if takes_one_message && code == 0 {
+            user_input.mail.queue.end_turn();
+            user_input.mail.await_last_message(start.mode)
+        } else {
+            None
+        };
         if start.message.is_none() {
             return Ok(code);
         }
@@ -244,6 +260,23 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
         (start.own_id, start.new_conversation) = (status::load(&start.dir).own_id, false);
         host = inspect_host(&start);
     }
+}
+
+/// Returns whether to start a failed program again, after the wait. `before` is the conversation before the program ran.
+fn await_retry_without_driver(start: &Start, before: &crate::Summary, retries: &mut Retries) -> bool {
+    let reader = crate::Reader::of_home(start.kind, &start.dir);
+    let after = reader.summary();
+    let Some(error) = reader.task_facts().error.filter(|_| after.turns > before.turns) else { return false };
+    if after.output_tokens > before.output_tokens {
+        retries.reset();
+    }
+    if let retry::Next::RetryIn(delay) = retries.after_failure(reader.symptom(), &error) {
+        print_note(&format!("the model provider failed; retrying in {} s", delay.as_secs()));
+    }
+    let is_retried = retries.await_attempt();
+    // Nothing would report the recovery before the program ends.
+    Outage::publish(None, &start.dir);
+    is_retried
 }
 
 fn print_note(text: &str) {

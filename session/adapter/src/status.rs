@@ -55,6 +55,7 @@ pub struct Status {
 /// Removes the files that describe an earlier run. Call it only while no coding agent runs in `home`.
 pub fn remove_run_state(home: &Path) {
     fs::remove_dir_all(home.join(RUN_FOLDER)).ok();
+    crate::retry::Outage::publish(None, home);
     // Each kind of coding agent lists its stale files as pairs of a folder and a file name prefix.
     for (folder, prefix) in Kind::ALL.iter().flat_map(|kind| kind.adapter().properties().stale_files) {
         let folder = home.join(folder);

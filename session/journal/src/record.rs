@@ -148,6 +148,9 @@ pub struct Verdict {
     pub left_running: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rewritten: Vec<String>,
+    /// As in `TaskReport`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub setup_failure: Vec<String>,
     /// Of all runs so far. `None` leaves them as they were.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strays: Option<Strays>,

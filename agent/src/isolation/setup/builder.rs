@@ -13,15 +13,16 @@ use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Secrets, Sources, file_hash};
 
 use super::Usage;
+use super::command::{Output, SetupFailure, run_command};
 use super::delivery::{Copier, walk};
 use super::reads::{Fingerprints, Watcher};
-use super::{SOURCE, git_settings, kill_descendants, run_command};
+use super::{SOURCE, git_settings, kill_descendants};
 use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
 use crate::isolation::{docker, workspace_dir};
 
 pub(super) const ORDER_FILE: &str = "build.json";
-/// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, String>`.
+/// In the directory that is the coding agent's home in a session. It holds a `Result<Contents, SetupFailure>`.
 pub(super) const RESULT_FILE: &str = "result.json";
 /// Beside it, from [`Sources::times`].
 pub(super) const TIMES_FILE: &str = "times";
@@ -74,8 +75,9 @@ impl Contents {
 /// The entry point. It starts in the empty tree.
 #[must_use]
 pub fn main() -> ExitCode {
-    let result =
-        build().unwrap_or_else(|error| Err(format!("the files of the setup cannot be kept ({error})")));
+    let result = build().unwrap_or_else(|error| {
+        Err(SetupFailure::new(format!("the files of the setup cannot be kept ({error})")))
+    });
     let written =
         serde_json::to_vec(&result).map(|json| fs::write(Path::new(AGENT_HOME).join(RESULT_FILE), json));
     ExitCode::from(u8::from(!matches!(written, Ok(Ok(())))))
@@ -88,7 +90,7 @@ fn await_next_second() {
     std::thread::sleep(Duration::from_millis((1000 + LAG_MS - now.subsec_millis()).into()));
 }
 
-fn build() -> io::Result<Result<Contents, String>> {
+fn build() -> io::Result<Result<Contents, SetupFailure>> {
     let order: Order = serde_json::from_slice(&fs::read(Path::new(SHOWN).join(ORDER_FILE))?)?;
     let tree = std::env::current_dir()?;
     let source = Path::new(SOURCE).join(tree.file_name().unwrap_or_default());
@@ -98,11 +100,15 @@ fn build() -> io::Result<Result<Contents, String>> {
     await_next_second();
     std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
     let watcher = Watcher::start(&tree);
+    let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
     for command in &order.commands {
-        if let Err(what) = run_command(command, order.timeout) {
+        if let Err(failure) = run_command(command, order.timeout, Output::Captured { secrets: &values }) {
             let line = command.trim().replace('\n', "; ");
             let more = if line.chars().count() > 80 { "…" } else { "" };
-            return Ok(Err(format!("the setup `{line:.80}{more}` {what}")));
+            return Ok(Err(SetupFailure {
+                what: format!("the setup `{line:.80}{more}` {failure}"),
+                ..failure
+            }));
         }
     }
     // A daemon would go on writing.
@@ -114,7 +120,6 @@ fn build() -> io::Result<Result<Contents, String>> {
     let read = watcher.finish(&tree, &source, &sources);
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
-    let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
     let mut harvest =
         Harvest { contents: Contents { read, ..Contents::default() }, secrets: Secrets::of(&values) };
     harvest.keep_changes(&tree, Some(&source), "tree")?;

@@ -9,6 +9,7 @@ use stratavore_settings::remove::force_remove_dir;
 
 use super::builder::{Contents, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
 use super::cache::About;
+use super::command::SetupFailure;
 use super::{Provided, SOURCE, Usage};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
@@ -100,8 +101,10 @@ impl Warden<'_> {
         });
         about.refused_hosts = refused_hosts;
         let mut result = match exit {
-            Ok((Exit::Code(0), _)) => read_result(&context.files).map_err(Error::Setup),
-            _ => Err(Error::Setup("the setup was killed, or has filled the disk".into())),
+            Ok((Exit::Code(0), _)) => read_result(&context.files).map_err(|failure| {
+                Error::Setup(SetupFailure { refused_hosts: about.refused_hosts.clone(), ..failure })
+            }),
+            _ => Err(Error::Setup(SetupFailure::new("the setup was killed, or has filled the disk"))),
         };
         result = result.and_then(|contents| context.complete(&mut started, contents, &mut about));
         started.finish();
@@ -133,8 +136,9 @@ impl Warden<'_> {
     }
 }
 
-pub(super) fn read_result(files: &Path) -> Result<Contents, String> {
-    read_left_file(files, RESULT_FILE).unwrap_or_else(|| Err("the result of the setup cannot be read".into()))
+pub(super) fn read_result(files: &Path) -> Result<Contents, SetupFailure> {
+    read_left_file(files, RESULT_FILE)
+        .unwrap_or_else(|| Err(SetupFailure::new("the result of the setup cannot be read")))
 }
 
 fn refusal(contents: &Contents, context: &SandboxContext) -> Option<String> {

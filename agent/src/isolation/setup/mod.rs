@@ -7,7 +7,9 @@
 pub mod builder;
 mod building;
 pub(crate) mod cache;
+pub(crate) mod command;
 pub mod delivery;
+mod download_error;
 mod fitness;
 mod git_settings;
 mod provide;
@@ -17,8 +19,6 @@ mod spare;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::sync::mpsc;
 use std::time::Duration;
 
 use rustix::process::{Signal, pidfd_send_signal};
@@ -28,7 +28,6 @@ use stratavore_checkpoint::{Secrets, Services, Settings};
 
 pub(crate) use self::provide::forget_environment;
 pub(super) use self::provide::{Layer, Provided};
-use super::say;
 use crate::shim::fence::descendants::descendants;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_hours(1);
@@ -56,6 +55,9 @@ pub(crate) struct Recipe {
     pub(crate) person: String,
     /// The names of the launch's variables that are no secrets.
     pub(crate) variables: Vec<String>,
+    /// Only the task of a coding agent retries its setup.
+    #[serde(default)]
+    pub(crate) retry: stratavore_adapter::retry::RetryPolicy,
 }
 
 impl Recipe {
@@ -134,28 +136,6 @@ pub(crate) fn compose_command(services: &Services, action: &str) -> String {
     let files = String::from_iter(services.files.iter().map(|file| format!(" -f {}", quote(file))));
     let names = String::from_iter(services.only.iter().map(|name| format!(" {}", quote(name))));
     format!("docker compose{files} {action}{names}")
-}
-
-/// Runs a shell command in the current directory. An error continues "the command …".
-pub(crate) fn run_command(command: &str, timeout: Duration) -> Result<(), String> {
-    say(&format!("setting up: {}", command.trim().replace('\n', "; ")));
-    let child =
-        Command::new("/bin/sh").args(["-c", command]).stdin(Stdio::null()).stdout(std::io::stderr()).spawn();
-    let mut child = child.map_err(|error| format!("has failed to start ({error})"))?;
-    let (ended, end) = mpsc::channel();
-    std::thread::spawn(move || ended.send(child.wait()));
-    match end.recv_timeout(timeout) {
-        Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(format!("has failed ({status})")),
-        Ok(Err(error)) => Err(format!("has failed ({error})")),
-        Err(_) => {
-            own_pid().into_iter().for_each(kill_descendants);
-            Err(format!(
-                "has not ended within {} (workspace.timeout), and was stopped",
-                humantime::format_duration(timeout)
-            ))
-        }
-    }
 }
 
 /// As `/proc` has it, which can belong to an outer namespace.

@@ -12,6 +12,7 @@ use stratavore_journal::names;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::cache::{About, Cache};
+use super::command::{SetupFailure, with_retries};
 use super::{ENVIRONMENT, Steps, compose_command};
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::devcontainer::DevContainer;
@@ -137,7 +138,8 @@ impl Warden<'_> {
             && context.runner_dir.is_some()
             && !commands.is_empty();
         if is_new {
-            match log.time(Phase::Environment, |log| self.find_or_build(file, log)) {
+            let attempt = || log.time(Phase::Environment, |log| self.find_or_build(file, log));
+            match with_retries(context.recipe.retry, &context.run.0, Error::setup_failure, attempt) {
                 Ok(About { refusal: Some(why), .. }) => {
                     log.note(format!("the setup runs again for each session, because {why}"));
                     context.attach(&Attachment::default())?;
@@ -156,6 +158,7 @@ impl Warden<'_> {
                 }
                 Err(why) => {
                     log.setup_failure = Some(why.to_string());
+                    log.setup_output = why.setup_failure().map(|failure| failure.output.clone());
                     log.warn(format!("{why}; the session starts without anything that the setup installs"));
                     say(&format!("next: {}", why.next_step()));
                     return context.attach(&Attachment::default()).map(|()| provided);
@@ -316,13 +319,20 @@ impl Warden<'_> {
         let search = self.search(&key).map_err(Error::Cache)?;
         match search.accept(log) {
             Some(about) => return Ok(about),
-            None if !failure.is_empty() => return Err(Error::AwaitedSetup(failure)),
+            None if !failure.is_empty() => {
+                return Err(Error::AwaitedSetup(
+                    serde_json::from_str(&failure).unwrap_or_else(|_| SetupFailure::new(failure)),
+                ));
+            }
             None => turn.set_len(0).map_err(Error::Cache)?,
         }
         if let Some(why) = search.difference {
             log.note(format!("the environment is built again, because {why}"));
         }
-        self.build_and_keep(key, file).inspect_err(|why| drop(turn.write_all(why.to_string().as_bytes())))
+        self.build_and_keep(key, file).inspect_err(|why| {
+            let json = why.setup_failure().and_then(|failure| serde_json::to_string(failure).ok());
+            turn.write_all(json.unwrap_or_else(|| why.to_string()).as_bytes()).ok();
+        })
     }
 
     fn build_and_keep(&self, key: String, file: &DevContainer) -> Result<About, Error> {

@@ -43,6 +43,7 @@ pub struct Look {
     pub state: SessionState,
     pub detail: String,
     pub until_ms: u64,
+    pub outage: Option<stratavore_proto::v1::Outage>,
     pub is_attached: bool,
     /// `None` if the journal could not be brought up to date.
     pub asking: Option<Asking>,

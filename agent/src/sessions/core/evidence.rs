@@ -257,6 +257,11 @@ impl Trials {
         }
         let excused = failures.iter().find_map(|found| Some(unknown(&self.excuse(found)?, found)));
         excused.or_else(|| self.flakiness()).map_or(Ok(()), Err)?;
+        if let Some(why) = self.last_trial(Variant::Change).and_then(|trial| trial.setup_failure.as_ref()) {
+            return Err(
+                Evidence::unknown(&format!("the checks pass in a fresh sandbox, but {why:.200}")).change
+            );
+        }
         let findings = self.last_trial(Variant::Change).into_iter().flat_map(|trial| &trial.findings);
         let commands = Vec::from_iter(findings.map(|found| found.result.command.clone()));
         Ok(stated(true, format!("the checks pass in a fresh sandbox: {}", names(&commands))))

@@ -169,7 +169,8 @@ impl Run {
     }
 
     fn see_look(&mut self, mut look: Look, now_ms: u64) {
-        if look.process == Process::Running && look.state != SessionState::Running {
+        // A wait after a transient failure is between turns: in the setup, in an assessment, or after the failed turn.
+        if look.process == Process::Running && look.state != SessionState::Running && look.outage.is_none() {
             self.undisturbed = look.state;
         }
         // Without a driver, only the transcript shows that the first message has had its turn.
@@ -264,6 +265,7 @@ impl Run {
             checks,
             report: self.settings.task.as_ref().filter(|_| has_ended).map(|task| task.report(&self.journal)),
             until_ms: self.look.until_ms,
+            outage: self.look.outage.clone(),
             attached: self.look.is_attached && self.look.process == Process::Running,
             problem: self.problem(now_ms).into(),
             takes_messages: self.settings.takes_messages

@@ -46,6 +46,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         by_products: history.test_changes.by_products,
         withheld_from_start: withheld_from_start(history).unwrap_or(0),
         rewritten: history.verdict.rewritten.clone(),
+        setup_failure: history.verdict.setup_failure.clone(),
         assessment: current_assessment(history)
             .map(|found| found.clone().into_proto(history.reviews_sent).into()),
     }

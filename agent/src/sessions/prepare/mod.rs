@@ -409,6 +409,10 @@ impl Preparation<'_> {
         }
         self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
         self.plan.recipe = recipe;
+        let has_task = self.plan.start.mode == Mode::Task || self.plan.work.task_if_checked;
+        if has_task && self.plan.start.kind != stratavore_adapter::Kind::Command {
+            self.plan.recipe.retry = self.plan.start.retry;
+        }
         Ok(())
     }
 

@@ -75,6 +75,7 @@ pub struct Steward<'a> {
     /// As in [`Verdict`], like the next.
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
+    pub(super) setup_failure: Vec<String>,
     strays: Strays,
     /// They are started again before each round of checks.
     pub(super) services: Vec<Compose<'a>>,
@@ -103,6 +104,7 @@ impl<'a> Steward<'a> {
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
+            setup_failure: Vec::new(),
             notes: Vec::new(),
             services: Vec::new(),
             strays: work.strays.clone(),
@@ -347,6 +349,7 @@ impl<'a> Steward<'a> {
         let verdict = &Verdict {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
+            setup_failure: self.setup_failure.clone(),
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()
         };

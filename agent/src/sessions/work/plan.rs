@@ -225,6 +225,7 @@ impl Reviewer {
             lacks_web_tools: author.lacks_web_tools,
             has_egress_list: author.has_egress_list,
             is_guarded: author.is_guarded,
+            retry: author.retry,
             ..Start::default()
         };
         start.wake();

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::TRANSCRIPT_PATH;
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
+use crate::failure::Symptom;
 use crate::images::Image;
 use crate::questions;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
@@ -150,7 +151,11 @@ impl Client {
                 // `Ready` says that the agent can take the next message. It holds the error of the last turn, if there was one.
                 vec![record(line), Effect::SetConversationId(id), Effect::Ready(None)]
             }
-            (PROMPT_METHOD, error) => self.end_turn(result, error),
+            (PROMPT_METHOD, error) => {
+                // The protocol has no code for a provider's error. Some agents put the HTTP status there.
+                let diagnosis = Symptom::from_status(&line["error"]["code"]).map(Effect::Diagnose);
+                diagnosis.into_iter().chain(self.end_turn(result, error)).collect()
+            }
             (_, Some(error)) if !self.is_conversation_open => {
                 vec![Effect::Abort(format!("The agent cannot open a conversation: {error}"))]
             }

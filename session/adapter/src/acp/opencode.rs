@@ -21,6 +21,7 @@ use super::client::{Client, PROMPT_METHOD, record, record_and_show};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Grammar;
 use crate::dialogue::{Dialogue, Effect};
+use crate::failure::Symptom;
 use crate::images::Image;
 use crate::reader::{Tokens, add_increase};
 use crate::transcript_text::LenientJson;
@@ -175,6 +176,7 @@ impl OpenCode {
         let mut effects = Vec::new();
         for message in new {
             self.last_copied_id = message["info"]["id"].clone();
+            effects.extend(message["info"].get("error").map(Symptom::from_opencode).map(Effect::Diagnose));
             effects.push(record(json!({"type": "opencode", "info": info, "message": message})));
         }
         if let Some(before) = self.counted_tokens.replace(total).filter(|before| *before != total) {

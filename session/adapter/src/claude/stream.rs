@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::permission_requests::{self, MULTIPLE_CHOICE_TOOL};
 use super::transcript;
 use crate::dialogue::{Dialogue, Effect, Part, Question};
+use crate::failure::Symptom;
 use crate::images::Image;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, status};
@@ -100,6 +101,9 @@ impl Dialogue for StreamJsonDialogue {
                 show_effects
                     .chain(self.awaits_idle_report.then_some(Effect::Busy(Activity::Working)))
                     .collect()
+            }
+            ("assistant", _) if line["parent_tool_use_id"].is_null() => {
+                vec![Effect::Diagnose(Symptom::from_claude(line))]
             }
             ("result", subtype) => {
                 // If the turn failed, the first of these texts that is not empty becomes the error.

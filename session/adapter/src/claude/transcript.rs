@@ -6,6 +6,7 @@
 
 use serde_json::Value;
 
+use crate::failure::Symptom;
 use crate::reader::{Thread, add_increase};
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
@@ -97,6 +98,7 @@ fn apply_assistant_line(thread: &mut Thread, line: &Value, is_new_response: bool
     let message = &line["message"];
     if line["isApiErrorMessage"] == true {
         thread.end_turn(Some(&message["content"].content_text()));
+        thread.symptom = Symptom::from_claude(line);
     } else if message["model"] != SYNTHETIC_MODEL {
         thread.model = line["requestedModel"].as_identifier().or_else(|| message["model"].as_identifier());
         // A hook or a slash command can start a turn without a message from the user.

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use super::questions::ANSWER_PREFIX;
 use super::transcript::{entry_for_completed_item, entry_for_started_item, error_text};
 use crate::dialogue::{Dialogue, Effect, Part, PermissionAnswer, Question};
+use crate::failure::Symptom;
 use crate::images::Image;
 use crate::transcript_text::{self, LenientJson};
 use crate::{Activity, questions};
@@ -120,7 +121,8 @@ impl AppServerDialogue {
             "serverRequest/resolved" => return vec![Effect::Withdraw(params["requestId"].clone())],
             "turn/completed" if is_main_thread => {
                 self.in_turn = false;
-                return vec![Effect::Ready(error_text(&params["turn"]["error"]))];
+                let error = &params["turn"]["error"];
+                return vec![Effect::Diagnose(Symptom::from_codex(error)), Effect::Ready(error_text(error))];
             }
             "error" if is_main_thread && params["willRetry"] == true => {
                 let text = ["message", "additionalDetails"].map(|key| params["error"][key].text()).join(" ");

@@ -3,6 +3,7 @@
 
 use serde_json::Value;
 
+use crate::failure::Symptom;
 use crate::reader::Thread;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
@@ -54,6 +55,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         ("event_msg", "task_complete") => {
             let error = error_text(&payload["error"]);
             thread.end_turn(error.as_deref());
+            thread.symptom = Symptom::from_codex(&payload["error"]);
             entries.extend(error.as_deref().map(TranscriptEntry::note));
         }
         ("event_msg", "turn_aborted") if thread.parent.is_none() => {

@@ -8,6 +8,7 @@
 
 mod asking;
 mod background;
+mod failed_turn;
 mod lines;
 pub(crate) mod terminal;
 
@@ -22,10 +23,12 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::Value;
 
+use self::failed_turn::FailedTurn;
 use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::mail::Mail;
 use crate::questions::asker::Asker;
+use crate::retry::{self, Retries, RetryPolicy, Service};
 use crate::{
     Activity, Kind, Mode, Start, Status, Stopwatch, TranscriptEntry, files, images, status, transcript_text,
 };
@@ -45,11 +48,15 @@ pub(crate) struct UserInput {
     lines: Lines,
     /// The messages that wait. They are never taken as the answer to a question that is asked later.
     pub(crate) mail: Mail,
+    pub(crate) retries: Retries,
 }
 
 impl UserInput {
     pub(crate) fn new(start: &Start) -> UserInput {
-        UserInput { lines: Lines::default(), mail: Mail::new(start) }
+        // In a chat, the person decides whether to try again.
+        let policy = if start.mode == Mode::Task { start.retry } else { RetryPolicy::default() };
+        let retries = Retries::new(policy, Service::Provider, &start.dir);
+        UserInput { lines: Lines::default(), mail: Mail::new(start), retries }
     }
 
     /// Queues the lines that were typed while no program ran.
@@ -107,6 +114,7 @@ struct Driver<'a> {
     /// Whether the last message has been sent. The program's stdin is then closed once `unsent` is empty.
     is_closing: bool,
     background: Background,
+    failed_turn: FailedTurn,
 }
 
 /// Runs the program to its end, and returns the exit code. The program stays in our process group, so that signals to the
@@ -136,12 +144,17 @@ pub(crate) fn drive(
         is_cancelling: false,
         is_closing: false,
         background: Background::default(),
+        failed_turn: FailedTurn::default(),
     };
     let exited_by_itself = driver.run_event_loop(&mut child);
     child.kill().ok();
     let exit = child.wait()?;
     // A signal gives 128 plus its number, as in a shell. If the program had to be killed here, its exit status is ignored.
     let exited_by_itself = exited_by_itself?;
+    if driver.will_retry_after_exit() {
+        driver.save_status();
+        return Ok(1);
+    }
     let code =
         if exited_by_itself { exit.code().unwrap_or_else(|| 128 + exit.signal().unwrap_or(0)) } else { 0 };
     let has_failed = |driver: &Driver| matches!(driver.status.activity, Activity::Failed { .. });
@@ -345,6 +358,12 @@ impl Driver<'_> {
         if !self.is_ready || self.is_closing || self.current_question_part().is_some() {
             return;
         }
+        if self.user_input.retries.time_left().is_some_and(|left| !left.is_zero()) {
+            return;
+        }
+        if self.user_input.retries.await_attempt() {
+            self.first_message = Some(retry::CONTINUE_TEXT.into());
+        }
         let (mail, is_task) = (&mut self.user_input.mail, self.start.mode == Mode::Task);
         // A later turn would hide the failure. Its message waits for a resume.
         if is_task && matches!(self.status.activity, Activity::Failed { .. }) {
@@ -404,6 +423,16 @@ impl Driver<'_> {
             if matches!(effect, Effect::Ready(_)) {
                 self.user_input.mail.queue.end_turn();
             }
+            // Text proves no recovery, since a stream can break after it every time.
+            let has_recovered = match &effect {
+                Effect::Show(entry) => entry.role == "tool" && self.user_input.retries.time_left().is_none(),
+                Effect::Ready(None) => self.has_sent_message,
+                _ => false,
+            };
+            if has_recovered {
+                self.user_input.retries.reset();
+                self.failed_turn = FailedTurn::default();
+            }
             match effect {
                 Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
                 Effect::Show(entry) if entry.text.is_empty() => {}
@@ -432,7 +461,8 @@ impl Driver<'_> {
                     (self.is_ready, self.status.activity) = (true, Activity::Idle);
                 }
                 Effect::Ready(None) => (self.is_ready, self.status.activity) = (true, Activity::Idle),
-                Effect::Ready(Some(error)) => self.fail(&error),
+                Effect::Ready(Some(error)) => self.end_failed_turn(error),
+                Effect::Diagnose(symptom) => self.failed_turn.symptom = symptom,
                 Effect::Abort(error) => {
                     self.fail(&error);
                     self.is_closing = true;
