@@ -99,6 +99,12 @@ pub(super) async fn start(
     mut request: v1::RunnerStart,
     deadline: Deadline,
 ) {
+    // On a weak host, the cluster orders `stop` only for a sandbox that works in a user namespace.
+    let fence = if request.sandbox.is_some() && !request.keep {
+        FencePreference::AnyStrong
+    } else {
+        FencePreference::Auto
+    };
     // This sets up the runner's API keys and, if the runner is isolated, the Unix account whose uid it returns.
     let uid = match Box::pin(context.sessions.prepare_start(&key, &mut request)).await {
         Ok(uid) => uid,
@@ -116,7 +122,7 @@ pub(super) async fn start(
         epoch: key.epoch().into(),
         start: request,
         kill_grace,
-        fence: FencePreference::Auto,
+        fence,
         lease,
         uid,
     };

@@ -47,6 +47,8 @@ pub enum FencePreference {
     /// work in one.
     #[default]
     Auto,
+    /// Like `Auto`, but with a user namespace instead of the weak fence.
+    AnyStrong,
     Cgroup,
     /// A PID namespace. An agent that is not root creates it inside a user namespace.
     PidNamespace,
@@ -71,6 +73,8 @@ pub struct HostCapabilities {
     is_root: bool,
     /// Whether an unprivileged process may create a user namespace.
     allows_user_namespaces: bool,
+    /// Whether the default fence is weak, but a sandbox can have a PID namespace.
+    fences_sandboxes: bool,
 }
 
 impl HostCapabilities {
@@ -123,6 +127,8 @@ impl HostCapabilities {
                 host.v1_bases.push((controller.to_owned(), dir));
             }
         }
+        host.fences_sandboxes =
+            host.v2_base.is_none() && !is_root && host.allows_user_namespaces && can_create_pid_namespace();
         host
     }
 
@@ -163,6 +169,7 @@ impl HostCapabilities {
         features.extend(self.v2_base.is_some().then(|| "cgroup2".to_owned()));
         features.extend(self.is_root.then(|| "pidns".to_owned()));
         features.extend(self.allows_user_namespaces.then(|| "userns".to_owned()));
+        features.extend(self.fences_sandboxes.then(|| "sandbox-fence".to_owned()));
         for controller in LIMIT_CONTROLLERS {
             features.extend(self.can_limit(controller).then(|| format!("limit-{controller}")));
         }
@@ -191,9 +198,17 @@ impl HostCapabilities {
         preference: FencePreference,
     ) -> FenceSettings {
         let cgroup = self.runner_cgroup(dir_name);
-        let wants_cgroup = matches!(preference, FencePreference::Auto | FencePreference::Cgroup);
-        let wants_namespace = matches!(preference, FencePreference::PidNamespace)
-            || (preference == FencePreference::Auto && cgroup.is_none() && self.is_root);
+        let wants_cgroup = matches!(
+            preference,
+            FencePreference::Auto | FencePreference::AnyStrong | FencePreference::Cgroup
+        );
+        let allows_namespace = match preference {
+            FencePreference::Auto => self.is_root,
+            FencePreference::AnyStrong => self.is_root || self.fences_sandboxes,
+            _ => false,
+        };
+        let wants_namespace =
+            matches!(preference, FencePreference::PidNamespace) || (cgroup.is_none() && allows_namespace);
         let mut settings = FenceSettings {
             cgroup: cgroup.as_deref().filter(|_| wants_cgroup).map(path_to_string).unwrap_or_default(),
             pid_namespace: wants_namespace,
@@ -379,6 +394,13 @@ fn effective_capabilities() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let hex = status.lines().find_map(|line| line.strip_prefix("CapEff:")).unwrap_or_default();
     u64::from_str_radix(hex.trim(), 16).unwrap_or(0)
+}
+
+/// The kernel's settings do not show what a container's filter forbids, so this tries it.
+fn can_create_pid_namespace() -> bool {
+    let mut command = std::process::Command::new("unshare");
+    command.args(["--user", "--map-root-user", "--pid", "--fork", "--mount-proc", "true"]);
+    command.output().is_ok_and(|output| output.status.success())
 }
 
 fn user_namespaces_allowed() -> bool {

@@ -34,7 +34,7 @@ async fn assert_stop_kills_tree(fence: FencePreference, force: bool) {
     assert_eq!(exit.leftovers, Vec::<String>::new());
     assert_eq!((ended.state, exit.reason.as_str()), (RunnerState::Terminated.into(), "stopped"));
     let wanted = match fence {
-        FencePreference::Auto => ended.fence.as_str(),
+        FencePreference::Auto | FencePreference::AnyStrong => ended.fence.as_str(),
         FencePreference::Cgroup => "cgroup",
         FencePreference::PidNamespace => "pidns",
         FencePreference::Weak => "weak",

@@ -332,9 +332,14 @@ fn missing_features(host: &Host) -> Vec<(String, String)> {
     if !has("cgroup2") && !has("pidns") {
         let consequence = "has neither cgroup v2 nor PID namespaces: to stop a runner, the host agent must search for its \
                            processes, and might miss some (shown as fence=weak)";
+        let tasks = if has("sandbox-fence") {
+            "only tasks in a sandbox without Docker continue"
+        } else {
+            "its tasks do not continue"
+        };
         missing_features.push((
-            consequence.to_owned(),
-            "run the host agent as root, or allow user namespaces; in a container, use the variant for sandboxes in docs/guides/compose-and-kubernetes.md".to_owned(),
+            format!("{consequence}; after a crash, {tasks} by themselves"),
+            "run the host agent as root or as a systemd service; in a container, use the variant for sandboxes in docs/guides/compose-and-kubernetes.md".to_owned(),
         ));
     }
     for (feature, consequence, next) in LIMIT_FEATURES {

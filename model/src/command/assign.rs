@@ -174,7 +174,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         admitted: true,
         epoch: Some(epoch),
         host: Some(placement.host),
-        on_disconnect: policy_at_placement(&runner.spec, host),
+        on_disconnect: policy_at_placement(tx.state(), runner, host),
         hold_ms: hold_at_placement(state, &runner.spec),
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),

@@ -377,7 +377,7 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
         epoch: Some(observation.epoch),
         host: Some(host.id),
         // These two fields say whether the runner stops when its host loses contact with the leader, and after how long.
-        on_disconnect: policy_at_placement(&runner.spec, host),
+        on_disconnect: policy_at_placement(tx.state(), runner, host),
         hold_ms: hold_at_placement(state, &runner.spec),
         // The sequence number of the last applied report. None has been applied in this epoch yet.
         rev: 0,

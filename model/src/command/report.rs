@@ -250,7 +250,7 @@ fn correct_assumed_end(tx: &mut Tx<'_>, host: HostId, runner: RunnerRecord, obse
     let Some(last) = last_start.filter(is_assumed_end).cloned() else { return };
     let mut earlier_starts = runner.earlier.clone();
     earlier_starts.pop();
-    let policy_at_start = tx.state().host(host).map(|host| policy_at_placement(&runner.spec, host));
+    let policy_at_start = tx.state().host(host).map(|host| policy_at_placement(tx.state(), &runner, host));
     // Rebuild the record as it was while the epoch ran. `on_disconnect` says whether the runner is stopped when its host loses
     // contact with the leader, and `hold_ms` says after how long. Both were reset when the runner was queued.
     let before_end = RunnerRecord {

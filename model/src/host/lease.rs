@@ -26,6 +26,8 @@ use crate::state::State;
 /// The leader waits one percent longer than a lease or hold lasts, because its clock might be up to one percent fast. Likewise
 /// the host stops its runners one percent early, because the host's clock might be slow (rules P5, P7).
 const WAIT_PERCENT: u64 = 101;
+/// The feature of a host with a weak fence that puts each `stop` sandbox into a PID namespace.
+const SANDBOX_FENCE_FEATURE: &str = "sandbox-fence";
 
 /// Whether a host's silence of `waited_ms`, by the leader's clock, has outlasted a hold of `hold_ms`.
 #[must_use]
@@ -35,8 +37,29 @@ pub const fn has_silence_outlasted(hold_ms: u64, waited_ms: u64) -> bool {
 
 /// The disconnect policy that a runner gets when it is placed on this host (rule P9). It is `keep` if the host cannot guarantee
 /// to kill the runner (rule P11).
-pub(crate) fn policy_at_placement(spec: &RunnerSpec, host: &HostRecord) -> OnDisconnect {
-    if host.kill_mechanism.is_strong() { spec.on_disconnect } else { OnDisconnect::Keep }
+pub(crate) fn policy_at_placement(state: &State, runner: &RunnerRecord, host: &HostRecord) -> OnDisconnect {
+    // Containers and Docker need set-uid helpers, which do not work in a user namespace.
+    let gets_own_fence = state.is_version_at_least(crate::VERSION_9)
+        && runner.spec.isolation == crate::Isolation::Sandbox
+        && host.features.iter().any(|feature| feature == SANDBOX_FENCE_FEATURE)
+        && state
+            .project(&runner.project)
+            .is_some_and(|project| !project.has_docker_at(runner.spec.isolation));
+    if host.kill_mechanism.is_strong() || gets_own_fence {
+        runner.spec.on_disconnect
+    } else {
+        OnDisconnect::Keep
+    }
+}
+
+/// Whether the runner has a strong fence. On a weak host, that is known only once the runner has reported its own.
+fn has_strong_fence(state: &State, host: &HostRecord, runner: &RunnerRecord) -> bool {
+    let has_own = state.is_version_at_least(crate::VERSION_9)
+        && runner.kill_mechanism == KillMechanism::PidNamespace
+        && runner.on_disconnect == OnDisconnect::Stop
+        && host.features.iter().any(|feature| feature == SANDBOX_FENCE_FEATURE);
+    // A runner's kill mechanism can also be weaker than its host's.
+    has_own || (host.kill_mechanism.is_strong() && runner.kill_mechanism != KillMechanism::Weak)
 }
 
 /// The hold that a runner gets when it is placed: the requested one or the cluster's default, but at least one lease and at most
@@ -57,7 +80,7 @@ pub(crate) fn hold_at_placement(state: &State, spec: &RunnerSpec) -> u64 {
 #[must_use]
 pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
     let host = runner.host.and_then(|id| state.host(id));
-    match (host.is_some_and(|host| enforces_deadline(host, runner)), runner.state) {
+    match (host.is_some_and(|host| enforces_deadline(state, host, runner)), runner.state) {
         (false, _) => OnDisconnect::Keep,
         (true, RunnerState::Starting) => OnDisconnect::Stop,
         (true, _) => runner.on_disconnect,
@@ -65,12 +88,10 @@ pub fn effective_policy(state: &State, runner: &RunnerRecord) -> OnDisconnect {
 }
 
 /// Whether the host is sure to end the runner at the deadline that its policy calls for.
-pub(crate) fn enforces_deadline(host: &HostRecord, runner: &RunnerRecord) -> bool {
+pub(crate) fn enforces_deadline(state: &State, host: &HostRecord, runner: &RunnerRecord) -> bool {
     host.lease.bound == LeaseBound::Bounded
-        && host.kill_mechanism.is_strong()
         && !host.is_runner_list_missing
-        // A runner's kill mechanism can be weaker than its host's.
-        && runner.kill_mechanism != KillMechanism::Weak
+        && has_strong_fence(state, host, runner)
 }
 
 /// How long the runner is allowed to keep running after its host has lost contact with the leader. That is the length of one
@@ -87,18 +108,15 @@ pub fn effective_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
 #[must_use]
 pub fn would_any_runner_stop(state: &State) -> bool {
     // `Bounding` counts too, because some of that host's shims already have deadlines.
-    let has_deadlines = |host: &&HostRecord| {
-        host.host_epoch.is_some()
-            && host.lease.bound != LeaseBound::Unbounded
-            && host.kill_mechanism.is_strong()
-    };
+    let has_deadlines =
+        |host: &&HostRecord| host.host_epoch.is_some() && host.lease.bound != LeaseBound::Unbounded;
     let would_stop = |runner: &RunnerRecord| {
         let starting = runner.state == RunnerState::Starting;
-        runner.is_live()
-            && runner.kill_mechanism != KillMechanism::Weak
-            && (starting || runner.on_disconnect == OnDisconnect::Stop)
+        runner.is_live() && (starting || runner.on_disconnect == OnDisconnect::Stop)
     };
-    state.hosts().filter(has_deadlines).any(|host| state.runners_on(host.id).any(would_stop))
+    state.hosts().filter(has_deadlines).any(|host| {
+        state.runners_on(host.id).filter(|runner| has_strong_fence(state, host, runner)).any(would_stop)
+    })
 }
 
 /// A runner that can be declared dead once its host has been silent for long enough.

@@ -45,6 +45,16 @@ impl RunnerSpec {
         self.session.as_ref().is_some_and(|session| session.agent != "command")
     }
 
+    /// Whether a coding agent works on a task in this runner, with nobody talking to it.
+    #[must_use]
+    pub fn is_agent_task(&self) -> bool {
+        let is_task = self
+            .session
+            .as_ref()
+            .is_some_and(|session| session.mode == Some(crate::session::Mode::Task) && !session.chat);
+        self.has_coding_agent() && (is_task || self.publishing().is_some_and(|publishing| publishing.woken))
+    }
+
     /// Whether the runner's spending counts against the file's budget (see [`project_file_scope`]).
     #[must_use]
     pub fn has_file_budget(&self) -> bool {

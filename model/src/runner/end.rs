@@ -130,6 +130,7 @@ impl Cause {
         let reason_word = exit_reason.unwrap_or(&end.reason).split(':').next().unwrap_or_default();
         match reason_word {
             _ if parking::is_parked_for_memory(runner, end) => Self::Memory,
+            _ if is_task_ended_by_host(state, runner, end) => Self::HostFailure,
             "" if exit.is_none() && runner.run_details.is_moving => Self::StoppedToRestart,
             "" | "exited" => match exit.and_then(|exit| exit.code) {
                 Some(0) => Self::Success,
@@ -149,6 +150,23 @@ impl Cause {
             _ => Self::Person,
         }
     }
+}
+
+/// Whether a coding agent's task was ended by a full disk, or by a TERM that nobody in the cluster asked for. A shutdown sends that
+/// to all processes, and can reach the task before its shim. The count is limited, because a task can also cause both itself.
+fn is_task_ended_by_host(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> bool {
+    const TERM: i32 = 15;
+    let is_by_host = |exit: &Exit| match exit.reason.as_str() {
+        "signaled" => exit.signal == Some(TERM),
+        "exited" => exit.code == Some(128 + TERM),
+        "disk_full" => true,
+        _ => false,
+    };
+    state.is_version_at_least(crate::VERSION_9)
+        && end.exit.as_ref().is_some_and(is_by_host)
+        && runner.spec.is_agent_task()
+        && runner.spec.restart == RestartPolicy::Never
+        && runner.earlier.iter().filter(|start| is_by_host(&start.exit)).count() < RESTARTS_MAX as usize
 }
 
 impl Requested {

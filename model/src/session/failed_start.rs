@@ -66,6 +66,15 @@ pub(crate) fn detect(state: &State, runner: &RunnerRecord, end: &mut EpochEnd) {
         Some(SessionRecord { summary, .. }) if is_deferred(state, summary) => {
             format!("start_failed: {}", summary.detail)
         }
+        // Its files were prepared, and then its sandbox has failed.
+        Some(_)
+            if state.is_version_at_least(crate::VERSION_9)
+                && runner.spec.is_agent_task()
+                && runner.spec.isolation.is_sandboxed()
+                && has_another_host(state, runner) =>
+        {
+            "start_failed".to_owned()
+        }
         _ => return,
     };
     exit.reason.clone_from(&reason);

@@ -253,6 +253,13 @@ impl State {
                 .filter_map(|task| self.runner(*task))
                 .filter(|task| task.occupied_host() == Some(id));
             load.busy_tasks = load.busy_tasks.saturating_sub(quiet.count() as u32);
+            // The tasks of an earlier boot only wait for their hold to pass (rule P8).
+            if host.rebooted.is_some() && self.is_version_at_least(crate::VERSION_9) {
+                let held = self.runners_on(id).filter(|task| {
+                    task.run_details.boot.is_some() && crate::host::fit::Need::on(host, task).is_busy_task
+                });
+                load.busy_tasks = load.busy_tasks.saturating_sub(held.count() as u32);
+            }
         }
         load
     }

@@ -363,3 +363,35 @@ fn w4_editing_a_test_ranks_last_and_adding_one_costs_nothing() {
         assert_eq!(handed(&lab, "next"), [winner], "{rule:?} {attempts:?}");
     }
 }
+
+#[test]
+fn only_a_coding_agent_continues_after_a_term_or_a_full_disk_and_only_three_times() {
+    for (agent, reason, code, signal, restarts) in [
+        ("claude", "signaled", None, Some(15), 3),
+        ("claude", "exited", Some(143), None, 3),
+        ("claude", "disk_full", None, Some(9), 3),
+        ("claude", "disk_limit", None, Some(9), 0),
+        ("claude", "exited", Some(1), None, 0),
+        ("command", "signaled", None, Some(15), 0),
+        ("command", "disk_full", None, Some(9), 0),
+    ] {
+        let mut night = task("night", &[]);
+        night.spec.on_disconnect = crate::OnDisconnect::Stop;
+        night.spec.session = Some(Box::new(crate::SessionSpec {
+            agent: agent.into(),
+            needs: "sessions".into(),
+            mode: Some(crate::session::Mode::Task),
+            ..Default::default()
+        }));
+        let (mut lab, host) = farm(vec![night]);
+        let runner = lab.runner_of("night").id;
+        while lab.runner_of("night").is_live() && lab.runner_of("night").restarts < 9 {
+            lab.advance_clock(60_000);
+            let epoch = lab.assign(runner, host).unwrap();
+            let mut ended = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
+            ended.exit = Some(crate::Exit { code, signal, reason: reason.into(), ..Default::default() });
+            lab.report(host, vec![ended]).unwrap();
+        }
+        assert_eq!(lab.runner_of("night").restarts, restarts, "{agent} {reason} {code:?}");
+    }
+}

@@ -21,7 +21,7 @@ use crate::history::pattern;
 /// failed and then that its runner has ended. To avoid two notifications, the first report is held back for this long.
 const REPORT_DELAY_MS: u64 = 3000;
 
-/// How long the end of a task is held back for its result. A failure that is known only later gets a notification of its own.
+/// How long the end of a task is held back for its result. A result that is known only later gets a notification of its own.
 const RESULT_DELAY_MS: u64 = 10_000;
 
 /// The event groups that people are notified of by default.
@@ -75,8 +75,8 @@ pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<S
         .or_else(|| ended_task(state, event)?.result(state).filter(is_news)?.reason)
 }
 
-/// Whether a task's failure has become known only after its end was reported.
-fn is_late_failure(state: &State, event: &RecordedEvent) -> bool {
+/// Whether a task's result has become known only after its end was reported.
+fn is_late_result(state: &State, event: &RecordedEvent) -> bool {
     let ended_at = event.runner.and_then(|id| state.runner(id)?.ended_at);
     ended_task(state, event).is_some_and(|task| task.has_succeeded)
         && ended_at.is_some_and(|ended_at| event.at.since(ended_at) + REPORT_DELAY_MS >= RESULT_DELAY_MS)
@@ -271,6 +271,7 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         | EventKind::RunnerFailed
         | EventKind::SessionFailed
         | EventKind::TaskFailed
+        | EventKind::TaskSucceeded
             if is_step_of_pull(state, event) =>
         {
             None
@@ -286,7 +287,8 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         }
         EventKind::SessionFailed if is_reported_by_runner_end(state, event) => None,
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
-        EventKind::TaskFailed => is_late_failure(state, event).then_some(Group::Failures),
+        EventKind::TaskFailed => is_late_result(state, event).then_some(Group::Failures),
+        EventKind::TaskSucceeded => is_late_result(state, event).then_some(Group::Ends),
         EventKind::SessionOutage => Some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,

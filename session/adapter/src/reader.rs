@@ -95,6 +95,7 @@ pub(crate) struct Thread {
 impl Thread {
     pub(crate) fn begin_turn(&mut self) {
         (self.in_turn, self.turn_began_ms, self.error) = (true, self.last_line_ms, None);
+        self.task.is_turn_unfinished = false;
         self.last_tool_call.clear();
     }
 
@@ -233,6 +234,7 @@ impl Reader {
     pub fn task_facts(&self) -> TaskFacts {
         let Some(thread) = self.newest_main_thread(|_| true) else { return TaskFacts::default() };
         let mut facts = thread.task.clone();
+        facts.is_turn_unfinished |= thread.error.is_some();
         let was_never_asked = self.turns == 0 && self.tokens == Tokens::default();
         let silence = || was_never_asked.then(|| "the model was never asked".into());
         facts.error = facts.error.or_else(|| thread.error.clone()).or_else(silence);

@@ -11,6 +11,8 @@ const ENTRIES_MAX: usize = 64;
 pub struct TaskFacts {
     /// Why the last request was not carried out.
     pub error: Option<String>,
+    /// The last turn was interrupted, or ended with an error.
+    pub is_turn_unfinished: bool,
     /// The tool calls that were refused, the newest first, like the next.
     pub denied: VecDeque<String>,
     /// The background commands that the coding agent has stopped at their time limit.

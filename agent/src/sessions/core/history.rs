@@ -55,6 +55,8 @@ pub struct History {
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
+    /// Changes to files may have been lost, and the model has not finished a turn since it was told.
+    lacks_changes: bool,
 }
 
 /// How a run ended, as far as its journal says.
@@ -95,6 +97,8 @@ pub struct JournalFacts {
     pub summary: SessionSummary,
     pub(super) verdict: Verdict,
     pub(super) task: TaskReport,
+    /// What a task shows as `missing`. Unlike a chat, it has repeated the work that it lost.
+    pub(super) missing_in_task: String,
     pub(super) checkpointed_turn: u32,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
@@ -135,6 +139,7 @@ impl History {
             rounds_used: 0,
             run: PreviousRun::default(),
             is_run_prepared: false,
+            lacks_changes: false,
         }
     }
 
@@ -159,7 +164,7 @@ impl History {
                 self.run.runner = begin.runner;
             }
             Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
-            Record::Turn(turns) => self.turns = turns,
+            Record::Turn(turns) => self.end_turn(turns),
             Record::Checkpoint(checkpoint) => {
                 if checkpoint.why != CheckpointReason::Work {
                     self.first_checkpoint.get_or_insert_with(|| checkpoint.checkpoint.clone());
@@ -172,7 +177,10 @@ impl History {
             }
             // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,
-            Record::Message(message) => self.messages.add(message),
+            Record::Message(message) => {
+                self.messages.add(message);
+                self.lacks_changes |= self.is_loss_untold() && !self.is_last_turn_stored();
+            }
             Record::Delivered(id) => self.messages.mark_delivered(id),
             Record::Ending(ending) => self.run.ending = Some(ending),
             Record::End { cut, by_itself } => {
@@ -209,6 +217,27 @@ impl History {
         }
     }
 
+    fn is_loss_untold(&self) -> bool {
+        self.messages.pending().any(|record| record.source == MessageSource::Loss)
+    }
+
+    /// Whether the newest checkpoint was taken after all of the model's work.
+    fn is_last_turn_stored(&self) -> bool {
+        self.turns > 0
+            && !self.reader.summary().in_turn
+            && self.messages.pending().all(|record| record.source != MessageSource::Continue)
+            && self
+                .permanent_checkpoint
+                .as_ref()
+                .is_some_and(|record| record.why != CheckpointReason::Work && record.turn >= self.turns)
+    }
+
+    fn end_turn(&mut self, turns: u32) {
+        self.turns = turns;
+        self.lacks_changes =
+            self.lacks_changes && (self.is_loss_untold() || self.reader.task_facts().is_turn_unfinished);
+    }
+
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
         let entries = self.reader.read(file, text.as_bytes());
         entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
@@ -233,7 +262,7 @@ impl History {
             [Record::Line { file: file.into(), end, text }].into_iter().chain(said).collect();
         let turns = self.reader.summary().turns;
         if turns > self.turns {
-            self.turns = turns;
+            self.end_turn(turns);
             records.push(Record::Turn(turns));
         }
         records
@@ -306,6 +335,12 @@ impl History {
             summary,
             verdict: self.verdict.clone(),
             task: super::task_report::of_history(self),
+            missing_in_task: if self.lacks_changes {
+                &self.messages.missing
+            } else {
+                &self.messages.missing_for_good
+            }
+            .clone(),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,
             has_ended_turn: self.turns > self.turns_before,

@@ -11,6 +11,8 @@ use stratavore_journal::{MessageRecord, MessageSource, Record};
 
 /// At least as many as can wait in the cluster, so that each of those can be confirmed.
 const RECENT_MAX: usize = 512;
+/// Begins the id of a notice that changes to files are missing.
+pub(super) const FILE_LOSS_PREFIX: &str = "files-";
 
 #[derive(Debug, Clone, Default)]
 pub struct Messages {
@@ -25,6 +27,8 @@ pub struct Messages {
     pub(super) unrecorded: Vec<String>,
     /// The newest notice of a loss.
     pub(super) missing: String,
+    /// The newest notice of a loss that another turn cannot repair.
+    pub(super) missing_for_good: String,
 }
 
 /// The text between line ends, without the blanks and control characters that programs drop.
@@ -58,12 +62,16 @@ impl Messages {
         self.unrecorded.extend(given.map(|(record, _)| record.id));
         if is_new_runner && self.pending().all(|record| record.source != MessageSource::Loss) {
             self.missing.clear();
+            self.missing_for_good.clear();
         }
     }
 
     pub(super) fn add(&mut self, record: MessageRecord) {
         if record.source == MessageSource::Loss {
             self.missing = record.about.clone();
+            if !record.id.starts_with(FILE_LOSS_PREFIX) {
+                self.missing_for_good.clone_from(&record.about);
+            }
         }
         let text = comparable(&record.text);
         self.pending.push((record, text));

@@ -9,6 +9,7 @@ use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record}
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
 
+use super::messages::FILE_LOSS_PREFIX;
 use super::verdict::CHECKS_FAILED;
 use super::{History, PreviousRun};
 
@@ -110,7 +111,13 @@ impl Circumstances {
         // A model can make up for lost files.
         let can_redo = history.reader.summary().own_id.is_some()
             && self.loss_of_files(history).is_some_and(|loss| loss.is_certain);
-        (!self.is_wanted_restart(history) && !can_redo && !lacks_commit).then_some(code)
+        // The checks may have run on newer files than this host has.
+        let must_check = self.mode == Mode::Task
+            && code == 0
+            && !history.verdict.results.is_empty()
+            && history.reader.summary().own_id.is_some()
+            && self.loss_of_files(history).is_some();
+        (!self.is_wanted_restart(history) && !can_redo && !lacks_commit && !must_check).then_some(code)
     }
 
     fn is_wanted_restart(&self, history: &History) -> bool {
@@ -121,7 +128,7 @@ impl Circumstances {
 
     fn loss_of_files(&self, history: &History) -> Option<Loss> {
         let run = history.previous_run.as_ref().filter(|_| !self.is_same_tree)?;
-        let id = format!("files-{}", self.epoch);
+        let id = format!("{FILE_LOSS_PREFIX}{}", self.epoch);
         let Some(newest) = &history.newest_checkpoint else {
             let about = "no checkpoint was stored: what the session has done to files is missing here".into();
             return Some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain: true });
@@ -245,7 +252,11 @@ impl Circumstances {
             return opening;
         }
         if has_model {
-            self.add_own_messages(&mut opening, history, must_redo || awaits_background);
+            self.add_own_messages(
+                &mut opening,
+                history,
+                must_redo || awaits_background || self.has_unfinished_turn(history),
+            );
             let hint = awaits_background.then(|| {
                 self.own_message("background", MessageSource::Hint, format!("{NOTICE_MARK}{BACKGROUND_TEXT}"))
             });
@@ -280,6 +291,16 @@ impl Circumstances {
             source,
             about: String::new(),
         })
+    }
+
+    /// Whether a task's last turn has ended before its work was done. A shutdown can end the turn after the host agent is gone,
+    /// and a task can be stopped while it waits to retry a failed turn.
+    fn has_unfinished_turn(&self, history: &History) -> bool {
+        // After its own exit, any other task continues through `retry`.
+        let is_due = self.previous_run(history).is_some_and(|run| !run.exited_by_itself || self.is_woken);
+        self.mode == Mode::Task
+            && is_due
+            && (history.reader.task_facts().is_turn_unfinished || history.reader.summary().in_turn)
     }
 
     /// Whether a task was stopped between two turns, while it waited for commands in the background.

@@ -275,6 +275,8 @@ impl Run {
             tree: tree.clone(),
             port: *port,
             task: *task,
+            missing: if *task { &self.journal.missing_in_task } else { &self.journal.summary.missing }
+                .clone(),
             apart: *apart,
             start: start.clone(),
             ..self.journal.summary.clone()

@@ -99,9 +99,22 @@ impl ChildSetup<'_> {
             arguments.flags = flags;
             arguments.exit_signal = u64::try_from(libc::SIGCHLD).unwrap_or(0);
             let pid = libc::syscall(libc::SYS_clone3, &raw const arguments, size_of::<libc::clone_args>());
-            // The seccomp filters of some containers block clone3. If no flags are needed, a plain fork can replace it.
-            if pid < 0 && flags == 0 && io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS) {
-                return Ok(i64::from(libc::fork()));
+            // The seccomp filters of some containers block clone3. Only a cgroup cannot be had without it.
+            if pid < 0
+                && self.cgroup.is_none()
+                && io::Error::last_os_error().raw_os_error() == Some(libc::ENOSYS)
+            {
+                return Ok(match flags {
+                    0 => i64::from(libc::fork()),
+                    _ => libc::syscall(
+                        libc::SYS_clone,
+                        flags | arguments.exit_signal,
+                        0_usize,
+                        0_usize,
+                        0_usize,
+                        0_usize,
+                    ),
+                });
             }
             Ok(pid)
         }

@@ -33,7 +33,7 @@ pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for runner in unmarked {
         let might_lack_deadline =
-            tx.state().is_version_at_least(VERSION_8) && !enforces_deadline(old_host, &runner);
+            tx.state().is_version_at_least(VERSION_8) && !enforces_deadline(tx.state(), old_host, &runner);
         let boot = EarlierBoot { host_epoch, max_extension_ms, might_lack_deadline };
         let run_details = RunDetails { boot: Some(boot), ..runner.run_details };
         tx.put_runner(RunnerRecord { run_details, ..runner });

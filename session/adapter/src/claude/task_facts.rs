@@ -43,6 +43,7 @@ fn apply_message(facts: &mut TaskFacts, line: &Value) {
             }
             "text" if line["isSidechain"] != true && block["text"].text().starts_with(INTERRUPTED_PREFIX) => {
                 facts.error = Some("its last turn was interrupted".into());
+                facts.is_turn_unfinished = true;
             }
             "tool_result" if line["permissionDecision"]["decision"] == "reject" => {
                 let description = facts.description_of(block["tool_use_id"].text());

@@ -61,6 +61,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         ("event_msg", "turn_aborted") if thread.parent.is_none() => {
             thread.end_turn(None);
             entries.push(TranscriptEntry::note("Interrupted."));
+            thread.task.is_turn_unfinished = true;
         }
         ("event_msg", "item_completed") => entries.extend(
             entry_for_started_item(&payload["item"])
