@@ -215,6 +215,8 @@ define_event_kinds! {
     TaskAccepted = "session.task_accepted",
     /// The first of a person's tasks has begun to wait for a failing service.
     SessionOutage = "session.outage",
+    /// A task without a cost limit has passed a threshold.
+    SessionCostPassed = "session.cost_passed",
 }
 
 impl fmt::Display for EventKind {

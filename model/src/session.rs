@@ -120,6 +120,9 @@ pub struct SessionSpec {
     /// A task that was launched with `no_queue`, and so does not wait for a busy host. Only apply sets this.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub no_queue: bool,
+    /// What a new session may spend before it asks, in millionths of a dollar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost_limit: Option<u64>,
 }
 
 impl SessionSpec {
@@ -238,6 +241,9 @@ pub struct Summary {
     pub report: Option<Box<report::TaskReport>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<Box<outage::Outage>>,
+    /// Grows with each message of the model, tool call and tool result.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub steps: u64,
 }
 
 impl Summary {
@@ -253,6 +259,8 @@ impl Summary {
         copy.report.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
         if !state.is_version_at_least(crate::VERSION_9) {
             copy.outage = None;
+            copy.steps = 0;
+            copy.start.iter_mut().for_each(|start| start.cost_limit = None);
             copy.report.iter_mut().for_each(|report| report.setup_failure.clear());
         }
         if let Some(outage) = &mut copy.outage {

@@ -54,3 +54,13 @@ pub fn parse_scaled(text: &str, decimals: usize) -> Option<u64> {
     let is_exact = number.ends_with(|last: char| last.is_ascii_digit()) && fraction.len() <= places;
     format!("{whole}{fraction:0<places$}").parse().ok().filter(|_| is_exact)
 }
+
+/// Parses dollars, such as `25` or `$2.50`, into millionths of a dollar.
+///
+/// # Errors
+/// Advice on how to write the amount.
+pub fn parse_cost_limit(text: &str) -> Result<u64, &'static str> {
+    parse_scaled(text.trim().trim_matches('$'), 6)
+        .filter(|amount| *amount > 0)
+        .ok_or("write dollars above zero, like 25 or 2.50")
+}

@@ -30,6 +30,8 @@ pub struct ProjectFile {
     quotas: [Option<u64>; 4],
     pub model: String,
     pub max_tokens: u64,
+    /// `quotas.max_cost_per_task`, in millionths of a dollar.
+    pub cost_per_task: Option<u64>,
     /// Warnings to show to the person who launches.
     pub warnings: Vec<String>,
 }
@@ -119,6 +121,12 @@ impl ProjectFile {
         };
         match (section, key) {
             _ if text.is_empty() => {}
+            ("quotas", "max_cost_per_task") => {
+                self.cost_per_task = Some(
+                    amount::parse_cost_limit(text)
+                        .map_err(|hint| format!("{path} cannot be {text:?}; {hint}"))?,
+                );
+            }
             ("quotas", _) => self.apply_quota(key, text)?,
             ("project", "name") => self.name = text.into(),
             ("project", "description") => self.description = one_line(text),
@@ -140,7 +148,12 @@ impl ProjectFile {
     }
 
     fn apply_quota(&mut self, key: &str, text: &str) -> Result<(), String> {
-        let unknown = || format!("quotas has no key {key:?}, only {}", Quota::ALL.map(Quota::key).join(", "));
+        let unknown = || {
+            format!(
+                "quotas has no key {key:?}, only {}, max_cost_per_task",
+                Quota::ALL.map(Quota::key).join(", ")
+            )
+        };
         let quota = Quota::ALL.into_iter().find(|quota| quota.key() == key).ok_or_else(unknown)?;
         let amount =
             quota.parse_amount(text).map_err(|hint| format!("quotas.{key} cannot be {text:?}; {hint}"))?;

@@ -12,6 +12,8 @@ pub enum Timer {
     UsageReport,
     /// The delay before a task retries after its first transient failure. Later delays are multiples of it.
     FirstRetry,
+    /// How long a task may make no progress before it appears in the inbox.
+    NoProgress,
 }
 
 impl Timer {
@@ -23,6 +25,7 @@ impl Timer {
             Self::ForgottenHosts => "STRATAVORE_TEST_FORGOTTEN_HOSTS_MS",
             Self::UsageReport => "STRATAVORE_TEST_USAGE_REPORT_MS",
             Self::FirstRetry => "STRATAVORE_TEST_FIRST_RETRY_MS",
+            Self::NoProgress => "STRATAVORE_TEST_NO_PROGRESS_MS",
         }
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct StartLog {
     pub(crate) setup_failure: Option<String>,
     /// The last lines that the failed command printed.
     pub(crate) setup_output: Option<String>,
+    /// From a task's `.stratavore.yaml`, in millionths of a dollar.
+    pub(crate) cost_limit: Option<u64>,
     /// The program has been started.
     pub(crate) is_complete: bool,
     #[serde(skip)]

@@ -21,6 +21,7 @@ use stratavore_adapter::{Kind, Start};
 use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_settings::dirs::CURRENT_EXE;
+use stratavore_settings::project::ProjectFile;
 
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
@@ -121,6 +122,12 @@ fn run_plan(
     });
     name_lost_variables();
     let (mut log, marker) = (start_log.kept_in(&start.dir), SessionDir::setup_marker(&start.dir));
+    if work.is_task && start.kind != Kind::Command {
+        match ProjectFile::read(&start.tree) {
+            Ok(file) => log.cost_limit = file.cost_per_task,
+            Err(why) => log.note(format!("no cost limit is read from .stratavore.yaml: {why}")),
+        }
+    }
     let has_setup = !steps.commands.is_empty()
         || setup.is_some()
         || recipe.settings.refresh.is_some()

@@ -44,6 +44,7 @@ impl StartLog {
             waits_for: self.current.filter(|_| !has_ended).map_or("", |phase| phase.words().1).into(),
             notes: notes.into_iter().map(|note| super::journal::redact(secrets, note)).collect(),
             inputs: plan.recipe.inputs.clone(),
+            cost_limit: self.cost_limit,
         }
     }
 }

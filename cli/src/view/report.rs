@@ -54,6 +54,12 @@ struct FileJson<'a> {
     lines_removed: Option<u32>,
 }
 
+/// Rounds up to whole cents.
+pub(crate) fn format_cost(micro_usd: u64) -> String {
+    let cents = micro_usd.div_ceil(10_000);
+    format!("${}.{:02}", cents / 100, cents % 100)
+}
+
 impl Cost {
     pub(crate) fn of(lines: &[BillLine], output_in_transcripts: u64) -> Self {
         let sum = |at: usize| {
@@ -72,7 +78,6 @@ impl Cost {
     }
 
     fn text(&self) -> String {
-        let cents = self.micro_usd.div_ceil(10_000);
         let bound = if !self.is_complete || self.unpriced_tokens > 0 { "at least " } else { "" };
         let remarks = [
             (self.is_subscription, ", covered by the subscription"),
@@ -82,9 +87,8 @@ impl Cost {
         let remarks =
             String::from_iter(remarks.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
         format!(
-            "{bound}${}.{:02} for {} tokens{remarks}",
-            cents / 100,
-            cents % 100,
+            "{bound}{} for {} tokens{remarks}",
+            format_cost(self.micro_usd),
             abbreviated_count(self.tokens)
         )
     }
@@ -160,10 +164,18 @@ impl Report {
                 ));
             }
         }
-        let notes = latest_report(&self.session).start.unwrap_or_default().notes;
-        rows.extend(
-            notes.into_iter().filter(|note| note.starts_with(SETUP_FAILURE_NOTE)).map(|note| ("note", note)),
-        );
+        let report = self.session.result.as_ref().and_then(|result| result.report.as_ref());
+        if let Some((_, output)) = report.and_then(|report| report.setup_failure.split_first()) {
+            rows.extend(output.iter().map(|line| ("setup", line.clone())));
+        } else {
+            let notes = latest_report(&self.session).start.unwrap_or_default().notes;
+            rows.extend(
+                notes
+                    .into_iter()
+                    .filter(|note| note.starts_with(SETUP_FAILURE_NOTE))
+                    .map(|note| ("note", note)),
+            );
+        }
         rows.extend(self.session.pull.iter().map(|pull| match pull.url.as_str() {
             "" => ("pr", format!("there is no pull request: {} {}", pull.state, pull.detail)),
             url if pull.detail.is_empty() => ("pr", format!("{url} ({})", pull.state)),

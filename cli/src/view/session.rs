@@ -319,6 +319,9 @@ pub(crate) fn status_line(session: &Session) -> String {
 
 /// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
 fn state_detail(session: &Session) -> String {
+    if let Some(wait) = &session.wait {
+        return wait.clone();
+    }
     let report = latest_report(session);
     match session.state() {
         SessionState::Waiting | SessionState::Parked | SessionState::Failed => report.detail,

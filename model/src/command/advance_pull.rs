@@ -12,9 +12,9 @@ use crate::command::{
 use crate::event::EventKind;
 use crate::forge::outcome::{self, Measures};
 use crate::forge::{ContributionRecord, ContributionState, ContributionStatus, publishing, require_forge};
-use crate::id::{HostId, ProjectName, RunnerId};
+use crate::id::{ProjectName, RunnerId};
 use crate::identity::{Actor, role};
-use crate::inbox::{NO_EPOCH, QuestionContent, QuestionRecord, question_id};
+use crate::inbox::{QuestionContent, concern};
 use crate::session::{SessionRecord, mailbox};
 use crate::state::row::RowKey;
 
@@ -87,7 +87,7 @@ impl CommandHandler for AdvancePull {
             pull.close_question(tx);
         }
         if let Some((asked, session)) = self.asks.as_ref().zip(pull.session(tx.state()).cloned()) {
-            pull.question = ask(tx, &session, asked).unwrap_or_default();
+            pull.question = concern::ask(tx, &session, asked, None).unwrap_or_default();
         }
         pull.store(tx);
         if let Some(PullLaunch { person, launch }) = &self.launch {
@@ -146,29 +146,6 @@ impl AdvancePull {
             }
         }
     }
-}
-
-/// Returns the question's id.
-fn ask(tx: &mut Tx<'_>, session: &SessionRecord, asked: &QuestionContent) -> Option<String> {
-    let question = QuestionRecord {
-        id: question_id(session.id, tx.epoch(), AdvancePull::NAME),
-        session: session.id,
-        session_name: session.name.clone(),
-        runner: session.runner?,
-        epoch: NO_EPOCH,
-        // No host may hear or settle it.
-        host: HostId::from_random(Default::default()),
-        project: session.project.clone(),
-        started_by: session.person(tx.state()).clone(),
-        asked: QuestionContent { truncated: false, ..asked.sanitized() },
-        asked_at: tx.now(),
-        answer: None,
-        closed: None,
-    };
-    tx.emit_question_event(EventKind::QuestionOpened, &question, &question.asked.kind);
-    let id = question.id.clone();
-    tx.put(question.into());
-    Some(id)
 }
 
 fn trim(tx: &mut Tx<'_>, project: &ProjectName) {

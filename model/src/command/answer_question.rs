@@ -94,7 +94,10 @@ impl CommandHandler for AnswerQuestion {
         if is_late {
             mailbox::add_late_answer(tx, &question);
         }
-        tx.put(question.into());
+        match question.concern {
+            Some(concern) => concern.settle(tx, question)?,
+            None => tx.put(question.into()),
+        }
         Ok(Success::done(Reply::Done))
     }
 }

@@ -11,6 +11,7 @@ use crate::id::HostId;
 use crate::identity::Actor;
 use crate::runner::Want;
 use crate::session::parking::{Parked, Reason, park};
+use crate::spending::cost_limit;
 use crate::spending::{Budget, UsageReport, compute_report_effects};
 
 /// Charges a host's usage reports to the budgets. The reports contain running totals, so it is safe to apply them twice or out of
@@ -36,7 +37,9 @@ impl CommandHandler for ChargeUsage {
         for report in &self.reports {
             // The effects are the rows to write to the replicated state, the events to emit, and the runner to stop or park.
             let effects = compute_report_effects(tx.state(), tx.now(), self.host, report);
+            let spent_before = cost_limit::spent(tx.state(), report.session);
             effects.rows.into_iter().for_each(|row| tx.put(row.into()));
+            cost_limit::announce_threshold(tx, report.session, spent_before);
             // `scope` identifies the budget that the event is about.
             for (scope, kind, reason) in effects.events {
                 Budget::emit_event(&scope, tx, kind, &reason);

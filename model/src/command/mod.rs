@@ -11,6 +11,7 @@ mod adopt_session;
 mod advance_order;
 mod advance_pull;
 mod answer_question;
+mod ask_about_task;
 mod assign;
 mod change_ca;
 mod charge_usage;
@@ -67,6 +68,7 @@ mod record_poll;
 mod record_programs;
 mod record_quiet_tasks;
 mod record_session_summaries;
+mod recover_task;
 mod redeem_token;
 mod register_key;
 mod remove_channel;
@@ -107,6 +109,7 @@ mod trim;
 mod trim_spending;
 mod update_project;
 mod use_terminal;
+mod withdraw_concern;
 mod withdraw_message;
 
 use serde::Serialize;
@@ -312,6 +315,9 @@ commands! {
     record_delivery::RecordDelivery,
     record_listener_progress::RecordListenerProgress,
     stop_overdue::StopOverdue,
+    recover_task::RecoverTask,
+    withdraw_concern::WithdrawConcern,
+    ask_about_task::AskAboutTask,
     open_question::OpenQuestion in Box,
     answer_question::AnswerQuestion,
     settle_question::SettleQuestion,

@@ -75,6 +75,7 @@ impl CommandHandler for OpenQuestion {
             asked_at: tx.now(),
             answer: None,
             closed: None,
+            concern: None,
         };
         // Only a sandbox has an egress proxy. Earlier releases treat the kind as unknown, too (rule P22).
         if question.asked.kind == NETWORK && !runner.spec.isolation.is_sandboxed() {

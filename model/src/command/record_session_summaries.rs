@@ -59,6 +59,7 @@ impl RecordSessionSummaries {
         // A report can lack the start, and a run learns its inputs only when it has its tree.
         if let Some(known) = &session.summary.start {
             let start = reported.start.get_or_insert_with(|| known.clone());
+            start.cost_limit = known.cost_limit.or(start.cost_limit);
             if start.inputs.is_empty() {
                 start.inputs.clone_from(&known.inputs);
             }
@@ -101,6 +102,11 @@ impl RecordSessionSummaries {
             if happened {
                 tx.emit_session_event(kind, &session);
             }
+        }
+        // Only the host has read the file of a task that starts from a repository or from other tasks.
+        let limit_of = |summary: &Summary| summary.start.as_ref()?.cost_limit;
+        if let Some(amount) = limit_of(after).filter(|_| limit_of(&before).is_none()) {
+            crate::spending::cost_limit::create(tx, session.id, amount);
         }
         if let Some(service) = session.unannounced_outage(tx.state()) {
             tx.emit_work_event(

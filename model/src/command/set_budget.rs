@@ -84,6 +84,8 @@ impl CommandHandler for SetBudget {
             // `wanted` is the cost of the largest model request that has had to wait because the rest of the budget was granted
             // to other sessions. Setting the budget resets it.
             wanted: 0,
+            // An answer must not raise what an operator has set.
+            increment: None,
             // `warned` is the highest percentage of `amount` for which a warning was emitted. Raising `amount` resets `warned`.
             warned: ongoing
                 .filter(|ongoing| ongoing.amount >= self.amount)

@@ -6,6 +6,7 @@
 //! epoch ends.
 
 pub mod channel; // Destinations for people's notifications.
+pub mod concern;
 mod policy;
 mod spelling;
 
@@ -119,6 +120,9 @@ pub struct QuestionRecord {
     pub asked_at: Millis,
     pub answer: Option<Answer>,
     pub closed: Option<Closed>,
+    /// Set if the cluster asks about a running task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concern: Option<concern::Concern>,
 }
 
 impl QuestionContent {
@@ -142,7 +146,7 @@ impl QuestionContent {
 }
 
 impl QuestionRecord {
-    /// Whether the cluster asks it about a pull, and not a coding agent.
+    /// Whether the cluster asks it about a pull or a task, and not a coding agent.
     #[must_use]
     pub fn is_from_cluster(&self) -> bool {
         self.epoch == NO_EPOCH

@@ -11,6 +11,7 @@ use crate::event::EventKind;
 use crate::project::ProjectRecord;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::Workspace;
+use crate::spending::cost_limit;
 use crate::spending::{AMOUNT_MAX, Action, Budget, Period, Spending, Unit, Window, budgets, time_zone_of};
 use crate::time::DAY_MS;
 
@@ -122,11 +123,16 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     // A person's launch may have had no budget, and a restore loses it. What a forge causes always has one (rule G6).
     let needs_one = || {
         spec.publishing().is_some_and(|run| run.woken)
-            && budgets(tx.state(), Some(&format!("session:{}", session.id))).next().is_none()
+            && budgets(tx.state(), Some(&format!("session:{}", session.id)))
+                .all(|budget| budget.increment.is_some())
     };
     let tokens = (spec.token_limit > 0 && (!session.resumes || needs_one())).then_some(spec.token_limit);
     let of_forge = tx.state().forge(&runner.project).and_then(|forge| forge.rules.micro_usd_limit);
-    let dollars = of_forge.filter(|_| spec.is_guarded() && needs_one());
+    let dollars = of_forge.filter(|amount| {
+        spec.is_guarded()
+            && needs_one()
+            && cost_limit::budget(tx.state(), session.id).is_none_or(|own| own.amount > *amount)
+    });
     for (unit, amount) in [(Unit::Tokens, tokens), (Unit::MicroUsd, dollars)] {
         let Some(amount) = amount else { continue };
         // This gives a new session one budget for its whole life. The session is stopped when that is used up.
@@ -140,6 +146,9 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
             ..new_file_budget(tx, runner, amount)
         };
         store_budget(tx, budget);
+    }
+    if let Some(amount) = session.cost_limit.filter(|_| !session.resumes) {
+        cost_limit::create(tx, session.id, amount);
     }
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {
         let new = new_file_budget(tx, runner, amount);
@@ -179,6 +188,7 @@ fn new_file_budget(tx: &Tx<'_>, runner: &RunnerRecord, amount: u64) -> Budget {
         granted: 0,
         wanted: 0,
         warned: 0,
+        increment: None,
     }
 }
 

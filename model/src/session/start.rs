@@ -28,6 +28,9 @@ pub struct Start {
     pub notes: Vec<String>,
     /// The hash of the tree's setup and of the files that it depends on. Empty outside sandboxes.
     pub inputs: String,
+    /// The limit in the tree's `.stratavore.yaml`, in millionths of a dollar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost_limit: Option<u64>,
 }
 
 /// One step of a [`Start`].

@@ -109,6 +109,9 @@ pub struct Budget {
     /// The highest percentage for which a warning event was emitted in this window. It is set to 100 when the budget is fully
     /// spent, and also when a request is refused because it costs more than the budget has left.
     pub warned: u32,
+    /// Set for a task's cost limit: how much one answer adds to `amount`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub increment: Option<u64>,
 }
 
 /// How much of one budget a host is allowed to spend without asking again.
@@ -192,14 +195,18 @@ impl Budget {
     }
 }
 
+/// Formats an amount with at least two decimals, and without rounding.
+#[must_use]
+pub fn format_dollars(micro_usd: u64) -> String {
+    let fraction = format!("{:06}", micro_usd % 1_000_000);
+    format!("${}.{:0<2}", micro_usd / 1_000_000, fraction.trim_end_matches('0'))
+}
+
 impl fmt::Display for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let amount = match self.unit {
             Unit::Tokens => format!("{} tokens", self.amount),
-            Unit::MicroUsd => {
-                let fraction = format!("{:06}", self.amount % 1_000_000);
-                format!("${}.{:0<2}", self.amount / 1_000_000, fraction.trim_end_matches('0'))
-            }
+            Unit::MicroUsd => format_dollars(self.amount),
         };
         write!(f, "the {} budget of {amount} ({})", self.period.as_str(), self.scope)
     }

@@ -79,6 +79,14 @@ impl State {
             .filter(|question| !question.is_from_cluster())
     }
 
+    /// The open question that the cluster has asked about the runner's task.
+    #[must_use]
+    pub fn concern_of(&self, runner: RunnerId) -> Option<&QuestionRecord> {
+        let pending =
+            self.questions.pending.range((runner, String::new())..).take_while(|(asker, _)| *asker == runner);
+        pending.filter_map(|(_, id)| self.question(id)).find(|question| question.concern.is_some())
+    }
+
     /// Returns the id of the next question to delete. If more than [`CLOSED_QUESTIONS_MAX`] closed questions are stored, that is the one
     /// with the earliest closing time. Otherwise returns `None`.
     pub(crate) fn closed_question_to_delete(&self) -> Option<&str> {

@@ -30,6 +30,7 @@ pub(super) fn life(lab: &mut Lab) {
     let start = Start {
         phases: vec![Phase { name: "files".into(), ms: 7 }; 13],
         waits_for: "running the setup".into(),
+        cost_limit: None,
         notes: vec!["ö".repeat(201); 7],
         inputs: "i".into(),
     };

@@ -212,7 +212,7 @@ impl Contribution {
         self.is_open()
             && !self.is_stopped()
             && match session.activity {
-                Activity::Queued | Activity::Working | Activity::Asking => false,
+                Activity::Waiting(_) | Activity::Working | Activity::Asking => false,
                 Activity::Running | Activity::Failed(_) => self.is_requested(),
                 Activity::Idle { .. } | Activity::Done | Activity::Unstored => {
                     self.is_requested() || self.notes.examined != session.stage()
@@ -243,7 +243,7 @@ impl Contribution {
         match &session.activity {
             // What it has done is published before it gets more to do.
             _ if self.needs_examination(session) => return,
-            Activity::Queued | Activity::Working | Activity::Asking | Activity::Running => return,
+            Activity::Waiting(_) | Activity::Working | Activity::Asking | Activity::Running => return,
             Activity::Failed(reason) if self.notes.examined != session.stage() && !has_person => {
                 self.notes.spent_budget = session.is_out_of_budget.then_some(session.budget);
                 let reason = self.notes.spent_budget.map_or_else(|| reason.clone(), messages::spent);
@@ -369,7 +369,7 @@ impl Contribution {
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
             (_, None) if facts.is_at_cap => (Working, messages::AT_CAP),
             (_, None) => (Stuck, messages::NO_SESSION),
-            (_, Some(Activity::Queued)) => (Working, messages::QUEUED),
+            (_, Some(Activity::Waiting(reason))) => (Working, reason.as_str()),
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),

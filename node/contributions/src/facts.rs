@@ -111,8 +111,8 @@ pub enum Act {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Activity {
-    /// It waits for a host, a quota or a budget.
-    Queued,
+    /// It waits, for example for a host or the model provider. The text says for what.
+    Waiting(String),
     #[default]
     Working,
     /// It has a question in the inbox.

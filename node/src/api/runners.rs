@@ -144,6 +144,12 @@ impl Api {
         }
 
         // The argument of `check_finalized` completes the error message "... needs cluster version N".
+        if let Some((spec, project)) = request.spec.as_mut().zip(request.project.parse().ok()) {
+            notes
+                .extend(self.raft.read(|state| {
+                    crate::convert::cost_limit::check(state, caller.actor(), &project, spec)
+                })?);
+        }
         if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
             self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
         }

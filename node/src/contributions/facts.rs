@@ -15,6 +15,7 @@ use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
 use stratavore_proto::{GIT_TOKEN, is_placeholder_in_sandbox};
 
 use super::secrets::Secrets;
+use crate::convert::{explain, wait};
 
 const PROGRESS_MINUTES: u64 = 10;
 
@@ -58,7 +59,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 .find(|budget| (budget.period, budget.unit) == (Period::Total, unit))
                 .map(|budget| budget.amount)
         };
-        let activity = activity(state, session);
+        let activity = activity(state, session, now);
         let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Activity::Working && session.is_woken());
         Session {
             name: session.name.to_string(),
@@ -99,16 +100,40 @@ fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion>
     Some(OpenQuestion { id: row.id.clone(), asked, is_permission: row.asked.kind != OPTIONS })
 }
 
-fn activity(state: &State, session: &SessionRecord) -> Activity {
+/// The scheduler's own summary counts seconds, and each change of this text edits a comment on the forge.
+fn queue_reason(state: &State, session: &SessionRecord, now: Millis) -> String {
+    match session.owning_runner(state) {
+        Some(runner) if runner.reason == stratavore_model::Code::NoSuitableHost.as_str() => {
+            let hosts =
+                explain::build_response(runner, state, now).hosts.into_iter().filter(|host| !host.feasible);
+            let reasons = BTreeSet::from_iter(hosts.filter_map(|host| host.reasons.into_iter().next()));
+            if reasons.is_empty() {
+                "there is no host for it yet".into()
+            } else {
+                format!("no host can run it ({})", Vec::from_iter(reasons).join("; "))
+            }
+        }
+        runner => runner.map(|runner| runner.reason.replace('_', " ")).unwrap_or_default(),
+    }
+}
+
+fn activity(state: &State, session: &SessionRecord, now: Millis) -> Activity {
+    let waiting = |reason: String| {
+        Activity::Waiting(format!("the session waits: {}", Secrets::of(state, session).hide(&reason)))
+    };
+    if let Some(reason) = wait::describe(session, state) {
+        return waiting(reason);
+    }
     let (is_live, ends_by_itself) =
         (session.owning_runner(state).is_some(), session.summary.task || session.is_woken());
     match session.shown_state(state) {
         SessionState::Pending
             if session.owning_runner(state).is_some_and(|owner| !owner.reason.is_empty()) =>
         {
-            Activity::Queued
+            waiting(queue_reason(state, session, now))
         }
-        SessionState::Parked | SessionState::Paused => Activity::Queued,
+        SessionState::Parked => waiting(session.detail(state)),
+        SessionState::Paused => waiting("it is paused".into()),
         SessionState::Waiting => Activity::Asking,
         SessionState::Running if !session.is_woken() => Activity::Running,
         SessionState::Idle | SessionState::Failed if is_live && !ends_by_itself => {
@@ -117,7 +142,7 @@ fn activity(state: &State, session: &SessionRecord) -> Activity {
         SessionState::Resting | SessionState::Failed if !is_live => match failure(state, session) {
             Some(reason) => Activity::Failed(reason),
             None if session.summary.closed && session.summary.problem.is_empty() => Activity::Done,
-            None => Activity::Unstored,
+            None => wait::describe_storing(session, state, now).map_or(Activity::Unstored, waiting),
         },
         _ => Activity::Working,
     }

@@ -2,6 +2,7 @@
 //! still waiting to start.
 
 use stratavore_model::runner::RunnerRecord;
+use stratavore_model::session::session_of_runner;
 use stratavore_model::{Millis, State};
 use stratavore_proto::v1;
 use stratavore_scheduler::{HostVerdict, View};
@@ -17,6 +18,8 @@ pub(crate) fn build_response(record: &RunnerRecord, state: &State, now: Millis) 
             (explanation.summary, explanation.advice, explanation.hosts, explanation.queue_position)
         })
         .unwrap_or_default();
+    let wait = session_of_runner(state, record).and_then(|session| super::wait::describe(session, state));
+    let summary = wait.unwrap_or(summary);
     let verdict_to_proto = |verdict: HostVerdict| v1::HostVerdict {
         host: verdict.name,
         feasible: verdict.feasible,

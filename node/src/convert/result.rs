@@ -56,7 +56,7 @@ pub(crate) fn outcome_of_runner(runner: &RunnerRecord, state: &State) -> Option<
     let session =
         session_of_runner(state, runner).filter(|session| !runner.is_live() && session.is_task())?;
     Some(match outcome(session, state) {
-        _ if session.is_being_stored(state) => "storing",
+        _ if session.is_being_stored(state) || session.recovery_time(state).is_some() => "storing",
         outcome => outcome.unwrap_or("unknown"),
     })
 }

@@ -28,7 +28,7 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         stratavore_model::session::session_of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
         activity: live_session.map(|session| session.shown_state(state).as_str().into()).unwrap_or_default(),
-        activity_detail: live_session.map(|session| session.detail(state)).unwrap_or_default(),
+        activity_detail: live_session.map(|session| super::wait::detail(session, state)).unwrap_or_default(),
         outcome: super::result::outcome_of_runner(record, state).unwrap_or_default().into(),
         id: record.id.to_string(),
         name: record.name.to_string(),

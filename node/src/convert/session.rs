@@ -38,7 +38,7 @@ macro_rules! summary {
 summary! {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
-    left_out, tree, port, problem, closed, attached, task, takes_messages, missing
+    left_out, tree, port, problem, closed, attached, task, takes_messages, missing, steps
 }
 
 fn outage_from_proto(outage: v1::Outage) -> Outage {
@@ -58,14 +58,16 @@ fn outage_to_proto(Outage { service, error, failures, retry_at_ms, deadline_ms }
     v1::Outage { service: service.into(), error, failures, retry_at_ms, deadline_ms }
 }
 
-fn start_from_proto(v1::SessionStart { phases, waits_for, notes, inputs }: v1::SessionStart) -> Start {
+fn start_from_proto(
+    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit }: v1::SessionStart,
+) -> Start {
     let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
-    Start { phases, waits_for, notes, inputs }
+    Start { phases, waits_for, notes, inputs, cost_limit }
 }
 
-fn start_to_proto(Start { phases, waits_for, notes, inputs }: Start) -> v1::SessionStart {
+fn start_to_proto(Start { phases, waits_for, notes, inputs, cost_limit }: Start) -> v1::SessionStart {
     let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
-    v1::SessionStart { phases, waits_for, notes, inputs }
+    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit }
 }
 
 /// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its
@@ -75,7 +77,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     // If no runner has the session now, show the host on which it last ran.
     let host =
         owning_runner.and_then(|runner| runner.host).or_else(|| record.resume_point.map(|point| point.host));
-    let mut summary = Summary { detail: record.detail(state), ..record.summary.clone() };
+    let mut summary = Summary { detail: super::wait::detail(record, state), ..record.summary.clone() };
     if let Some(start) = &mut summary.start {
         start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
     }
@@ -100,6 +102,13 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .unwrap_or_default(),
         withheld: record.summary.describe_withheld().unwrap_or_default(),
         left_behind: record.left_behind.clone(),
+        wait: super::wait::describe(record, state),
+        cost_micro_usd: owning_runner
+            .map(|_| stratavore_model::spending::cost_limit::spent(state, record.id)),
+        cost_limit_micro_usd: owning_runner.and_then(|_| super::cost_limit::enforced(record, state)),
+        has_weak_fence: owning_runner.is_some_and(|runner| {
+            runner.state.is_placed() && runner.on_disconnect != runner.spec.on_disconnect
+        }),
         waiting_messages: u32::try_from(session::mailbox::waiting_count(state, record.id))
             .unwrap_or(u32::MAX),
         // One session can start another. `parent_runner` is the runner that started this one, and `ancestors` lists the
@@ -157,6 +166,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         instructions: spec.instructions.clone(),
         mode: spec.mode.map_or("", session::Mode::as_str).into(),
         prompt: spec.prompt.clone().unwrap_or_default(),
+        // A resume or a fork sends this back, and must not be refused for it.
+        cost_limit: spec.cost_limit.map(|micro_usd| v1::CostLimit { micro_usd, from_file: true }),
         task_if_checked: spec.task_if_checked,
     }
 }
@@ -204,6 +215,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         instructions: spec.instructions,
         has_predecessors: false,
         no_queue: false,
+        cost_limit: spec.cost_limit.map(|limit| limit.micro_usd),
         mode: session::Mode::parse(&spec.mode),
         prompt: Some(spec.prompt).filter(|prompt| !prompt.is_empty()),
         task_if_checked: spec.task_if_checked,

@@ -21,6 +21,7 @@ mod preemption; // Stops runners of lower priority to make room for queued ones.
 mod quotas;
 pub(crate) mod schedules;
 pub(crate) mod speculative; // Proposes a launch of runners and their placement on hosts in one Raft append.
+mod task_watch; // Asks about tasks that are at their cost limit or make no progress.
 pub(crate) mod timers;
 pub(crate) mod trimming;
 
@@ -126,6 +127,7 @@ impl Leader {
         tasks.spawn_infallible(TaskKind::LeaderLoop, ca::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, absence::run(term.clone(), self.node, stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, budgets::run(term.clone(), stop.clone()));
+        tasks.spawn_infallible(TaskKind::LeaderLoop, task_watch::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
             TrimLoop::new(term.clone(), self.history.clone()).run(stop.clone()),

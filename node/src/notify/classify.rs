@@ -124,6 +124,7 @@ pub(super) const fn priority(kind: EventKind) -> Priority {
         | Kind::PoolFailed
         | Kind::BudgetExhausted
         | Kind::BudgetEnforced
+        | Kind::SessionCostPassed
         | Kind::NodeUnreachable
         | Kind::HostUnreachable => Priority::High,
         Kind::RunnerStopped
@@ -289,7 +290,7 @@ fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) 
         EventKind::RunnerFailed | EventKind::RunnerLost | EventKind::SessionFailed => Some(Group::Failures),
         EventKind::TaskFailed => is_late_result(state, event).then_some(Group::Failures),
         EventKind::TaskSucceeded => is_late_result(state, event).then_some(Group::Ends),
-        EventKind::SessionOutage => Some(Group::Failures),
+        EventKind::SessionOutage | EventKind::SessionCostPassed => Some(Group::Failures),
         EventKind::RunnerRestarted => Some(Group::Moves),
         _ => None,
     }

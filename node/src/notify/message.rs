@@ -8,6 +8,7 @@
 use serde_json::{Value, json};
 use stratavore_model::forge::ContributionRecord;
 use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Priority, Service};
+use stratavore_model::inbox::concern::Concern;
 use stratavore_model::inbox::{ALLOW, DENY, OPTIONS, PLAN, QuestionRecord};
 use stratavore_model::runner::QUOTA_REACHED;
 use stratavore_model::state::canonical;
@@ -224,13 +225,9 @@ impl Composer<'_> {
             _ if disclosure < Disclosure::Full => String::new(),
             _ if let Some(task) = task => super::task::describe(self.state, task),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
-            (EventKind::SessionOutage, _) => {
-                format!("{reason}. Your tasks retry by themselves, and each reports its result.")
-            }
+            (EventKind::SessionOutage, _) => format!("{reason}. Your tasks retry by themselves."),
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
-            (EventKind::RunnerStopped, Some(summary)) => {
-                format!("{reason}\n{}", summary.last_sentence)
-            }
+            (EventKind::RunnerStopped, Some(summary)) => format!("{reason}\n{}", summary.last_sentence),
             (
                 EventKind::SessionChecksPassed
                 | EventKind::SessionChecksFailed
@@ -298,6 +295,9 @@ impl Composer<'_> {
         let session_label = format!("{} in {}", question.session_name, question.project);
         let title = match asked.kind.as_str() {
             _ if disclosure == Disclosure::Nothing => "A session has a question".to_owned(),
+            _ if question.concern == Some(Concern::CostLimit) => {
+                format!("{session_label} has reached its cost limit")
+            }
             _ if question.is_from_cluster() => format!("{session_label} is stuck"),
             kind if kind == OPTIONS || !is_developer => format!("{session_label} has a question"),
             PLAN => format!("{session_label} has a plan"),
@@ -361,7 +361,7 @@ impl Composer<'_> {
                 })
             };
             message.buttons = offered.filter_map(button).collect();
-            message.reply_hint = (!message.buttons.is_empty()).then(|| {
+            message.reply_hint = (!message.buttons.is_empty() && question.concern.is_none()).then(|| {
                 if question.asked.kind == OPTIONS {
                     "Reply to this message to answer in words."
                 } else if message.buttons.iter().any(|button| button.label == ALLOW) {
@@ -410,6 +410,7 @@ fn build_title(
         EventKind::RunnerFailed | EventKind::TaskFailed => "has failed",
         EventKind::TaskSucceeded => "has succeeded",
         EventKind::SessionOutage => "is waiting out an outage",
+        EventKind::SessionCostPassed => "is getting expensive",
         EventKind::TaskAccepted => "was accepted",
         EventKind::RunnerLost => "is lost: its host does not answer",
         EventKind::RunnerRestarted => "is restarting or moving to another host",

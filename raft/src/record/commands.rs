@@ -52,6 +52,9 @@ commands! {
     AddChannel { id, name, destination, preferences, secret_key, replace }
     RemoveChannel { owner, name }
     StopOverdue {}
+    AskAboutTask { runner, concern, text }
+    WithdrawConcern { question }
+    RecoverTask { runner }
     OpenQuestion { host, session, epoch, id, asked, subject }
     AnswerQuestion { id, choice, text, through }
     SettleQuestion { host, id, outcome, choice, text }

@@ -103,7 +103,8 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
 });
 message!(model::SessionSpec as SessionSpec {
     id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
-    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue
+    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue,
+    cost_limit
 });
 message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);
@@ -114,7 +115,7 @@ message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_c
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });
-message!(model::session::start::Start as SessionStart { phases, waits_for, notes, inputs });
+message!(model::session::start::Start as SessionStart { phases, waits_for, notes, inputs, cost_limit });
 message!(model::session::start::Phase as StartPhase { name, ms });
 numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);
 message!(model::session::outage::Outage as Outage { service, error, failures, retry_at_ms, deadline_ms });
@@ -128,7 +129,7 @@ message!(model::session::Summary as SessionSummary {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start, checks, report,
-    outage
+    outage, steps
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

@@ -60,7 +60,8 @@ message!(model::runner::schedule::ScheduleRecord as ScheduleRow {
     tasks
 });
 message!(model::inbox::QuestionRecord as QuestionRow {
-    id, session, session_name, runner, epoch, host, project, started_by, asked, asked_at: asked_at_ms, answer, closed
+    id, session, session_name, runner, epoch, host, project, started_by, asked, asked_at: asked_at_ms, answer, closed,
+    concern
 });
 message!(model::inbox::QuestionContent as Asked { kind, tool, text, truncated, choices, hidden });
 message!(model::inbox::Answer as QuestionAnswer { choice, text, by, through, at: at_ms });

@@ -56,7 +56,7 @@ message!(spending::UsageReport as UsageReport {
     session, epoch, project, account, totals, unproxied, ask, limits, closed, payer
 });
 message!(spending::Budget as BudgetRow {
-    scope, period, unit, amount, action, time_zone, window, opened, spent, granted, wanted, warned
+    scope, period, unit, amount, action, time_zone, window, opened, spent, granted, wanted, warned, increment
 });
 message!(spending::Charge as ChargeRow { day, project, person, host, item, usage });
 message!(spending::Limit as LimitRow { account, model, until: until_ms, windows, seen_at: seen_at_ms });

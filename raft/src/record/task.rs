@@ -1,5 +1,6 @@
 //! How a session's mode and a task's result are stored.
 
+use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::Mode;
 use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
 use stratavore_model::session::report::TaskReport;
@@ -14,6 +15,9 @@ scalar!(Mode as String: |mode: &Self| mode.as_str().to_owned(), |word: String| {
 });
 scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: String| {
     Self::ALL.into_iter().find(|outcome| outcome.as_str() == word).ok_or(RecordError::Unknown("outcome of a task"))
+});
+scalar!(Concern as String: |concern: &Self| concern.as_str().to_owned(), |word: String| {
+    Self::ALL.into_iter().find(|concern| concern.as_str() == word).ok_or(RecordError::Unknown("concern about a task"))
 });
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,

@@ -128,6 +128,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         model: _,
         task,
         task_if_checked,
+        cost_limit,
         has_agent_settings: _,
         profile,
         instructions,
@@ -163,6 +164,8 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         instructions,
         mode: mode.name().into(),
         prompt: prompt.unwrap_or_default(),
+        cost_limit: cost_limit
+            .filter(|limit| !limit.from_file || (mode == Mode::Task && kind != Kind::Command)),
         task_if_checked,
     }
 }
@@ -230,7 +233,10 @@ fn has_own_tree(choices: &LaunchChoices) -> bool {
 
 /// Whether there is an option that only a coding agent can use.
 fn is_tuned(spec: &RunnerSpec, choices: &LaunchChoices) -> bool {
-    !choices.model.is_empty() || spec.token_limit > 0 || !choices.instructions.is_empty()
+    !choices.model.is_empty()
+        || spec.token_limit > 0
+        || !choices.instructions.is_empty()
+        || choices.cost_limit.is_some_and(|limit| !limit.from_file)
 }
 
 fn check_combination(spec: &RunnerSpec) -> Result<(), Refusal> {
@@ -301,6 +307,12 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
         (!choices.message.is_empty(), "choices.message", "a first message needs an agent", no_messages),
         (!choices.model.is_empty(), "choices.model", "--model needs an agent", no_model),
         (spec.token_limit > 0, "spec.token_limit", "--token-limit needs an agent", no_model),
+        (
+            choices.cost_limit.is_some_and(|limit| !limit.from_file),
+            "choices.cost_limit",
+            "--max-cost needs an agent",
+            no_model,
+        ),
         (
             !choices.instructions.is_empty(),
             "choices.instructions",

@@ -55,6 +55,8 @@ pub struct History {
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
+    /// As in the summary.
+    steps: u64,
     /// Changes to files may have been lost, and the model has not finished a turn since it was told.
     lacks_changes: bool,
 }
@@ -139,6 +141,7 @@ impl History {
             rounds_used: 0,
             run: PreviousRun::default(),
             is_run_prepared: false,
+            steps: 0,
             lacks_changes: false,
         }
     }
@@ -240,6 +243,7 @@ impl History {
 
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
         let entries = self.reader.read(file, text.as_bytes());
+        self.steps += entries.iter().filter(|entry| entry.role != "note").count() as u64;
         entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
         for entry in entries.iter().filter(|entry| entry.role == "person") {
             self.messages.see(&entry.text);
@@ -315,6 +319,7 @@ impl History {
             title: totals.title,
             model: conversation.model.unwrap_or_default(),
             turns: totals.turns,
+            steps: self.steps,
             last_sentence: totals.last_sentence,
             input_tokens: totals.input_tokens,
             output_tokens: totals.output_tokens,

@@ -306,6 +306,7 @@ impl Run {
                 input_tokens: 0,
                 output_tokens: 0,
                 cache_tokens: 0,
+                steps: 0,
                 last_sentence: String::new(),
                 ..summary.clone()
             },

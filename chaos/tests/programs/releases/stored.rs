@@ -123,6 +123,13 @@ pub(super) fn shown(farm: &LocalFarm, name: &str) -> Vec<Value> {
         let pull = if name == "pulls.json" { Some(item) } else { item.get_mut("pull") };
         if let Some(Value::Object(pull)) = pull {
             pull.remove("updated_at");
+            // A running node replaces this text with the real reason.
+            if pull
+                .get("detail")
+                .is_some_and(|detail| detail == "the session waits for a host, a quota or a budget")
+            {
+                pull.remove("detail");
+            }
         }
     }
     recorded

@@ -15,6 +15,10 @@ use crate::cmd::shared::repository::Repository;
 use crate::errors::{Exit, Failure, Result};
 use crate::session::failed_to;
 
+/// Only a new file gets a limit.
+const COST_LIMIT: &str =
+    "quotas:\n  # A task pauses and asks when it has spent this many dollars.\n  max_cost_per_task: 25\n";
+
 /// A valid `.stratavore.yaml` that is not written yet.
 #[derive(Debug, Clone)]
 pub(super) struct Draft {
@@ -63,7 +67,11 @@ impl Draft {
         Self::parse(existing.into(), None).map_err(invalid)?;
         let compose_file =
             proposal.services.clone().and_then(|services| Some((services.file, services.new_content?)));
-        Self::parse(proposal.render(existing), compose_file).map_err(|why| {
+        let mut text = proposal.render(existing);
+        if existing.is_empty() && !text.is_empty() {
+            text += COST_LIMIT;
+        }
+        Self::parse(text, compose_file).map_err(|why| {
             Failure::usage(format!("cannot add to {NAME}"))
                 .cause(why)
                 .advise("begin each of its sections at the start of a line, without braces")
@@ -87,6 +95,17 @@ impl Draft {
             workspace,
             text,
         })
+    }
+
+    /// Gives a repaired file the default cost limit, if the `original` had that or was empty. A model often writes the file anew.
+    pub(super) fn with_cost_limit_of(self, original: &Self) -> Self {
+        if self.project.cost_per_task.is_some()
+            || !(original.text.is_empty() || original.text.ends_with(COST_LIMIT))
+        {
+            return self;
+        }
+        Self::parse(format!("{}\n{COST_LIMIT}", self.text.trim_end()), self.compose_file.clone())
+            .unwrap_or(self)
     }
 
     /// Whether there is nothing to prove.

@@ -49,7 +49,7 @@ pub(super) async fn repair(
             return Ok((draft, Proof::failed(why)));
         };
         proof = match Draft::parse(text, original.compose_file.clone())
-            .and_then(|new| within_bounds(new, &original))
+            .and_then(|new| within_bounds(new.with_cost_limit_of(&original), &original))
         {
             Ok(new) => {
                 draft = new;
@@ -107,7 +107,9 @@ async fn repaired_text(app: &App, session: &Session) -> Result<Option<String>> {
 /// A model may not lift a quota, or have ignored files and secrets sent to sandboxes.
 fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> {
     let others = |draft: &Draft| {
-        let Draft { project, workspace, checks, .. } = draft.clone();
+        let Draft { mut project, workspace, checks, .. } = draft.clone();
+        // A new limit lifts nothing.
+        project.cost_per_task.take_if(|_| old.text.is_empty());
         (project, workspace.carry, workspace.secrets, checks.protect, checks.tests)
     };
     if others(&new) != others(old) {

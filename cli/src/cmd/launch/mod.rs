@@ -238,6 +238,9 @@ async fn build_request_with(
     args: &LaunchArgs,
     uploads: &mut session_args::Uploads,
 ) -> Result<LaunchRunnersRequest> {
+    if args.session.max_cost.is_some() {
+        Box::pin(tuning::require_cost_limits(app)).await?;
+    }
     let window = raw::window_size().filter(|_| will_attach(app, args) && args.has_terminal());
     let mut spec = build_spec(args, window.unwrap_or_default())?;
     // `--god=REASON` lets an operator exceed quotas and budgets. `spec.god` holds the reason, and is empty without that option.

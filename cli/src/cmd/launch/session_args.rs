@@ -92,6 +92,11 @@ pub(crate) struct SessionArgs {
     pub(crate) message: String,
     #[arg(skip)]
     pub(crate) task_if_checked: bool,
+    #[arg(skip)]
+    pub(crate) file_cost_limit: Option<u64>,
+    /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
+    #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit, help_heading = heading::SESSION)]
+    pub(crate) max_cost: Option<u64>,
 }
 
 impl From<Refusal> for Failure {
@@ -106,7 +111,9 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let unnamed = if args.needs_coding_agent { ANY_AGENT } else { "" };
     let project = project.filter(|project| project.repository.is_none());
     let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
-    let file = dir.filter(|_| launch.command.is_empty()).and_then(|dir| ProjectFile::read(dir).ok());
+    let file = dir.and_then(|dir| ProjectFile::read(dir).ok());
+    let cost_limit = args.max_cost.or(args.file_cost_limit).or_else(|| file.as_ref()?.cost_per_task);
+    let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
         agent: args.agent.map_or(unnamed, Kind::name).into(),
         chat: args.chat,
@@ -114,6 +121,8 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         model: launch.tuning.model.clone().unwrap_or_default(),
         task: args.task.clone(),
         task_if_checked: args.task_if_checked,
+        cost_limit: cost_limit
+            .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),
         message: args.message.clone(),
         home: String::new(),
         branch: args.branch.clone().unwrap_or_default(),

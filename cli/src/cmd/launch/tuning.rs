@@ -101,3 +101,16 @@ pub(super) fn repeat_warnings() {
         view::print_message(&filter::one_line(warning));
     }
 }
+
+/// A node of an earlier release would ignore the limit.
+pub(super) async fn require_cost_limits(app: &crate::app::App) -> Result<()> {
+    let stale = false;
+    let timeout = app.globals.timeout.unwrap_or(std::time::Duration::from_secs(30));
+    let version = crate::cluster_reads::fetch_status(app.client()?, stale, timeout).await?.cluster_version;
+    if version >= 9 {
+        return Ok(());
+    }
+    Err(Failure::usage("the cost limit cannot be enforced")
+        .cause(format!("it needs cluster version 9, and this cluster is at {version}"))
+        .advise("update every node, then run `stratavore cluster finalize`"))
+}

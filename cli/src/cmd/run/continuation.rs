@@ -19,7 +19,12 @@ use crate::{client, session, view};
 const PAUSE: Duration = Duration::from_millis(300);
 const ECHO_LOOKS_MAX: usize = 30;
 
-pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Result<Vec<Followed>> {
+pub(super) async fn begin(
+    app: &App,
+    name: &str,
+    prompt: Option<Prompt>,
+    max_runtime: Option<Duration>,
+) -> Result<Vec<Followed>> {
     if name.trim().contains(' ') {
         return Err(Failure::usage("the session is missing")
             .cause("--continue takes its name, which `stratavore sessions` lists")
@@ -27,6 +32,11 @@ pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Resu
     }
     preflight::offer_local_cluster(app).await?;
     let mut sessions = find(app, name).await?;
+    if max_runtime.is_some() && (prompt.is_none() || sessions.iter().any(|session| session.live)) {
+        return Err(Failure::usage("cannot change the time limit")
+            .cause("a task gets its time limit when it starts")
+            .advise("when the task has ended, pass --max-runtime together with a message"));
+    }
     let Some(prompt) = prompt else {
         let mut all = Vec::new();
         for session in sessions {
@@ -56,7 +66,8 @@ pub(super) async fn begin(app: &App, name: &str, prompt: Option<Prompt>) -> Resu
             .advise(format!("run `stratavore kill {name}`, and then this command again")));
     }
     let mut followed = Followed::from_now_on(app, session).await?;
-    followed.turn = Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?)).await?;
+    followed.turn =
+        Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?, max_runtime)).await?;
     followed.session = chat::get_with_retries(app, &followed.session.id).await?;
     Box::pin(checks::warn_of_new(app, &followed.session)).await;
     Ok(vec![followed])
@@ -91,10 +102,13 @@ fn has_own_screen(session: &Session) -> bool {
 }
 
 /// Returns the turn to wait for, unless the session ends when it is done.
-async fn deliver(app: &App, id: &str, text: &str) -> Result<Option<Turn>> {
+async fn deliver(app: &App, id: &str, text: &str, max_runtime: Option<Duration>) -> Result<Option<Turn>> {
     let mut waiting = None;
     loop {
-        let session = chat::get_with_retries(app, id).await?;
+        let mut session = chat::get_with_retries(app, id).await?;
+        if let Some((spec, limit)) = session.spec.as_mut().zip(max_runtime) {
+            spec.max_runtime_ms = limit.as_millis().try_into().unwrap_or(u64::MAX);
+        }
         // On a program's own screen, Enter would answer a question that comes up at that moment.
         if session.live && chat::is_busy(&session) && !session::latest_report(&session).takes_messages {
             waiting.get_or_insert_with(|| {

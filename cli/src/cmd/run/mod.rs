@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{ListAttemptsRequest, Session};
+use stratavore_settings::project::ProjectFile;
 
 use self::prompt::Prompt;
 use super::launch::uncommitted::OnUncommitted;
@@ -42,7 +43,7 @@ pub(crate) struct RunArgs {
     task: Vec<String>,
     /// Give the task to this session, live or resting. Without a task, follow it again.
     #[arg(short = 'c', long = "continue", value_name = "SESSION", add = complete::sessions())]
-    #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "model", "profile", "name", "project", "isolation"])]
+    #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "model", "profile", "name", "project", "isolation", "max_cost"])]
     session: Option<String>,
     /// A PNG or JPEG file for the model to see; can be repeated.
     #[arg(short = 'i', long = "image", value_name = "FILE")]
@@ -53,6 +54,12 @@ pub(crate) struct RunArgs {
     /// Publish the work as a pull request.
     #[arg(long)]
     pr: bool,
+    /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
+    #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit)]
+    max_cost: Option<u64>,
+    /// Stop the task after this time, like 2h; 0 means no limit. With --continue, it replaces the earlier limit.
+    #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
+    max_runtime: Option<Duration>,
     /// Make several attempts and keep the best: their number, or a list like claude:opus,codex.
     #[arg(long, value_name = "N|LIST", value_delimiter = ',', value_parser = parse_attempts)]
     attempts: Vec<Attempts>,
@@ -83,7 +90,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
     let prompt = Prompt::read(&args).await?;
     let has_prompt = prompt.is_some();
     let mut all = match (&args.session, prompt) {
-        (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt)).await?,
+        (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt, args.max_runtime)).await?,
         (None, Some(prompt)) => Box::pin(start(app, &args, prompt)).await?,
         (None, None) => return Err(prompt::missing()),
     };
@@ -96,6 +103,9 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
         "{name} keeps running; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
     );
     if args.detach {
+        if let Some(first) = all.iter().find(|one| one.session.live) {
+            view::print_message(&format!("{name}: {}", setting_of(&first.session)));
+        }
         view::print_message(&goes_on);
         match app.output() {
             Output::Table => view::print(&format!("{name}\n"))?,
@@ -140,7 +150,19 @@ fn setting_of(session: &Session) -> String {
         Some(Isolation::Container) => "in a container",
         _ => "without a sandbox",
     };
-    crate::filter::one_line(&format!("{agent} {place}"))
+    let limit = match session.cost_limit_micro_usd {
+        Some(limit) => format!("a cost limit of {}", view::report::format_cost(limit)),
+        // Its host may not have read the file yet.
+        None if spec.session.as_ref().is_some_and(|own| own.origin.is_none()) => {
+            "no cost limit unless its .stratavore.yaml has one".into()
+        }
+        None => "no cost limit".into(),
+    };
+    let time = Some(Duration::from_millis(spec.max_runtime_ms)).filter(|time| !time.is_zero());
+    let time = time
+        .map(|time| format!(" and a time limit of {}", humantime::format_duration(time)))
+        .unwrap_or_default();
+    crate::filter::one_line(&format!("{agent} {place}, with {limit}{time}"))
 }
 
 async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed>> {
@@ -161,6 +183,11 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     launch.session.agent = args.agent;
     launch.session.checks.clone_from(&args.checks);
     launch.session.pr = args.pr;
+    // The file is at the top of the repository, and this may be a directory below it.
+    launch.session.file_cost_limit =
+        repository.as_ref().and_then(|found| ProjectFile::read(&found.root).ok()?.cost_per_task);
+    launch.session.max_cost = args.max_cost;
+    launch.max_runtime = args.max_runtime;
     launch.session.on_uncommitted = OnUncommitted::Ask;
     launch.session.profile.clone_from(&args.profile);
     launch.tuning.model.clone_from(&args.model);

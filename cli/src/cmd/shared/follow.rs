@@ -23,6 +23,10 @@ const USUAL_WAIT: Duration = Duration::from_secs(2);
 /// A setup or a check that takes longer shows its newest line of output this often.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 const LINE_CHARS_MAX: usize = 100;
+/// The cost is shown again when it has grown by a fifth, and by at least this many millionths of a dollar.
+const COST_STEP_MIN: u64 = 100_000;
+const WEAK_FENCE_WARNING: &str =
+    "warning: if its host crashes, this task will not continue by itself; `stratavore doctor` says why";
 
 #[derive(Debug, Default)]
 pub(crate) struct Followed {
@@ -36,6 +40,8 @@ pub(crate) struct Followed {
     status: Option<String>,
     notes: BTreeSet<String>,
     output: Option<String>,
+    /// The cost that was last shown, in millionths of a dollar.
+    cost_shown: u64,
     /// Since the beginning of [`follow`].
     silent_since: Duration,
     is_over: bool,
@@ -121,8 +127,10 @@ impl Followed {
             .filter(|_| self.session.live)
             .unwrap_or_default()
             .notes;
-        let mut lines = Vec::from_iter(notes.into_iter().filter(|note| self.notes.insert(note.clone())));
+        let notes = notes.into_iter().chain(self.session.has_weak_fence.then(|| WEAK_FENCE_WARNING.into()));
+        let mut lines = Vec::from_iter(notes.filter(|note| self.notes.insert(note.clone())));
         lines.extend(calls.map(|call| shortened(&call.text)));
+        lines.extend(self.new_cost());
         if status.is_some() && status != self.status {
             lines.extend(status.clone());
             self.status = status;
@@ -135,6 +143,20 @@ impl Followed {
         }
         self.is_over = is_over;
         Ok(lines)
+    }
+
+    fn new_cost(&mut self) -> Option<String> {
+        let next = self.cost_shown.saturating_add((self.cost_shown / 5).max(COST_STEP_MIN));
+        self.cost_shown = self.session.cost_micro_usd.filter(|cost| *cost >= next)?;
+        let limit = self
+            .session
+            .cost_limit_micro_usd
+            .map(|limit| format!(" of {}", view::report::format_cost(limit)));
+        Some(format!(
+            "cost so far: {}{}",
+            view::report::format_cost(self.cost_shown),
+            limit.unwrap_or_default()
+        ))
     }
 
     async fn new_output(&mut self, app: &App) -> Option<String> {
@@ -159,7 +181,9 @@ async fn is_being_stored(app: &App, session: &Session) -> Result<bool> {
     match describe::fetch_runner(app, &session.runner).await {
         Err(failure) if failure.exit_status() == Exit::NotFound => Ok(false),
         // The session is read again if it was stored in between.
-        found => Ok(found?.runner.is_some_and(|runner| runner.outcome == "storing")
+        found => Ok(found?
+            .runner
+            .is_some_and(|runner| runner.outcome == "storing" || runner.ended_at_unix_ms == 0)
             || session::latest_report(&session::get(app, &session.id).await?).closed),
     }
 }
@@ -174,6 +198,7 @@ fn status_of(session: &Session) -> Option<String> {
     let checks = report.checks.unwrap_or_default();
     let start = report.start.map(|start| start.waits_for).filter(|phase| !phase.is_empty());
     match (session.state(), checks.state.as_str()) {
+        _ if session.wait.is_some() => session.wait.clone(),
         _ if !session.live => None,
         (SessionState::Lost, _) => Some(format!("its host {} does not answer", session.host)),
         (SessionState::Paused, _) => Some(format!("paused until `stratavore unpause {}`", session.name)),

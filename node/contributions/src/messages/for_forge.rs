@@ -5,8 +5,7 @@ use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks::CheckResult;
 
 use super::{
-    ANSWER_BYTES_MAX, ASKING, DUPLICATE, HAS_QUESTION, QUEUED, REASON_BYTES_MAX, capitalised, cut, dollars,
-    paragraphs,
+    ANSWER_BYTES_MAX, DUPLICATE, HAS_QUESTION, REASON_BYTES_MAX, capitalised, cut, dollars, paragraphs,
 };
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
 use crate::facts::{Cost, OpenQuestion, Session, Setting};
@@ -118,7 +117,7 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
             )
         }
         ContributionState::Stuck => format!("Session {session} waits for a person. {detail}"),
-        _ if [QUEUED, ASKING].contains(&status.detail.as_str()) => {
+        ContributionState::Working if !status.detail.is_empty() => {
             format!("Session {session} has taken this on. {detail}")
         }
         ContributionState::Working => {

@@ -22,7 +22,6 @@ const FILES_MAX: usize = 50;
 
 // Reasons. They are shown as they are in the cluster, and as sentences on the forge.
 pub(crate) const CHECKS_FAIL: &str = "the checks still fail";
-pub(crate) const QUEUED: &str = "the session waits for a host, a quota or a budget";
 pub(crate) const ASKING: &str = "the session waits for an answer";
 pub(crate) const HAS_QUESTION: &str = "the session has a question";
 pub(crate) const ANSWERED: &str = "the session has answered";

@@ -48,7 +48,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     let exit_detail =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     // What the session is waiting for, or its error message.
-    let detail = record.detail(state);
+    let detail = crate::convert::wait::detail(record, state);
     let pull = state.contribution_of(record);
     let withheld = summary.describe_withheld().unwrap_or_default();
     // The row's `detail`, a short status text, is the first of these that is not empty.

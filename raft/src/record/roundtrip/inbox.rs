@@ -31,6 +31,7 @@ pub(super) fn sample_rows() -> [Row; 2] {
             at: Millis(4),
         }),
         closed: Some(Closed { because: "over".into(), at: Millis(5) }),
+        concern: Some(stratavore_model::inbox::concern::Concern::CostLimit),
     };
     let policy = PolicyRecord {
         id: "r".into(),

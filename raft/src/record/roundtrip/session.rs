@@ -52,13 +52,19 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         prompt: Some("p".into()),
         task_if_checked: true,
         no_queue: true,
+        cost_limit: Some(5),
     })
 }
 
 fn session_record() -> SessionRecord {
     let phases = vec![Phase { name: "files".into(), ms: 9 }];
-    let start =
-        Some(Box::new(Start { phases, waits_for: "w".into(), notes: vec!["n".into()], inputs: "i".into() }));
+    let start = Some(Box::new(Start {
+        phases,
+        waits_for: "w".into(),
+        notes: vec!["n".into()],
+        inputs: "i".into(),
+        cost_limit: Some(6),
+    }));
     let handed = Some(Handed {
         session: SESSION_ID,
         epoch: EPOCH,

@@ -37,6 +37,7 @@ pub(super) fn sample_rows() -> [Row; 5] {
         spent: 1,
         granted: 2,
         wanted: 3,
+        increment: Some(7),
         warned: 75,
     };
     let meter = Meter {

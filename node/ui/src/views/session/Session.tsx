@@ -103,7 +103,7 @@ function Known({ row }: { row: Item }) {
 
       {["failed", "lost", "throttled", "parked"].includes(row.state) && !isQueued && (
         <p class={`note ${groupOf(row) === "failed" ? "failed" : "waiting"}`}>
-          {row.state === "lost" ? (
+          {row.state === "lost" && !row.detail ? (
             "Its host does not answer. It may still be running there."
           ) : (
             <Prose text={capital(row.detail || row.state)} />

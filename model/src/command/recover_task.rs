@@ -1,0 +1,61 @@
+//! The replicated command `RecoverTask` queues a task again whose host fell silent between its exit and its last report.
+//! The host has reported the exit, so the task cannot run twice at once.
+
+use super::{CommandHandler, CommandResult, Senders, Success};
+use crate::apply::tx::Tx;
+use crate::runner::lifecycle::requeue;
+use crate::session::session_of_runner;
+use crate::{Exit, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, VERSION_9, Want};
+
+/// With the reason `exited`, the next host would take the start for a restart, and begin the task again.
+const RESULT_LOST: &str = "result_lost";
+/// Nobody expects an older task to start again, as it would after an upgrade.
+const AGE_MS_MAX: u64 = 24 * 60 * 60 * 1000;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecoverTask {
+    pub runner: RunnerId,
+}
+
+impl CommandHandler for RecoverTask {
+    const NAME: &'static str = "recover_task";
+    const ALLOWED_SENDERS: Senders = Senders::System;
+    const MIN_CLUSTER_VERSION: u32 = VERSION_9;
+
+    fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
+        let state = tx.state();
+        let is_due = |session: &SessionRecord| session.recovery_time(state).is_some_and(|at| at <= tx.now());
+        if let Some(mut runner) = state
+            .runner(self.runner)
+            .filter(|runner| session_of_runner(state, runner).is_some_and(is_due))
+            .cloned()
+        {
+            runner.exit = Some(Exit { reason: RESULT_LOST.into(), ..Exit::default() }.into());
+            requeue(tx, runner, RESULT_LOST);
+        }
+        Ok(Success::done(Reply::Done))
+    }
+}
+
+impl SessionRecord {
+    /// When [`RecoverTask`] is due for this session, if its host stays silent. A pull request has its own recovery.
+    #[must_use]
+    pub fn recovery_time(&self, state: &State) -> Option<Millis> {
+        let runner = state
+            .runner(self.runner.filter(|_| self.has_succeeded && !self.summary.closed && !self.deleted)?)?;
+        let host = state.host(runner.host?).filter(|host| host.state == HostState::Unreachable)?;
+        let at = host.since.plus(runner.hold_ms);
+        let can_move = runner.spec.is_agent_task()
+            && runner.spec.publishing().is_none()
+            && runner.on_disconnect == OnDisconnect::Stop
+            && runner.want == Want::Run;
+        let is_free = self.owning_runner(state).is_none()
+            && !self.is_accepted()
+            && state.live_runner_named(&runner.name).is_none();
+        (state.is_version_at_least(VERSION_9)
+            && can_move
+            && is_free
+            && state.now().since(self.active_at.plus(runner.hold_ms)) < AGE_MS_MAX)
+            .then_some(at)
+    }
+}

@@ -1,0 +1,117 @@
+//! A task's cost limit is a total budget of its session, which a person raises by answering a question.
+
+use uuid::Uuid;
+
+use super::{
+    AMOUNT_MAX, Action, Budget, Period, Spending, Unit, Window, blocking_budget, budgets, find_meter,
+    format_dollars, meters,
+};
+use crate::apply::tx::Tx;
+use crate::{EventKind, RunnerRecord, State, VERSION_9};
+
+/// Without a limit, the owner is notified at this cost, and whenever the cost has doubled.
+const FIRST_THRESHOLD: u64 = 10_000_000;
+
+/// What the session has spent, in millionths of a dollar. A subscription's usage costs nothing.
+#[must_use]
+pub fn spent(state: &State, session: Uuid) -> u64 {
+    let readings = meters(state, Some(&session.to_string())).flat_map(|meter| &meter.readings);
+    readings
+        .filter(|reading| !reading.item.subscription)
+        .map(|reading| reading.usage.micro_usd)
+        .fold(0, u64::saturating_add)
+}
+
+/// The session's total budget in dollars, whoever has set it.
+#[must_use]
+pub fn budget(state: &State, session: Uuid) -> Option<&Budget> {
+    budgets(state, Some(&format!("session:{session}")))
+        .find(|budget| budget.period == Period::Total && budget.unit == Unit::MicroUsd)
+}
+
+/// Does nothing if the session has such a budget already.
+pub(crate) fn create(tx: &mut Tx<'_>, session: Uuid, amount: u64) {
+    if budget(tx.state(), session).is_some() {
+        return;
+    }
+    let amount = amount.clamp(1, AMOUNT_MAX);
+    let budget = Budget {
+        scope: format!("session:{session}"),
+        period: Period::Total,
+        unit: Unit::MicroUsd,
+        amount,
+        action: Action::Park,
+        time_zone: "UTC".into(),
+        window: Window::TOTAL,
+        opened: tx.epoch(),
+        spent: spent(tx.state(), session),
+        granted: 0,
+        wanted: 0,
+        warned: 0,
+        increment: Some(amount),
+    };
+    store(tx, budget);
+}
+
+fn store(tx: &mut Tx<'_>, budget: Budget) {
+    Budget::emit_event(&budget.scope, tx, EventKind::BudgetSet, &budget.to_string());
+    tx.put(Spending::Budget(budget).into());
+}
+
+/// A cost limit that holds back a runner's next request.
+#[derive(Debug, Clone, Copy)]
+pub struct Reached<'a> {
+    pub budget: &'a Budget,
+    /// The amount after an answer. It always covers that request.
+    pub raised: u64,
+}
+
+#[must_use]
+pub fn reached<'a>(state: &'a State, runner: &RunnerRecord) -> Option<Reached<'a>> {
+    let refused = || find_meter(state, runner.spec.session.as_ref()?.id, runner.epoch?)?.refused;
+    let request = runner.run_details.parked.map(|parked| parked.request).or_else(refused)?;
+    let budget = blocking_budget(state, runner, request)?;
+    let increment = budget.increment?;
+    let needed = budget.spent.saturating_add(request.micro_usd);
+    Some(Reached { budget, raised: needed.div_ceil(increment).saturating_mul(increment).min(AMOUNT_MAX) })
+}
+
+/// Raises the limit to `amount`, or else by its increment.
+pub(crate) fn raise(tx: &mut Tx<'_>, runner: &RunnerRecord, amount: Option<u64>) {
+    if let Some(Reached { budget, raised }) = reached(tx.state(), runner) {
+        let budget = Budget {
+            amount: amount.unwrap_or(raised).min(AMOUNT_MAX),
+            warned: 0,
+            wanted: 0,
+            ..budget.clone()
+        };
+        store(tx, budget);
+    }
+}
+
+/// Emits an event if a task without a limit has passed a threshold since it had spent `before`.
+pub(crate) fn announce_threshold(tx: &mut Tx<'_>, session: Uuid, before: u64) {
+    let state = tx.state();
+    let is_unlimited = budget(state, session).is_none_or(|budget| budget.action == Action::Warn);
+    let passed = threshold_below(spent(state, session)).filter(|passed| *passed > before);
+    if let Some(passed) = passed.filter(|_| is_unlimited && state.is_version_at_least(VERSION_9))
+        && let Some(task) = state.session(session).filter(|session| session.is_task()).cloned()
+    {
+        let reason = format!("it has spent {} or more, and has no cost limit", format_dollars(passed));
+        tx.emit_work_event(EventKind::SessionCostPassed, &task.project, task.runner, &reason);
+    }
+}
+
+fn threshold_below(spent: u64) -> Option<u64> {
+    (spent / FIRST_THRESHOLD).checked_ilog2().map(|doublings| FIRST_THRESHOLD << doublings)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_thresholds_double_from_ten_dollars() {
+        for (dollars, threshold) in [(0, None), (9, None), (10, Some(10)), (19, Some(10)), (74, Some(40))] {
+            assert_eq!(super::threshold_below(dollars * 1_000_000).map(|micro| micro / 1_000_000), threshold);
+        }
+    }
+}

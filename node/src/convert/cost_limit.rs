@@ -1,0 +1,77 @@
+//! Decides whether a task's cost limit can be enforced.
+
+use stratavore_adapter::Kind;
+use stratavore_model::identity::secret;
+use stratavore_model::spending::{Action, cost_limit};
+use stratavore_model::{Actor, ProjectName, Rejected, SessionRecord, State, VERSION_9};
+use stratavore_proto::v1;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+enum Unenforceable {
+    #[error("the cluster is not at version 9 yet")]
+    OldCluster,
+    #[error("the requests of this program may bypass the model proxy")]
+    Unmetered,
+    #[error("without an API key it may use a subscription, whose usage has no price")]
+    Subscription,
+}
+
+impl Unenforceable {
+    fn find(state: &State, person: &Actor, project: &ProjectName, spec: &v1::RunnerSpec) -> Option<Self> {
+        let stored = secret::variables_for_runner(state, person, project);
+        let has = |prefix: &str| {
+            stored.keys().chain(spec.env.iter().map(|var| &var.name)).any(|name| name.starts_with(prefix))
+        };
+        // A sandbox gets a host's API key, but not its login.
+        let is_sandboxed = matches!(spec.isolation(), v1::Isolation::Sandbox | v1::Isolation::Container);
+        let is_paid = match stratavore_launch::kind_of(spec) {
+            _ if !state.is_version_at_least(VERSION_9) => return Some(Self::OldCluster),
+            Kind::Acp | Kind::Command => return Some(Self::Unmetered),
+            Kind::Claude => {
+                ["ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_USE_"].into_iter().any(has)
+                    || (is_sandboxed && !has("CLAUDE_CODE_OAUTH_TOKEN"))
+            }
+            Kind::Codex => is_sandboxed || has("OPENAI_API_KEY") || has("CODEX_API_KEY"),
+        };
+        (!is_paid).then_some(Self::Subscription)
+    }
+
+    const fn advice(self) -> &'static str {
+        match self {
+            Self::OldCluster => "update every node, then run `stratavore cluster finalize`",
+            Self::Unmetered | Self::Subscription => "limit its time with --max-runtime instead",
+        }
+    }
+}
+
+/// Refuses a limit that was asked for and cannot be enforced. For the limit of a project's file, it returns a warning instead.
+pub(crate) fn check(
+    state: &State,
+    person: &Actor,
+    project: &ProjectName,
+    spec: &mut v1::RunnerSpec,
+) -> Result<Option<String>, Rejected> {
+    let Some(limit) = spec.session.as_ref().and_then(|session| session.cost_limit) else { return Ok(None) };
+    let Some(why) = Unenforceable::find(state, person, project, spec) else { return Ok(None) };
+    if !limit.from_file {
+        return Err(Rejected::bad_argument(
+            "cost_limit",
+            format!("the cost limit cannot be enforced: {why}"),
+            why.advice(),
+        ));
+    }
+    if why == Unenforceable::OldCluster {
+        spec.session.iter_mut().for_each(|session| session.cost_limit = None);
+    }
+    Ok(Some(format!("warning: the cost limit may not hold, because {why}; {}", why.advice())))
+}
+
+/// The limit to show for a session, in millionths of a dollar.
+pub(super) fn enforced(session: &SessionRecord, state: &State) -> Option<u64> {
+    let budget = cost_limit::budget(state, session.id)
+        .filter(|budget| budget.action != Action::Warn && session.spec.exemption.is_empty())?;
+    let spec = super::runner::spec_to_proto(&session.spec);
+    Unenforceable::find(state, session.person(state), &session.project, &spec)
+        .is_none()
+        .then_some(budget.amount)
+}
