@@ -138,6 +138,7 @@ agent:
   retain_days: 7            # how long to keep the output of ended runners and the files of sessions that do not run
   retain_runners: 10000
   retain_bytes: 10737418240
+  finished_tasks_bytes: 10737418240 # the oldest finished tasks' files are removed beyond this, once they are stored
   retry_seconds: 21600      # how long a task retries while the model provider or a registry fails; 0: not at all
   checkpoint_seconds: 30    # how often a session's files are saved while its coding agent works
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated

@@ -30,6 +30,8 @@ pub struct AgentSection {
     pub retain_days: u32,
     /// How long a task keeps retrying while the model provider or a registry fails. 0 turns retries off.
     pub retry_seconds: u32,
+    /// Keep at most this much of finished tasks' files. Work that the store lacks is kept regardless.
+    pub finished_tasks_bytes: u64,
     /// Keep at most this many ended runners, the newest.
     pub retain_runners: u32,
     /// Keep at most this much of their output.
@@ -81,6 +83,7 @@ impl Default for AgentSection {
             runners_socket: None,
             retain_days: 7,
             retry_seconds: 6 * 60 * 60,
+            finished_tasks_bytes: 10 * 1024 * 1024 * 1024,
             retain_runners: 10_000,
             retain_bytes: 10 * 1024 * 1024 * 1024,
             checkpoint_seconds: 30,

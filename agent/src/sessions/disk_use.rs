@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use stratavore_settings::subordinate::Holder;
 use tracing::warn;
 
+use super::session_dir::SessionDir;
 use super::{SessionRun, Sessions, now_ms, run_blocking};
 use crate::isolation::container::kept::UPPER_DIR_FILE;
 use crate::isolation::setup::BUILD_DIR_FILE;
@@ -103,16 +104,24 @@ async fn usage_of(run: &SessionRun, since_ms: u64) -> Usage {
         let of_container = run_dir
             .and_then(|dir| dir.read_json::<PathBuf>(UPPER_DIR_FILE))
             .filter(|dir| dir.is_absolute() && (dir.ends_with("diff") || dir.ends_with("fs")));
-        let shared = session_dir.shared_history().packs.0;
-        let entries =
-            session_dir.root.read_dir()?.flatten().map(|entry| entry.path()).filter(|path| *path != shared);
-        let of_account = session_dir.owner.account().map(|_| session_dir.writable_dir());
-        Ok(measure(&Vec::from_iter(entries.chain(of_account).chain(of_container).chain(of_build)), since_ms)?)
+        Ok(measure(&Vec::from_iter(own_paths(&session_dir)?.chain(of_container).chain(of_build)), since_ms)?)
     };
     let measured = run_blocking(measure).await;
     measured
         .inspect_err(|error| warn!(runner = run.plan.runner, %error, "the use of the disk is unknown"))
         .unwrap_or_default()
+}
+
+fn own_paths(session_dir: &SessionDir) -> io::Result<impl Iterator<Item = PathBuf>> {
+    let shared = session_dir.shared_history().packs.0;
+    let entries =
+        session_dir.root.read_dir()?.flatten().map(|entry| entry.path()).filter(move |path| *path != shared);
+    Ok(entries.chain(session_dir.owner.account().map(|_| session_dir.writable_dir())))
+}
+
+/// The size of a session that is not running. This blocks.
+pub(super) fn bytes_at_rest(session_dir: &SessionDir) -> io::Result<u64> {
+    Ok(measure(&Vec::from_iter(own_paths(session_dir)?), 0)?.bytes)
 }
 
 /// Only the root of a namespace can enter the directories of a container's users, or those without any permission.

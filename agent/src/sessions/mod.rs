@@ -18,6 +18,7 @@ mod egress;
 pub mod entrypoint;
 pub mod environments;
 mod exec;
+mod finished_tasks;
 mod forge;
 mod gateway;
 mod images;

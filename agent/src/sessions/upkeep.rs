@@ -19,6 +19,7 @@ use stratavore_settings::remove::force_remove_dir;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::finished_tasks::FinishedTasks;
 use super::programs::VersionCache;
 use super::{Error, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking};
 use crate::machine::disk::Disk;
@@ -48,6 +49,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
     let (mut reported_features, mut last_eviction_at, mut sessions_to_compare) =
         (initial_features.clone(), Instant::now(), Vec::new());
     let mut program_versions = VersionCache::default();
+    let mut finished = FinishedTasks::default();
     let (mut queried_at, mut interval) = (Instant::now(), EVICTION_INTERVAL);
     connection.mark_changed();
     loop {
@@ -67,6 +69,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
             .all_features(&sessions.config.programs, sessions.registry.data_dir().root().into())
             .await;
         features.extend(sessions.environment_features().await);
+        features.extend(finished.feature(sessions.config.finished_tasks_bytes));
         if features != reported_features
             && gateway.call_once(Call::Programs(Words { words: features.clone() })).await.is_ok()
         {
@@ -107,7 +110,7 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
         if is_new_connection
             || last_eviction_at.elapsed() > if is_disk_full { FULL_DISK_EVICTION_INTERVAL } else { interval }
         {
-            let has_failed = Box::pin(sessions.evict_or_upload_resting(session_dirs)).await;
+            let has_failed = Box::pin(sessions.evict_or_upload_resting(session_dirs, &mut finished)).await;
             let shared_sessions = Arc::clone(&sessions);
             tokio::task::spawn_blocking(move || {
                 shared_sessions.environments().trim();
@@ -173,9 +176,16 @@ impl Sessions {
     }
 
     /// Evicts the resting sessions that are older than the configured number of days. While the disk is full, it evicts newer
-    /// ones too, the oldest first. For the sessions that stay, it retries unfinished uploads. Returns whether one of them
+    /// ones too, the oldest first, and likewise finished tasks beyond their size limit.
+    /// For the sessions that stay, it retries unfinished uploads. Returns whether one of them
     /// is still unfinished.
-    async fn evict_or_upload_resting(self: &Arc<Self>, session_dirs: Vec<SessionDir>) -> bool {
+    async fn evict_or_upload_resting(
+        self: &Arc<Self>,
+        session_dirs: Vec<SessionDir>,
+        finished: &mut FinishedTasks,
+    ) -> bool {
+        finished.refresh(session_dirs.clone()).await;
+        let mut excess = finished.total_bytes().saturating_sub(self.config.finished_tasks_bytes);
         let resting = run_blocking(move || {
             let describe_if_resting = |session_dir: SessionDir| {
                 let plans = session_dir.read_plans();
@@ -195,13 +205,17 @@ impl Sessions {
                 continue;
             };
             let is_old = now_ms().saturating_sub(ended_ms) > u64::from(self.config.retain_days) * DAY_MS;
-            let result = if is_old || Disk::new(self.registry.data_dir().root()).bytes_to_evict() > 0 {
-                Box::pin(self.evict(&session_dir)).await
-            } else if !is_stored {
-                self.upload_missing_runs(&session_dir).await
-            } else {
-                Ok(())
-            };
+            let is_excess = excess > 0 && finished.contains(&session_dir.session);
+            let result =
+                if is_old || is_excess || Disk::new(self.registry.data_dir().root()).bytes_to_evict() > 0 {
+                    Box::pin(self.evict(&session_dir))
+                        .await
+                        .map(|()| excess = excess.saturating_sub(finished.remove(&session_dir.session)))
+                } else if !is_stored {
+                    self.upload_missing_runs(&session_dir).await
+                } else {
+                    Ok(())
+                };
             if let Err(error) = result {
                 is_unfinished |= !is_stored;
                 warn!(session = session_dir.session, %error, "a resting session is not fully stored, so its files stay");

@@ -311,7 +311,10 @@ fn check_host(host: &Host) -> Vec<Check> {
         ));
     }
     checks.extend(
-        missing_features(host).into_iter().map(|(consequence, next)| Check::warn(&name, consequence, next)),
+        missing_features(host)
+            .into_iter()
+            .map(|(consequence, next)| Check::warn(&name, consequence, next))
+            .chain(sessions::check_finished_tasks(host)),
     );
     checks
 }

@@ -47,6 +47,9 @@ impl CommandHandler for RecordPrograms {
             if tx.state().is_version_at_least(VERSION_7) {
                 replace(ENVIRONMENT_FEATURE_PREFIX, ENVIRONMENTS_MAX);
             }
+            if tx.state().is_version_at_least(crate::VERSION_9) {
+                replace("finished-tasks:", 1);
+            }
             tx.put_host(host);
         }
         Ok(Success::done(Reply::Done))

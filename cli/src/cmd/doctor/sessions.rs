@@ -1,6 +1,7 @@
 //! Checks that the hosts can run sessions.
 
 use futures::{StreamExt, stream};
+use stratavore_journal::progress::format_size;
 use stratavore_proto::v1::{Host, HostState, ObstacleKind, ResolveLaunchRequest};
 
 use super::isolation::list;
@@ -26,6 +27,29 @@ pub(super) fn check_coding_agents(hosts: &[Host]) -> Option<Check> {
             format!("none is on the host agent's PATH on {}", list(&names)),
             "install one there, or run `stratavore hosts add HOST --install claude`",
         )
+    })
+}
+
+/// How much disk space the host's copies of finished tasks take.
+pub(super) fn check_finished_tasks(host: &Host) -> Option<Check> {
+    let figures = host.features.iter().find_map(|feature| feature.strip_prefix("finished-tasks:"))?;
+    let [count, bytes, limit] = Vec::from_iter(figures.split(':').flat_map(str::parse::<u64>))[..] else {
+        return None;
+    };
+    let name = format!("disk of {}", host.name);
+    let detail = format!(
+        "finished tasks: {count}, taking {} of {} (agent.finished_tasks_bytes)",
+        format_size(bytes),
+        format_size(limit)
+    );
+    Some(if bytes > limit {
+        Check::warn(
+            name,
+            format!("{detail}; they are kept because the store lacks some of their work"),
+            "find them with `stratavore sessions`, and resume or delete them",
+        )
+    } else {
+        Check::ok(name, detail)
     })
 }
 
