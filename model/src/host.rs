@@ -224,6 +224,9 @@ pub struct HostRecord {
     /// The tasks that the agent has last found *quiet*, sorted: they wait, as for a model. Any other task here is *busy*.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub quiet_tasks: Vec<RunnerId>,
+    /// A session that has moved on while this host had work of it that was not stored.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsaved_session: Option<String>,
 }
 
 impl HostRecord {
@@ -273,6 +276,7 @@ impl HostRecord {
             taints: Vec::new(),
             memory_pressure: false,
             quiet_tasks: Vec::new(),
+            unsaved_session: None,
         }
     }
 }

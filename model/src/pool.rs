@@ -307,6 +307,11 @@ pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
     let Some(point) = session.resume_point else { return };
     if state.is_version_at_least(VERSION_8) && !session.deleted && !is_stored(session) {
         let order = state.orders().find(|order| order.host == Some(point.host)).cloned();
+        let is_recorded_in_host =
+            order.is_none() && state.is_version_at_least(crate::VERSION_9) && state.is_in_fleet(point.host);
+        if let Some(host) = state.host(point.host).filter(|_| is_recorded_in_host).cloned() {
+            tx.put_host(HostRecord { unsaved_session: Some(session.name.to_string()), ..host });
+        }
         order.into_iter().for_each(|order| {
             tx.put(OrderRecord { unsaved_session: Some(session.name.to_string()), ..order }.into())
         });
@@ -325,7 +330,8 @@ pub fn host_uses<'a>(
     // A time from before a reset of the clock would keep an idle machine for as long as the clock was wrong.
     let unless_future = |at: Millis| if at > state.now() { Millis(0) } else { at };
     let first_look = |host: &HostRecord| match state.runners_on(host.id).count() {
-        0 if is_silent(state, host) => match unsaved.get(&host.id) {
+        0 if is_silent(state, host) => match unsaved.get(&host.id).copied().or(host.unsaved_session.as_ref())
+        {
             Some(name) => HostUse::Stuck(format!(
                 "it does not answer, and might have work of {name} that is not stored"
             )),

@@ -56,6 +56,11 @@ fn needed_uploads(state: &State) -> BTreeSet<String> {
 
 impl Sessions {
     pub(crate) async fn prune(&self, dry_run: bool) -> Result<Vec<Pruned>, ApiError> {
+        self.prune_after(PAUSE, dry_run).await
+    }
+
+    /// An upload that does not grow during `pause` counts as abandoned.
+    pub(super) async fn prune_after(&self, pause: Duration, dry_run: bool) -> Result<Vec<Pruned>, ApiError> {
         if !self.might_hold_sessions() {
             return Ok(Vec::new());
         }
@@ -65,7 +70,7 @@ impl Sessions {
             found.retain(|item| item.kept_because.is_empty());
             let (offers, first): (Vec<_>, Vec<_>) = found.into_iter().partition(Unneeded::is_offer);
             self.delete_unneeded(&offers).await?;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(pause).await;
             found = Box::pin(self.find_unneeded()).await?;
             // An upload stays as a whole.
             let unit = |item: &Unneeded| {

@@ -21,6 +21,8 @@ const MEMORY_CHANGES_MAX: usize = 16;
 /// A store that has been short of room for this many sweeps is pruned. That reads all journals, so it is repeated seldom.
 const SWEEPS_BEFORE_PRUNE: u64 = 10;
 const SWEEPS_BETWEEN_PRUNES: u64 = 24 * 60;
+/// Nobody has chosen the moment of an automatic prune, so it must outlast an upload on a bad network.
+const UPLOAD_STALL_MAX: Duration = Duration::from_mins(10);
 
 /// A share's packs and history objects, and for how many sweeps they have been the same.
 #[derive(Default)]
@@ -59,7 +61,7 @@ impl Sessions {
 
     async fn prune_for_room(&self) {
         let dry_run = false;
-        match self.prune(dry_run).await {
+        match self.prune_after(UPLOAD_STALL_MAX, dry_run).await {
             Ok(items) => {
                 let bytes: u64 =
                     items.iter().filter(|item| item.kept_because.is_empty()).map(|item| item.bytes).sum();

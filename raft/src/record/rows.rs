@@ -79,7 +79,7 @@ message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, kill_mechanism: fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version,
     ended_host_epoch: fenced, covered, rebooted, lease, is_runner_list_missing: unlisted, draining, cloned,
-    unknown_runners: strangers, resources, taints, memory_pressure, quiet_tasks
+    unknown_runners: strangers, resources, taints, memory_pressure, quiet_tasks, unsaved_session
 });
 message!(model::HostLease as HostLease { ttl_ms, bound, max_extension_ms: widened_ms });
 message!(model::Reboot as Reboot { old, at });

@@ -41,5 +41,6 @@ pub(super) fn full_row() -> model::HostRecord {
         taints: vec!["gpu".into()],
         memory_pressure: true,
         quiet_tasks: vec![runner_id()],
+        unsaved_session: Some("s".into()),
     }
 }
