@@ -120,6 +120,9 @@ pub struct SessionSpec {
     /// A task that was launched with `no_queue`, and so does not wait for a busy host. Only apply sets this.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub no_queue: bool,
+    /// Keeps `no_queue` from being set.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub waits_for_busy_host: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,

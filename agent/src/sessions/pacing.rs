@@ -111,8 +111,11 @@ fn sample(sessions: &Sessions) -> Vec<(RunnerKey, bool)> {
             .registry
             .client(&key)
             .is_some_and(|client| client.observation().state() == RunnerState::Paused);
-        // Otherwise a whole burst would gather behind one build, and start at its end.
-        let awaits_build = run.run_dir().is_some_and(|dir| dir.0.join(AWAITING_BUILD_FILE).exists());
+        // Otherwise a whole burst would gather behind one build, and start at its end. A long build must not keep other projects away.
+        let awaits_build = run.run_dir().is_some_and(|dir| {
+            let since = dir.0.join(AWAITING_BUILD_FILE).metadata().and_then(|file| file.modified());
+            since.is_ok_and(|since| since.elapsed().unwrap_or_default() < crate::isolation::setup::LONG_BUILD)
+        });
         let is_running = awaits_build
             || shim.is_some_and(|shim| descendants(shim.pid).into_iter().any(has_running_thread));
         Some((key, is_running && !is_paused))

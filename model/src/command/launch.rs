@@ -215,7 +215,8 @@ impl Launch {
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(session) = &mut spec.session {
-            session.no_queue = self.no_queue && session.mode == Some(session::Mode::Task);
+            session.no_queue =
+                self.no_queue && !session.waits_for_busy_host && session.mode == Some(session::Mode::Task);
         }
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;

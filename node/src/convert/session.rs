@@ -169,6 +169,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         // A resume or a fork sends this back, and must not be refused for it.
         cost_limit: spec.cost_limit.map(|micro_usd| v1::CostLimit { micro_usd, from_file: true }),
         task_if_checked: spec.task_if_checked,
+        waits_for_busy_host: spec.waits_for_busy_host,
     }
 }
 
@@ -219,11 +220,15 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         mode: session::Mode::parse(&spec.mode),
         prompt: Some(spec.prompt).filter(|prompt| !prompt.is_empty()),
         task_if_checked: spec.task_if_checked,
+        waits_for_busy_host: spec.waits_for_busy_host,
     }))
 }
 
 /// Nodes of earlier releases would drop these fields. Hosts then tell the mode by the command.
 pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
+    if let Some(session) = &mut spec.session {
+        session.waits_for_busy_host &= state.is_version_at_least(stratavore_model::VERSION_9);
+    }
     if let Some(session) =
         spec.session.as_mut().filter(|_| !state.is_version_at_least(stratavore_model::VERSION_8))
     {

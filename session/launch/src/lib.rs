@@ -128,6 +128,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         model: _,
         task,
         task_if_checked,
+        waits_for_busy_host,
         cost_limit,
         has_agent_settings: _,
         profile,
@@ -167,6 +168,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         cost_limit: cost_limit
             .filter(|limit| !limit.from_file || (mode == Mode::Task && kind != Kind::Command)),
         task_if_checked,
+        waits_for_busy_host,
     }
 }
 

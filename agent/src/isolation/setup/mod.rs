@@ -38,6 +38,8 @@ const SOURCE: &str = "/run/source";
 pub(crate) const BUILD_DIR_FILE: &str = "building.json";
 /// In a run's directory, while the run waits for another's build.
 pub(crate) const AWAITING_BUILD_FILE: &str = "awaiting-build";
+/// A task that has waited this long for a build no longer counts as busy.
+pub(crate) const LONG_BUILD: Duration = Duration::from_secs(30);
 /// These concern the terminal, the model or the proxies. No build gets them.
 const UNRELATED_VARIABLES: [&str; 8] =
     ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];

@@ -357,7 +357,12 @@ fn await_turn(mut file: File, marker: &Path) -> io::Result<(File, String)> {
     if file.try_lock().is_err() {
         say("waiting for another session's build of the same environment");
         File::create(marker)?;
+        let began = std::time::Instant::now();
         file.lock()?;
+        if began.elapsed() >= super::LONG_BUILD {
+            // Many tasks can have gathered. Each holds the lock for a moment, so that they do not all start at once.
+            std::thread::sleep(Duration::from_secs(1));
+        }
         fs::remove_file(marker)?;
         file.read_to_string(&mut failure)?;
     }

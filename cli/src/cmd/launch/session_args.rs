@@ -93,6 +93,8 @@ pub(crate) struct SessionArgs {
     #[arg(skip)]
     pub(crate) task_if_checked: bool,
     #[arg(skip)]
+    pub(crate) waits_for_busy_host: bool,
+    #[arg(skip)]
     pub(crate) file_cost_limit: Option<u64>,
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit, help_heading = heading::SESSION)]
@@ -121,6 +123,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         model: launch.tuning.model.clone().unwrap_or_default(),
         task: args.task.clone(),
         task_if_checked: args.task_if_checked,
+        waits_for_busy_host: args.waits_for_busy_host,
         cost_limit: cost_limit
             .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),
         message: args.message.clone(),

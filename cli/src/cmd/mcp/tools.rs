@@ -246,6 +246,7 @@ impl<'a> Tools<'a> {
                 .advise("leave out `checks`, `check_rounds` and `pull_request`"));
         }
         (args.no_tty, args.detach) = (true, true);
+        args.session.waits_for_busy_host = true;
         (args.session.needs_coding_agent, args.session.task) = (true, Some(prompt.into()));
         let launched = Box::pin(crate::cmd::launch::build_and_send(self.app, &args)).await?;
         Box::pin(chat::get_with_retries(self.app, launched.runners.first().map_or("", |runner| &runner.id)))

@@ -267,6 +267,11 @@ export interface Cost {
   tokens: number;
 }
 
+export interface CostLimit {
+  from_file: boolean;
+  micro_usd: number;
+}
+
 export interface CreateProjectRequest {
   agent: string;
   command: string[];
@@ -627,6 +632,7 @@ export interface LaunchChoices {
   chat: boolean;
   checks?: Checks;
   choose: string;
+  cost_limit?: CostLimit;
   has_agent_settings: boolean;
   home: string;
   inputs: string;
@@ -638,6 +644,7 @@ export interface LaunchChoices {
   pull_request: boolean;
   task?: string;
   task_if_checked: boolean;
+  waits_for_busy_host: boolean;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
 
@@ -888,6 +895,14 @@ export interface Opinion {
   problem?: string;
   profile: string;
   rounds: number;
+}
+
+export interface Outage {
+  deadline_ms: number;
+  error: string;
+  failures: number;
+  retry_at_ms?: number;
+  service: ("OUTAGE_SERVICE_UNSPECIFIED" | "OUTAGE_SERVICE_PROVIDER" | "OUTAGE_SERVICE_REGISTRY");
 }
 
 export interface OutcomeLine {
@@ -1395,9 +1410,12 @@ export interface Session {
   ancestors: string[];
   attempt_of: string;
   chosen: boolean;
+  cost_limit_micro_usd?: number;
+  cost_micro_usd?: number;
   created_at_unix_ms: number;
   created_by: string;
   excerpt: string;
+  has_weak_fence: boolean;
   host: string;
   id: string;
   left_behind: string[];
@@ -1413,6 +1431,7 @@ export interface Session {
   state: string;
   summary?: SessionSummary;
   unsaved_on: string;
+  wait?: string;
   waiting_messages: number;
   waits_for: string[];
   withheld: string;
@@ -1435,6 +1454,7 @@ export interface SessionSpec {
   agent: string;
   chat: boolean;
   checks?: Checks;
+  cost_limit?: CostLimit;
   guarded: boolean;
   home: string;
   id: string;
@@ -1449,10 +1469,12 @@ export interface SessionSpec {
   publishing?: Publishing;
   repository?: SessionRepository;
   task_if_checked: boolean;
+  waits_for_busy_host: boolean;
   workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
 }
 
 export interface SessionStart {
+  cost_limit?: number;
   inputs: string;
   notes: string[];
   phases: StartPhase[];
@@ -1477,12 +1499,14 @@ export interface SessionSummary {
   left_out: string[];
   missing: string;
   model: string;
+  outage?: Outage;
   output_tokens: number;
   own_id: string;
   port: number;
   problem: string;
   report?: TaskReport;
   start?: SessionStart;
+  steps: number;
   takes_messages: boolean;
   task: boolean;
   title: string;
@@ -1555,6 +1579,7 @@ export interface TaskReport {
   left_running: string[];
   problem?: string;
   rewritten: string[];
+  setup_failure: string[];
   was_blocked: boolean;
   withheld_from_start: number;
 }

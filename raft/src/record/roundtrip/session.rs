@@ -53,6 +53,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         task_if_checked: true,
         no_queue: true,
         cost_limit: Some(5),
+        waits_for_busy_host: true,
     })
 }
 
