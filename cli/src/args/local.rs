@@ -27,6 +27,12 @@ pub(crate) struct UpArgs {
     /// Show the logs in this terminal; Ctrl-C stops everything.
     #[arg(long)]
     pub(crate) foreground: bool,
+    /// Install a systemd user service that starts the cluster again after a reboot.
+    #[arg(long, conflicts_with = "foreground")]
+    pub(crate) service: bool,
+    /// Leave the current context as it is. The service passes this.
+    #[arg(long, hide = true)]
+    pub(crate) keep_context: bool,
     /// Also start a private Postgres server that stores the event history. Postgres must be installed.
     #[arg(long)]
     pub(crate) with_postgres: bool,
@@ -47,6 +53,8 @@ impl Default for UpArgs {
             agents: None,
             allow_even: false,
             foreground: false,
+            service: false,
+            keep_context: false,
             with_postgres: false,
             with_rabbitmq: false,
             ports: PortArgs::default(),

@@ -31,6 +31,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
         return OK;
     }
     let lock = layout.lock()?;
+    crate::local::service::mark_unwanted(&layout);
     match LocalClusterRecord::load(&layout) {
         Ok(Some(mut record)) => {
             // `stop_all` spares the supervisor (the process that restarts the others) if its pid is `spared_pid`. No process has

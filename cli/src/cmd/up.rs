@@ -21,6 +21,7 @@ use crate::local::programs::Programs;
 use crate::local::record::LocalClusterRecord;
 use crate::local::supervisor::Supervisor;
 use crate::local::{Layout, logout_check, servers, start, stop};
+use crate::local::{changed_settings, service};
 use crate::view;
 use crate::view::json::{self, Object};
 
@@ -55,6 +56,7 @@ pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalCluster
     // The cluster can export its events to Postgres and RabbitMQ. Start them if this or an earlier `up` asked for them.
     servers::start(&layout, &args, LocalClusterRecord::load(&layout)?.as_ref()).await?;
     let record = start::create_if_missing(&app.globals, &layout, &programs, &args).await?;
+    changed_settings::warn(&layout, &record, &args);
     // The code below must talk to the local cluster, even if the user has selected another one.
     let local_app = App::new(app.globals.with_context(LOCAL));
     if args.foreground {
@@ -63,10 +65,14 @@ pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalCluster
         return run_in_foreground(&local_app, &layout, &programs, record).await.map(|_| None);
     }
     start::ensure_supervisor(&layout, &record).await?;
+    service::mark_wanted(&layout);
     start::wait_until_ready(&local_app, &layout, &programs).await?;
     drop(lock);
     let record = LocalClusterRecord::load(&layout)?.unwrap_or(record);
     start::print_ready(&record);
+    if args.service {
+        service::install(&layout)?;
+    }
     // Warn if systemd will kill the cluster when the user logs out.
     if let Some(Check { detail, next: Some(advice), .. }) = logout_check::logout_warning(&record) {
         view::print_message(&format!("warning: {detail}; to prevent that: {advice}"));

@@ -2,6 +2,7 @@
 //! host agents. Each node and agent is a separate process, which a supervisor process restarts if it dies. All their files are in
 //! one directory, which [`Layout`] describes.
 
+pub(crate) mod changed_settings;
 pub(crate) mod child;
 pub(crate) mod foreground;
 pub(crate) mod join;
@@ -13,6 +14,7 @@ pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod record;
 pub(crate) mod servers;
+pub(crate) mod service;
 pub(crate) mod setup_commands;
 pub(crate) mod start;
 pub(crate) mod stop;

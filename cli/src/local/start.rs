@@ -107,7 +107,9 @@ pub(crate) async fn create_if_missing(
         view::print_message(&format!("making a cluster of {}", record.describe_size()));
         init_first_node(layout, programs, first, record.listen).await?;
     }
-    write_context(globals, layout, &record)?;
+    if !args.keep_context {
+        write_context(globals, layout, &record)?;
+    }
     Ok(record)
 }
 
@@ -332,6 +334,8 @@ mod tests {
             agents: None,
             allow_even: false,
             foreground: false,
+            service: false,
+            keep_context: false,
             with_postgres: false,
             with_rabbitmq: false,
             ports: PortArgs::default(),
