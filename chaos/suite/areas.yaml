@@ -301,6 +301,14 @@ tooling:
     - "programs/harness::top_looks"
     - "programs/harness::vim_looks"
 
+unattended:
+  gate:
+    - "programs/unattended::limits::a_task_asks"
+    - "programs/unattended::provider::a_lasting"
+    - "programs/unattended::setup::a_failed_download"
+  rest:
+    - "programs/unattended::"
+
 upgrades:
   rest:
     - "programs/survive_upgrade::"

@@ -118,10 +118,20 @@ impl<'a> Scene<'a> {
                 world.uncordon_all()?;
             }
             Kind::DrainAtStart => self.drain_at_start()?,
+            Kind::ProviderOutage => self.break_provider(),
+            Kind::RegistryOutage => {
+                self.during(|all| all.stub.set_registry_down(true), |all| all.stub.set_registry_down(false))
+            }
             Kind::Backup => self.back_up()?,
             Kind::Restore => self.lose_all_nodes()?,
         }
         Some(())
+    }
+
+    fn break_provider(&mut self) {
+        let status = [None, Some(429), Some(500), Some(529)][self.random.below(4)];
+        let fault = status.map_or(stratavore_stub::Fault::HangUp, stratavore_stub::Fault::status);
+        self.during(|all| all.stub.set_fault(Some(fault)), |all| all.stub.set_fault(None));
     }
 
     fn wait(&self) {

@@ -43,7 +43,7 @@ const NOT_HELD: u8 = 2;
 /// directory that gets its name last, so that only Stratavore can leave it incomplete.
 const REPOSITORY: &str = r#"git config --global user.name Tester; git config --global user.email tester@example.invalid
 git init -qb main; echo 'workspace:
-  setup: sleep 3; test -z "$IS_SANDBOX" || test -e ~/installed || { cd $(mktemp -dp ~ || echo /none) && seq 300 | split -l 1 && mv $PWD ~/installed; }
+  setup: sleep 3; test -z "$REGISTRY" || curl -fsS "$REGISTRY/package" || exit; test -z "$REGISTRY" || touch .git/downloaded; test -z "$IS_SANDBOX" || test -e ~/installed || { cd $(mktemp -dp ~ || echo /none) && seq 300 | split -l 1 && mv $PWD ~/installed; }
 ' >.stratavore.yaml; git add .; git commit -qm first"#;
 
 /// The first process of the trial's namespaces. It stays, to reap the orphans of killed hosts.

@@ -25,13 +25,18 @@ const PROMISES: [(Promise, &str); 11] = [
     (Promise::Stands, "no program crashed, and every repair worked"),
 ];
 
-const EXCUSES: [(Excuse, &str); 6] = [
+const EXCUSES: [(Excuse, &str); 8] = [
     (Excuse::RepeatedTurn, "turns repeated after harm to a host"),
     (Excuse::LostFiles, "losses of files that person and model were told of"),
     (Excuse::LostLines, "messages dropped on a full disk, which the model was told of"),
     (Excuse::LostWithAllNodes, "waiting messages lost with all nodes"),
     (Excuse::LostWorkflow, "workflows given up at the restore"),
-    (Excuse::AskedAgain, "tasks and wishes that ended without their file, and were asked for again"),
+    (Excuse::AskedAgain, "wishes that were asked for again after the restore"),
+    (
+        Excuse::LostCommand,
+        "workflows that need a person, because a plain command lost its files with its host",
+    ),
+    (Excuse::LostThreeHosts, "workflows that need a person, because three hosts died under one task"),
 ];
 
 pub(super) fn page(options: &Options, evidence: &Evidence, verdict: &Verdict) -> String {

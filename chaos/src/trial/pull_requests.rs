@@ -78,7 +78,10 @@ pub(super) fn run_until_calm(world: &World, repo: &Repo) {
 /// The words for which the model writes this file.
 fn wish(world: &World, file: &str) -> String {
     let words = format!("Please write {file}.");
-    world.machines().stub.teach(&words, &format!("run: echo done >{file} ;; say: I have written {file}."));
+    world
+        .machines()
+        .stub
+        .teach_task(&words, &format!("run: echo done >{file} ;; say: I have written {file}."));
     format!("@bot {words}")
 }
 
@@ -93,7 +96,7 @@ fn run(world: &World, repo: &Repo, number: u32) -> Result<(), &'static str> {
     files.iter().all(|file| repo.file("main", file).is_some()).then_some(()).ok_or("the merge lacks a file")
 }
 
-/// Waits for a ready pull request with the file. The writer asks again only after an answer without it, or after a restore.
+/// Waits for a ready pull request with the file. The writer asks again only after a restore.
 fn await_file(world: &World, repo: &Repo, issue: u64, thread: u64, file: &str) -> Option<Pull> {
     let session = format!("{PROJECT}-issue-{issue}");
     let mut disaster = world.evidence().disaster;
@@ -111,7 +114,7 @@ fn await_file(world: &World, repo: &Repo, issue: u64, thread: u64, file: &str) -
         } else if quiet_since.elapsed() > QUIET {
             let answer = repo.comments(thread).pop().filter(|comment| comment.author != WRITER);
             let was_restored = std::mem::replace(&mut disaster, world.evidence().disaster) != disaster;
-            if answer.is_some() || was_restored {
+            if was_restored {
                 world.note(&format!(
                     "{file} is asked for again: {} {} {answer:?}",
                     row["state"], row["detail"]

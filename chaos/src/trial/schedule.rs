@@ -60,6 +60,8 @@ pub(super) enum Kind {
     Move,
     Drain,
     DrainAtStart,
+    ProviderOutage,
+    RegistryOutage,
     /// Comes before `Restore`, and never alone.
     #[value(skip)]
     Backup,
@@ -76,6 +78,8 @@ pub(super) enum Claim {
     /// A cluster promises nothing if most of its clocks are wrong.
     NodeClocks,
     Cordons,
+    Provider,
+    Registry,
     /// The lists of nodes and hosts. With two machines lost for good at once, acknowledged data may be gone.
     Members,
     Everything,
@@ -114,6 +118,7 @@ impl Kind {
             Drain | DrainAtStart | ReplaceNode | Restore => 10..=15,
             FillStore | FillHost | StepNodeClock | StepHostClock => 15..=20,
             KillAllNodes => 3..=25,
+            ProviderOutage | RegistryOutage => 8..=25,
             FreezeAgent | PowerOffHost | CutHost | ReplaceHost => 5..=40,
         }
     }
@@ -146,6 +151,8 @@ impl Fault {
             FillHost => vec![Claim::HostDisk(self.slot)],
             ReplaceHost => vec![host, Claim::HostDisk(self.slot), Claim::Members],
             Move => vec![],
+            ProviderOutage => vec![Claim::Provider],
+            RegistryOutage => vec![Claim::Registry],
             Drain | DrainAtStart => vec![Claim::Cordons],
             Backup => vec![Claim::Cordons, Claim::Members],
             Restore => vec![Claim::Everything],

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use super::judge::{Excuse, Promise};
 use super::operator::succeeded;
 use super::pool::POOL;
-use super::schedule::SLOTS;
 use super::witness;
 use super::world::{PATIENCE, World};
 use crate::sessions::CLAUDE;
@@ -24,12 +23,12 @@ fn script(task: &str, number: u32) -> String {
 }
 
 fn prompt(task: &str, number: u32) -> String {
-    format!("run: {} ;; say: done", script(task, number))
+    format!("Write the file {task} of flow {number}.")
 }
 
 fn tasks(number: u32) -> Value {
     let name = |task: &str| format!("flow{number}-{task}");
-    let of_agent = |task: &str, after: &[&str]| json!({"name": name(task), "after": Vec::from_iter(after.iter().copied().map(name)), "task": prompt(task, number), "checks": format!("test -e {task}"), "command": CLAUDE});
+    let of_agent = |task: &str, after: &[&str]| json!({"name": name(task), "after": Vec::from_iter(after.iter().copied().map(name)), "task": prompt(task, number), "checks": format!("test -e {task} -a -e .git/downloaded"), "command": CLAUDE});
     let mut left = of_agent("left", &["plan"]);
     left["attempts"] = 2.into();
     let right = json!({"name": name("right"), "after": name("plan"), "command": ["sh", "-c", script("right", number)], "label": format!("pool={POOL}"), "on-disconnect": "stop"});
@@ -43,7 +42,8 @@ pub(super) fn run_until_calm(world: &World) {
         let disaster = world.evidence().disaster;
         let is_lost = || world.evidence().disaster != disaster;
         match run(world, number, &is_lost) {
-            Ok(()) => world.evidence().workflows += 1,
+            Ok(None) => world.evidence().workflows += 1,
+            Ok(Some(excuse)) => world.evidence().excused.push(excuse),
             Err(_) if is_lost() => world.evidence().excused.push(Excuse::LostWorkflow),
             Err(how) => world.breach(Promise::Workflows, format!("flow{number}: {how}")),
         }
@@ -51,7 +51,8 @@ pub(super) fn run_until_calm(world: &World) {
     }
 }
 
-fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), String> {
+/// Returns why the workflow needs a person, if it does.
+fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<Option<Excuse>, String> {
     let wait = |what: &str, attempt: &dyn Fn() -> bool| {
         world
             .outlast_faults(|| (is_lost() || attempt()).then_some(()))
@@ -63,7 +64,27 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
     let last = format!("flow{number}-join");
     let request = format!("--request-id={}", uuid::Uuid::new_v4());
     let variable = format!("--env={}=none", witness::VARIABLE);
-    let launch = ["launch", PROJECT, "--from", ".", "-f", &file.to_string_lossy(), &request, &variable];
+    for task in ["plan", "left", "join"] {
+        world
+            .machines()
+            .stub
+            .teach_task(&prompt(task, number), &format!("run: {} ;; say: done", script(task, number)));
+    }
+    let registry = format!("--env=REGISTRY={}", world.machines().stub.url());
+    // The coding agent's own retries would outlast the trial's outages.
+    let impatient = "--env=CLAUDE_CODE_MAX_RETRIES=0";
+    let launch = [
+        "launch",
+        PROJECT,
+        "--from",
+        ".",
+        "-f",
+        &file.to_string_lossy(),
+        &request,
+        &variable,
+        &registry,
+        impatient,
+    ];
     wait("it cannot be launched", &|| {
         succeeded(world.cli(&launch)).is_some() || !world.list(&["sessions", "show", &last]).is_empty()
     })?;
@@ -73,6 +94,7 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
             row["name"].as_str().is_some_and(|name| name.starts_with(&format!("flow{number}-")))
         }))
     };
+    let excuse = std::cell::Cell::new(None);
     let began = world.now();
     let succeeded_at_last = wait("its last task does not succeed", &|| {
         let rows = rows();
@@ -82,12 +104,18 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
                 format!("flow{number} has {} sessions for five tasks", rows.len()),
             );
         }
-        let is_done = rows.iter().any(|row| row["name"] == *last && row["result"]["succeeded"] == true);
-        if !is_done && !is_lost() && rows.iter().all(|row| row["live"] == false) {
-            resume_failed(world, number, &rows);
-        }
-        is_done
+        excuse.set(rows.iter().find_map(needs_person));
+        excuse.get().is_some()
+            || rows.iter().any(|row| row["name"] == *last && row["result"]["succeeded"] == true)
     });
+    if let Some(excuse) = excuse.get() {
+        return Ok(Some(excuse));
+    }
+    if succeeded_at_last.is_err() {
+        rows()
+            .iter()
+            .for_each(|row| world.note(&format!("{} is {}: {}", row["name"], row["state"], row["result"])));
+    }
     if succeeded_at_last.is_err() && is_lost() && world.now() - began > PATIENCE {
         // The restore must not excuse a workflow that had been stuck before.
         world
@@ -101,34 +129,15 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<(), Str
     })?;
     let joined = fs::read_to_string(export.join("tree/join")).ok();
     (joined == Some(format!("{number}\n{number}\n")))
-        .then_some(())
+        .then_some(None)
         .ok_or_else(|| format!("it has succeeded with {joined:?}"))
 }
 
-/// The scripted model does not repeat work that a fault has destroyed, so a check fails and a person asks again.
-/// A task that is only unstored must go on by itself, unless its host is gone.
-fn resume_failed(world: &World, number: u32, rows: &[Value]) {
-    let may_be_stored = |row: &Value| {
-        row["result"]["outcome"] == "unstored" && (0..SLOTS).any(|slot| row["host"] == *world.host_name(slot))
-    };
-    let has_result = |name: &str, succeeded: bool| {
-        rows.iter().any(|row| {
-            row["name"] == *format!("flow{number}-{name}")
-                && row["result"]["succeeded"] == succeeded
-                && !may_be_stored(row)
-        })
-    };
-    for (task, name) in [("plan", "plan"), ("left", "left-1"), ("right", "right"), ("join", "join")] {
-        if has_result(name, false) && !(task == "left" && has_result("left-2", true)) {
-            let name = format!("flow{number}-{name}");
-            world.note(&format!("{name} has failed: {}", world.row(&name)["result"]));
-            let message = prompt(task, number);
-            let mut line = vec!["resume", &name, "--detach"];
-            line.extend(["--task", "-m", &message].into_iter().filter(|_| task != "right"));
-            if succeeded(world.cli(&line)).is_some() {
-                world.evidence().excused.push(Excuse::AskedAgain);
-            }
-            return;
-        }
-    }
+fn needs_person(row: &Value) -> Option<Excuse> {
+    let reason = row["result"]["reason"].as_str()?;
+    let causes = [
+        ("last files were lost with its host", Excuse::LostCommand),
+        ("lost three hosts", Excuse::LostThreeHosts),
+    ];
+    causes.into_iter().find(|(words, _)| reason.contains(words)).map(|(_, excuse)| excuse)
 }

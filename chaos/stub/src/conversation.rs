@@ -7,6 +7,8 @@ use serde_json::Value;
 pub(crate) struct Conversation<'a> {
     /// The user's newest message.
     pub(crate) message: &'a str,
+    /// All of the user's messages, oldest first.
+    pub(crate) messages: Vec<&'a str>,
     /// How many tools the model has called since that message.
     pub(crate) calls: usize,
     /// A background command has ended since then.
@@ -50,6 +52,7 @@ impl<'a> Conversation<'a> {
                     || text.starts_with("[Image: source: ")
                     || is_notification(text)
             };
+            found.messages.extend(texts.clone().filter_map(Value::as_str).filter(|_| item["role"] == "user"));
             let has_notification = texts.clone().filter_map(Value::as_str).any(is_notification);
             if item["role"] == "user"
                 && let Some(text) =

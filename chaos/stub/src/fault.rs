@@ -14,6 +14,8 @@ pub enum Fault {
     /// Streamed responses pause after their first event while this is set. Their output tokens are counted only if the
     /// client waits for the rest.
     Stall,
+    /// Every connection is closed without an answer.
+    HangUp,
     /// Requests are refused with 429 and `retry-after` until this time.
     LimitUntil(SystemTime),
     /// Like `LimitUntil`, with a duration that starts at the next request.
@@ -27,6 +29,12 @@ pub enum Fault {
 }
 
 impl Fault {
+    /// Every request is refused with this status, and without `retry-after`.
+    pub const fn status(status: u16) -> Self {
+        let body = r#"{"type": "error", "error": {"type": "api_error", "message": "The stub is failing."}}"#;
+        Self::Instead { status, header: "content-type: application/json", body }
+    }
+
     /// The status and `retry-after` seconds with which this fault refuses the request, if it does.
     pub(crate) fn refusal(&self, request: &Request) -> Option<(u16, Option<u64>)> {
         match self {
@@ -35,6 +43,7 @@ impl Fault {
                 request.headers.values().any(|value| value.ends_with(key)).then_some((401, None))
             }
             Self::Instead { status, .. } => Some((*status, None)),
+            Self::HangUp => Some((503, None)),
             Self::Break | Self::Stall | Self::LimitFor(_) | Self::Replace(..) => None,
         }
     }

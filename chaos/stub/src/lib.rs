@@ -52,6 +52,8 @@ struct Shared {
     ended: AtomicBool,
     fault: Mutex<Option<Fault>>,
     lessons: Mutex<Vec<(String, String)>>,
+    tasks: Mutex<Vec<(String, String)>>,
+    is_registry_down: AtomicBool,
 }
 
 /// The directory with `claude`, `codex` and `opencode`, as chaos/tools/agents.sh installs them.
@@ -141,6 +143,17 @@ impl Stub {
         .into()
     }
 
+    /// Like [`Self::teach`], but every later message plays the script again, as a model returns to its task when it is told to
+    /// continue. The script must be safe to repeat.
+    pub fn teach_task(&self, words: &str, script: &str) {
+        self.shared.tasks.lock().unwrap_or_else(PoisonError::into_inner).push((words.into(), script.into()));
+    }
+
+    /// The path `/package` stands in for a registry. It answers 503 while the registry is down.
+    pub fn set_registry_down(&self, is_down: bool) {
+        self.shared.is_registry_down.store(is_down, Ordering::SeqCst);
+    }
+
     /// Plays `script` for a message that contains `words`, where a test cannot write the message itself.
     pub fn teach(&self, words: &str, script: &str) {
         self.shared
@@ -169,6 +182,10 @@ impl Shared {
         if request.headers.contains_key("upgrade") {
             return http::refuse(stream, 426, None);
         }
+        if request.path == "/package" {
+            let status = if self.is_registry_down.load(Ordering::SeqCst) { 503 } else { 200 };
+            return http::write(stream, status, "content-type: text/plain", "");
+        }
         let api = Api::of(&request.path);
         let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
             self.record(request)?;
@@ -176,7 +193,15 @@ impl Shared {
         };
         let (mut conversation, lessons) =
             (Conversation::of(&body), self.lessons.lock().unwrap_or_else(PoisonError::into_inner).clone());
-        if let Some((_, script)) = lessons.iter().rfind(|(words, _)| conversation.message.contains(words)) {
+        let tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let task = conversation
+            .messages
+            .iter()
+            .rev()
+            .find_map(|message| tasks.iter().rfind(|(words, _)| message.contains(words)));
+        if let Some((_, script)) =
+            lessons.iter().rfind(|(words, _)| conversation.message.contains(words)).or(task)
+        {
             conversation.message = script;
         }
         let mut answer = script::answer(&conversation);
@@ -194,6 +219,9 @@ impl Shared {
         let number = self.record(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
         let id = format!("{time:x}{number:x}");
         std::thread::sleep(answer.wait);
+        if fault == Some(Fault::HangUp) {
+            return Ok(());
+        }
         if let Some(Fault::Instead { status, header, body }) = fault {
             return http::write(stream, status, header, body);
         }

@@ -86,6 +86,7 @@ mod survive_upgrade;
 mod survive_voter_changes;
 mod top;
 mod trial;
+mod unattended;
 mod unprivileged;
 mod unread;
 mod wrong_clocks;

@@ -16,6 +16,7 @@ mod rest;
 mod sessions;
 mod spending;
 mod time;
+mod unattended;
 mod version_7;
 mod workflows;
 
@@ -91,6 +92,7 @@ pub(crate) fn version_8() -> Lab {
 pub(crate) fn version_9() -> Lab {
     let mut lab = version_8();
     upgrade(&mut lab, 9);
+    unattended::play(&mut lab);
     lab
 }
 

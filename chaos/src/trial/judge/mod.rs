@@ -40,6 +40,8 @@ pub(super) enum Excuse {
     LostWithAllNodes,
     LostWorkflow,
     AskedAgain,
+    LostCommand,
+    LostThreeHosts,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -16,12 +16,13 @@ pub(crate) struct Failure {
     pub(crate) text: String,
     /// Whether the same request may succeed later.
     pub(crate) may_pass: bool,
+    pub(crate) status: Option<u16>,
     pub(crate) retry_after: Option<Duration>,
 }
 
 impl Failure {
     fn new(text: String, may_pass: bool) -> Self {
-        Self { text, may_pass, retry_after: None }
+        Self { text, may_pass, status: None, retry_after: None }
     }
 }
 
@@ -87,6 +88,7 @@ fn parse(response: &str) -> Result<Value, Failure> {
         return Err(Failure {
             text: format!("Status {status}: {}", error["error"]["message"].as_str().unwrap_or(body)),
             may_pass: matches!(status, 401 | 408 | 409 | 429 | 500..),
+            status: Some(status),
             retry_after: seconds.map(Duration::from_secs),
         });
     }

@@ -68,11 +68,12 @@ impl Agent {
         loop {
             let mut message = match self.ask_model()? {
                 Ok(message) => message,
-                Err(error) => {
+                Err(model::Failure { text: error, may_pass, status, .. }) => {
+                    let kind = if may_pass { "server_error" } else { "unknown" };
                     let content = [json!({"type": "text", "text": error})];
                     let message = json!({"role": "assistant", "model": NO_MODEL, "content": content});
                     self.record(
-                        json!({"type": "assistant", "isApiErrorMessage": true, "error": "unknown", "message": message}),
+                        json!({"type": "assistant", "isApiErrorMessage": true, "error": kind, "apiErrorStatus": status, "message": message}),
                     );
                     return Ok(Err(error));
                 }
@@ -98,13 +99,17 @@ impl Agent {
         }
     }
 
-    fn ask_model(&mut self) -> Result<Result<Value, String>, Interrupted> {
+    fn ask_model(&mut self) -> Result<Result<Value, model::Failure>, Interrupted> {
+        let retries_max = std::env::var("CLAUDE_CODE_MAX_RETRIES")
+            .ok()
+            .and_then(|count| count.parse().ok())
+            .unwrap_or(RETRIES);
         let model = self.options.value("--model").unwrap_or(DEFAULT_MODEL);
         let (body, mut retries) = (model::body(model, &self.transcript.messages()), 0);
         loop {
             let failure = match model::request(&mut self.link, &body)? {
-                Err(failure) if failure.may_pass && retries < RETRIES => failure,
-                result => return Ok(result.map_err(|failure| failure.text)),
+                Err(failure) if failure.may_pass && retries < retries_max => failure,
+                result => return Ok(result),
             };
             let delay = failure.retry_after.unwrap_or_else(|| Duration::from_millis(500 << retries.min(6)));
             self.emit(json!({

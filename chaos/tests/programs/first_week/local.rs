@@ -36,3 +36,26 @@ fn removed_nodes_and_hosts_stay_down_and_a_purge_from_another_login_leaves_nothi
     farm.leaves_no_process();
     assert!(sockets.iter().all(|dir| !fs::exists(dir).unwrap()), "{sockets:?}");
 }
+
+#[test]
+fn up_installs_a_service_and_names_the_settings_that_it_cannot_apply() {
+    let mut farm = LocalFarm::empty();
+    let bin = farm.path("bin");
+    fs::create_dir_all(&bin).unwrap();
+    for program in ["systemctl", "loginctl"] {
+        std::os::unix::fs::symlink("/bin/true", bin.join(program)).unwrap();
+    }
+    farm.environment.push(("PATH".into(), format!("{}:/usr/bin:/bin", bin.display()).into()));
+    let said = farm.up(&["--service"]).ok().stderr;
+    let unit =
+        fs::read_to_string(said.split_once("installed ").unwrap().1.split(';').next().unwrap()).unwrap();
+    let wanted = unit.lines().find_map(|line| line.strip_prefix("ConditionPathExists=")).unwrap();
+    assert!(fs::exists(wanted).unwrap());
+    assert!(!farm.bare(&words("up --keep-context")).ok().stderr.contains("changes"));
+    farm.environment.push(("STRATAVORE_AGENT__RETAIN_DAYS".into(), "1".into()));
+    farm.bare(&words("up --grpc-port 1"))
+        .ok()
+        .says(&["ignoring --grpc-port", "changes to stratavore_agent__retain_days"]);
+    farm.bare(&["down"]).ok();
+    assert!(!fs::exists(wanted).unwrap());
+}

@@ -34,7 +34,7 @@ fn x1_x3_a_sandbox_has_its_walls_its_proxy_and_its_checkpoint_with_or_without_ro
          ls {} 2>/dev/null || echo no data; touch /usr/new 2>/dev/null || echo read-only",
         data.display()
     );
-    let flags = words("--name a --no-tty --workspace scratch --isolation sandbox");
+    let flags = words("--name a --no-tty --workspace scratch --isolation sandbox --on-disconnect stop");
     let runner = text(&farm.launch("web", &flags, &["sh", "-c", &script]), "id");
     farm.await_session("a", "closed", |session| session["closed"] == true);
     assert_eq!(
@@ -88,4 +88,17 @@ fn x4_on_a_full_disk_a_refusal_says_that_nobody_is_asked_and_an_old_list_ends() 
     farm.await_session("a", "asking", |_| farm.cli(&["inbox"]).stdout.contains("127.0.0.2:1"));
     // The farm finds its runners on the host's disk, which is unmounted first.
     farm.rest("a");
+}
+
+#[test]
+fn p11_a_sandbox_has_a_strong_fence_with_or_without_root() {
+    needs::require_programs(&["bwrap"]);
+    needs::require(needs::namespaces());
+    let farm = SessionFarm::around(Plan::default().start());
+    farm.project("web");
+    let flags = words("--name a --workspace scratch --isolation sandbox --on-disconnect stop");
+    let runner = farm.running("web", &flags, &["sh", "-c", "touch began; sleep 3000"]);
+    farm.await_session("a", "started", |_| farm.cli(&words("exec a -- test -e began")).code == Some(0));
+    let described = farm.cli(&["describe", &runner]).ok().stdout;
+    assert!(!described.contains("weak") && !described.contains("keep"), "{described}");
 }
