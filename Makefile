@@ -86,7 +86,7 @@ package: cargo ## build archives, .deb and .rpm into dist; CROSS_NODES=1 adds th
 	@deploy/package/release.sh dist $(TARGETS)
 
 quick: packages cargo
-	@echo "building (the first time takes about 25 minutes on two slow cores)" >&2
+	@echo "building (a first quick build takes 12 to 20 minutes on two slow cores)" >&2
 	@$(UP_BUILD) $(addprefix --bin ,$(PROGRAMS))
 	@chaos/tools/link-release.sh "$(UP_DIR)" $(PROGRAMS)
 
