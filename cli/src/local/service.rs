@@ -26,9 +26,15 @@ const VARIABLES: [&str; 9] = [
     "SSL_CERT_FILE",
 ];
 
-/// On a full disk the cluster must still start, so errors are ignored.
+/// On a full disk the cluster must still start, so an error is only a warning.
 pub(crate) fn mark_wanted(layout: &Layout) {
-    std::fs::write(layout.root().join(WANTED_FILE), "").ok();
+    let path = layout.root().join(WANTED_FILE);
+    if let Err(error) = std::fs::write(&path, "") {
+        view::print_message(&format!(
+            "warning: cannot write {} ({error}), so no service starts this cluster after a reboot; fix that and run `stratavore up` again",
+            path.display()
+        ));
+    }
 }
 
 pub(crate) fn mark_unwanted(layout: &Layout) {

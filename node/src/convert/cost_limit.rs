@@ -36,6 +36,19 @@ impl Unenforceable {
         (!is_paid).then_some(Self::Subscription)
     }
 
+    fn of_session(session: &SessionRecord, state: &State) -> Option<Self> {
+        Self::find(
+            state,
+            session.person(state),
+            &session.project,
+            &super::runner::spec_to_proto(&session.spec),
+        )
+    }
+
+    fn warning(self) -> String {
+        format!("the cost limit may not hold, because {self}; {}", self.advice())
+    }
+
     const fn advice(self) -> &'static str {
         match self {
             Self::OldCluster => "update every node, then run `stratavore cluster finalize`",
@@ -63,15 +76,19 @@ pub(crate) fn check(
     if why == Unenforceable::OldCluster {
         spec.session.iter_mut().for_each(|session| session.cost_limit = None);
     }
-    Ok(Some(format!("warning: the cost limit may not hold, because {why}; {}", why.advice())))
+    Ok(Some(format!("warning: {}", why.warning())))
 }
 
 /// The limit to show for a session, in millionths of a dollar.
 pub(super) fn enforced(session: &SessionRecord, state: &State) -> Option<u64> {
     let budget = cost_limit::budget(state, session.id)
         .filter(|budget| budget.action != Action::Warn && session.spec.exemption.is_empty())?;
-    let spec = super::runner::spec_to_proto(&session.spec);
-    Unenforceable::find(state, session.person(state), &session.project, &spec)
-        .is_none()
-        .then_some(budget.amount)
+    Unenforceable::of_session(session, state).is_none().then_some(budget.amount)
+}
+
+/// The warning for a limit that only the host has read, so that the launch could not give it.
+pub(super) fn late_warning(session: &SessionRecord, state: &State) -> Option<String> {
+    session.summary.start.as_ref()?.cost_limit?;
+    session.spec.session.as_ref().filter(|spec| spec.cost_limit.is_none())?;
+    Unenforceable::of_session(session, state).map(Unenforceable::warning)
 }

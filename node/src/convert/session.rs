@@ -80,6 +80,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     let mut summary = Summary { detail: super::wait::detail(record, state), ..record.summary.clone() };
     if let Some(start) = &mut summary.start {
         start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
+        start.notes.extend(owning_runner.and_then(|_| super::cost_limit::late_warning(record, state)));
     }
     v1::Session {
         id: record.id.to_string(),

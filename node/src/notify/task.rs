@@ -9,7 +9,7 @@ const BYTES_MAX: usize = 1500;
 
 pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
     let Some(result) = task.result(state) else {
-        return "no result yet: its host has not stored its files; another message follows".into();
+        return "no result yet: its host has not stored its files; another message follows once they are stored or the host is removed".into();
     };
     let outcome = result.outcome.as_str().replace('_', " ");
     let first =

@@ -85,6 +85,21 @@ fn a_task_without_a_limit_says_so_and_a_limit_that_cannot_hold_is_refused() {
     }
     night.configure("quotas: {max_cost_per_task: 5}");
     night.farm.cli(&words("run -d hello")).ok().says(&["the cost limit may not hold"]);
+    night.run("first", "", TASK);
+    night.configure("");
+    night
+        .farm
+        .cli(
+            &[
+                &words("launch web -d --name next --after first --isolation sandbox --unattended --task")[..],
+                &["wait: 600"],
+            ]
+            .concat(),
+        )
+        .ok();
+    night.farm.await_session("next", "warned", |session| {
+        session.to_string().contains("the cost limit may not hold")
+    });
 }
 
 #[test]
