@@ -89,6 +89,11 @@ impl Disk {
         full
     }
 
+    /// For a process that does not manage the reserve, which may have just been freed.
+    pub(crate) fn is_nearly_full(&self) -> bool {
+        self.space().is_ok_and(|space| is_full(space, 0, true))
+    }
+
     /// Deletes the reserve, and marks the disk as full. Call this after a write has failed for lack of space. Returns true if
     /// there was a reserve to delete.
     pub(crate) fn free_reserve(&mut self) -> bool {

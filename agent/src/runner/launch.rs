@@ -235,6 +235,7 @@ impl Launcher {
             lease: Some(spec.lease),
             oom_score_adj: Some(crate::machine::memory::initial_oom_score(&spec.start)),
             uid: spec.uid,
+            restarts_after_full_disk: spec.start.restarts_after_full_disk,
         })
     }
 

@@ -262,9 +262,11 @@ fn run_shim(
     let expects_terminal = order.rows > 0;
     let queries = Queries::new(expects_terminal, crate::machine::clock::boottime_ms());
     let kill_grace_ms = order.kill_grace_ms;
+    let restarts_after_full_disk = order.restarts_after_full_disk;
     let socket = order.socket.clone();
     drop(order);
     let mut shim = Shim::new(ShimParts {
+        restarts_after_full_disk,
         program,
         fence,
         screen,

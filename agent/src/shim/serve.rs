@@ -33,6 +33,7 @@ use super::stop_sequence::{StopAction, StopSequence};
 use super::viewer::Client;
 use super::wire::{CHUNK_BYTES_MAX, Stream};
 use crate::machine::clock::boottime_ms;
+use crate::machine::disk::Disk;
 
 /// How long a shim waits, after it starts or a viewer leaves, before it releases the memory pages that hold its own code. The
 /// delay avoids that work when the command is short, or when the viewer comes back immediately.
@@ -81,6 +82,7 @@ pub(super) struct Shim {
     /// also opens a fallback socket, in case its main socket is deleted.
     pub(super) idle_cleanup_at: Option<u64>,
     output_buffer: Vec<u8>,
+    restarts_after_full_disk: bool,
 }
 
 /// The arguments of [`Shim::new`].
@@ -95,6 +97,7 @@ pub(super) struct ShimParts {
     pub(super) state: RunnerReport,
     pub(super) kill_grace_ms: u64,
     pub(super) deadline: Deadline,
+    pub(super) restarts_after_full_disk: bool,
 }
 
 impl Shim {
@@ -110,8 +113,10 @@ impl Shim {
             state,
             kill_grace_ms,
             deadline,
+            restarts_after_full_disk,
         } = parts;
         Self {
+            restarts_after_full_disk,
             program,
             fence,
             screen,
@@ -357,6 +362,7 @@ impl Shim {
             oom_killed: self.fence.oom_killed(got_unexpected_sigkill),
             leftovers,
             dropped_bytes: self.log.dropped_bytes(),
+            is_disk_full: self.restarts_after_full_disk && Disk::new(&self.log_dir).is_nearly_full(),
         };
         self.state.mark_ended(outcome, self.log.end_offset(), unix_ms());
         // The file's disk block was allocated in advance, so this write fails only on a device error. The exit is then recorded

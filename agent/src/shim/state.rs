@@ -31,6 +31,8 @@ pub struct Outcome {
     pub leftovers: Vec<String>,
     /// The number of output bytes that could not be written to the runner's output log.
     pub dropped_bytes: u64,
+    /// A failure is put down to the disk, since no program reports that cause reliably.
+    pub is_disk_full: bool,
 }
 
 impl RunnerReport {
@@ -118,6 +120,9 @@ impl RunnerReport {
         let reason = match &self.stop_reason {
             Some(reason) => reason.clone(),
             None if outcome.oom_killed && (signal.is_some() || got_sigkill) => "oom".into(),
+            None if outcome.is_disk_full && code.or(signal).is_some_and(|status| status != 0) => {
+                DISK_FULL.into()
+            }
             None if signal.is_some() => "signaled".into(),
             None if code.is_some() => "exited".into(),
             None => "unkillable".into(),

@@ -167,6 +167,9 @@ pub struct Order {
     /// The command's user id, which is also used as its group id. If absent, the command runs as the same user as the shim.
     #[prost(uint32, optional, tag = "19")]
     pub uid: Option<u32>,
+    /// See [`v1::RunnerStart::restarts_after_full_disk`].
+    #[prost(bool, tag = "20")]
+    pub restarts_after_full_disk: bool,
 }
 
 /// How long a runner is allowed to live without contact with the cluster's leader (rules P5, P9, P11).

@@ -344,7 +344,13 @@ impl World {
         let ended = ProcessExit { status: shim.tree.status, user_us: 0, system_us: 0, max_rss_bytes: 0 };
         let ended = leftovers.is_empty().then_some(ended);
         shim.state.mark_ended(
-            Outcome { process_exit: ended, oom_killed: false, leftovers, dropped_bytes: 0 },
+            Outcome {
+                is_disk_full: false,
+                process_exit: ended,
+                oom_killed: false,
+                leftovers,
+                dropped_bytes: 0,
+            },
             0,
             wall,
         );

@@ -56,6 +56,14 @@ impl RunnerSpec {
         self.has_coding_agent() && (is_task || self.publishing().is_some_and(|publishing| publishing.woken))
     }
 
+    /// Whether it starts again after a full disk or a stray TERM. A restart policy decides that by itself.
+    #[must_use]
+    pub fn outlasts_host_faults(&self, state: &crate::State) -> bool {
+        state.is_version_at_least(crate::VERSION_9)
+            && self.is_agent_task()
+            && self.restart == crate::runner::RestartPolicy::Never
+    }
+
     /// Whether the runner's spending counts against the file's budget (see [`project_file_scope`]).
     #[must_use]
     pub fn has_file_budget(&self) -> bool {

@@ -162,10 +162,8 @@ fn is_task_ended_by_host(state: &State, runner: &RunnerRecord, end: &EpochEnd) -
         "disk_full" => true,
         _ => false,
     };
-    state.is_version_at_least(crate::VERSION_9)
+    runner.spec.outlasts_host_faults(state)
         && end.exit.as_ref().is_some_and(is_by_host)
-        && runner.spec.is_agent_task()
-        && runner.spec.restart == RestartPolicy::Never
         && runner.earlier.iter().filter(|start| is_by_host(&start.exit)).count() < RESTARTS_MAX as usize
 }
 

@@ -410,6 +410,7 @@ pub(crate) fn start_request(
         // Whether the runner's previous start was ended for lack of memory.
         after_lack_of_memory: stratavore_model::session::parking::follows_lack_of_memory(record),
         known_exits: session::known_exits(record),
+        restarts_after_full_disk: record.spec.outlasts_host_faults(state),
         sandbox: None,
     };
     super::sandbox::enclose(&mut start, record, state);

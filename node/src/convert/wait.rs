@@ -11,6 +11,10 @@ use stratavore_model::{HostState, LostReason, Millis, OnDisconnect, RunnerRecord
 
 /// How long a pull request waits for its host to store the last files.
 const STORING_MS_MAX: u64 = 60 * 60 * 1000;
+/// How long the start of a task waits for room in the store.
+const OPENING_MS_MAX: u64 = 6 * 60 * 60 * 1000;
+/// A start that has not reached the store after this time is shown as waiting.
+const SLOW_OPENING_MS: u64 = 30_000;
 
 /// The wait, or else what the session's host has reported.
 pub(crate) fn detail(session: &SessionRecord, state: &State) -> String {
@@ -30,7 +34,10 @@ pub(crate) fn describe(session: &SessionRecord, state: &State) -> Option<String>
     };
     match session.shown_state(state) {
         SessionState::Lost if runner.is_live() => describe_loss(runner, state),
-        SessionState::Parked => cost_limit::reached(state, runner)
+        SessionState::Starting if session.resume_point.is_none() => opening_deadline(session, state)
+.filter(|deadline| deadline.since(state.now()) < OPENING_MS_MAX - SLOW_OPENING_MS)
+.map(|deadline| format!("the store has not accepted its files yet, and `stratavore logs {}` says why; it waits for room until {}", session.name, time(deadline.0))),
+SessionState::Parked => cost_limit::reached(state, runner)
             .map(|reached| {
                 format!(
                     "paused at its cost limit of {}, until you answer in the inbox",
@@ -60,6 +67,13 @@ pub(crate) fn describe(session: &SessionRecord, state: &State) -> Option<String>
         }),
         _ => None,
     }
+}
+
+/// Until when the start of a session waits for room in the store. `None` if a person has just launched it, and gets the error.
+pub(crate) fn opening_deadline(session: &SessionRecord, state: &State) -> Option<Millis> {
+    let runner = session.owning_runner(state)?;
+    let is_unattended = runner.spec.is_agent_task() || !session.predecessors().is_empty();
+    Some(runner.started_at.unwrap_or_else(|| state.now()).plus(OPENING_MS_MAX)).filter(|_| is_unattended)
 }
 
 /// Whether the question about the cost limit was answered after the host's last report.

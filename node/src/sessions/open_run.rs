@@ -16,7 +16,7 @@ use stratavore_store::Error;
 
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
-use crate::convert::id;
+use crate::convert::{id, wait};
 use crate::error::ApiError;
 use crate::persons;
 
@@ -57,6 +57,18 @@ impl Sessions {
         let journal_key = names::journal(&session.id.to_string(), session_run.journal_number());
         remote::put(self, &journal_key, &first_record).await?;
         Ok((first_record.into(), unconfirmed.into_iter().map(|host| host.name).collect()))
+    }
+
+    /// Has the host of a task try again while the store is full, because nobody is there to read a refusal.
+    pub(super) fn wait_if_store_is_full(&self, run: SessionRun, error: ApiError) -> ApiError {
+        let deadline = self.raft.read(|state| wait::opening_deadline(state.session(run.session)?, state));
+        let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        match error {
+            ApiError::Store(Error::Full(why)) if deadline.is_some_and(|at| now_ms < at.0) => {
+                ApiError::Store(Error::Unavailable(why))
+            }
+            error => error,
+        }
     }
 
     /// Returns the session and the person who launched the run. Fails if `session_run` is not the session's current run. The

@@ -515,7 +515,7 @@ fn describe_failure(exit: &Exit) -> Option<String> {
                 .into(),
         ),
         "disk_full" => {
-            Some("it was filling the host's disk; remove files with `exec`, then resume it".into())
+            Some("the host's disk is full; make room there, for example with `exec`, then resume it".into())
         }
         _ => None,
     }
