@@ -25,7 +25,7 @@ const EDGES: [(&str, &[&str]); 28] = [
     ("settings", &[]),
     ("screen", &[]),
     ("adapter", &[]),
-    ("checkpoint", &[]),
+    ("checkpoint", &["settings"]),
     ("store", &[]),
     ("signon", &[]),
     ("forge", &["settings"]),

@@ -103,7 +103,7 @@ impl<T: DeserializeOwned> Layers<'_, T> {
 
     /// Applies one key of `file`, after substituting variables in its value.
     fn add_leaf(&mut self, file: &Path, leaf: Leaf) -> Result<(), (Place, String)> {
-        let Leaf { path, keys_at, value_at, mut value } = leaf;
+        let Leaf { path, keys_at, value_at, mut value, .. } = leaf;
         self.check_keys(&path)
             .map_err(|(depth, message)| (keys_at.get(depth).copied().unwrap_or(value_at), message))?;
         let to_error = |message| (value_at, format!("{path}: {message}"));

@@ -19,6 +19,10 @@ pub(crate) struct Leaf {
     pub(crate) value_at: Place,
     /// A string, a list, or null for a key without a value.
     pub(crate) value: Value,
+    /// The value with the type that YAML gives it.
+    pub(crate) typed: Value,
+    /// The items of a list that has numbers or booleans, as they are written.
+    pub(crate) spellings: Option<Vec<String>>,
 }
 
 /// # Errors
@@ -74,6 +78,10 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
     ((line, column), message.replace(&format!(" at line {line}, column {column}"), ""))
 }
 
+const fn is_scalar(value: &Value) -> bool {
+    matches!(value, Value::String(_) | Value::Number(_) | Value::Bool(_))
+}
+
 fn place(at: Location) -> Place {
     (at.line(), at.column())
 }
@@ -105,10 +113,15 @@ impl<'de> Visitor<'de> for Section<'_> {
             let (path, key_at) = (format!("{}{}", self.prefix, key.value), place(key.referenced));
             let keys_at = [&self.keys_at[..], &[key_at]].concat();
             let shape = &self.shape[&key.value];
+            let mut spellings = None;
             let (value, value_at) = match shape {
                 Value::Object(keys) if !keys.is_empty() => {
                     map.next_value_seed(Section { shape, prefix: path + ".", keys_at, found: self.found })?;
                     continue;
+                }
+                Value::Array(items) if items.iter().all(is_scalar) && !items.iter().all(Value::is_string) => {
+                    spellings = Some(map.next_value()?);
+                    (shape.clone(), key_at)
                 }
                 Value::Object(_) | Value::Null | Value::Array(_) => {
                     map.next_value::<IgnoredAny>()?;
@@ -119,7 +132,7 @@ impl<'de> Visitor<'de> for Section<'_> {
                     (text.value.into(), place(text.referenced))
                 }
             };
-            self.found.push(Leaf { path, keys_at, value_at, value });
+            self.found.push(Leaf { path, keys_at, value_at, value, typed: shape.clone(), spellings });
         }
         Ok(())
     }

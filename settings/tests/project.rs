@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use stratavore_settings::project::{CheckSettings, Settings};
 use stratavore_settings::project::{NAME, ProjectFile};
 use stratavore_settings::quotas::Quota;
 
@@ -107,5 +108,36 @@ fn yaml_that_is_meant_as_such_gets_no_warning() {
         "{\"checks\" : [\"a\",\"b\\nc\"]}",
     ] {
         assert_eq!(read(text).unwrap().warnings, [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn all_sections_take_the_same_spellings_and_name_the_line_of_a_mistake() {
+    let clean =
+        "quotas:\n  max_runners: 3\nworkspace:\n  carry: [1.10]\n  timeout: 5m\nchecks:\n  rounds: 2\n";
+    let read = |text: &str| {
+        (
+            ProjectFile::parse(text),
+            Settings::parse(text.as_bytes()).map_err(|error| error.why),
+            CheckSettings::parse(text.as_bytes()),
+        )
+    };
+    assert_eq!(read(clean).1.unwrap().carry, ["1.10"]);
+    let clean = clean.replace("1.10", "'1.10'");
+    for spelling in [
+        clean.to_uppercase(),
+        clean.replace('s', "S"),
+        clean.replace('_', "-"),
+        clean.replace('\n', " \r\n\r\n"),
+        clean.replace(['[', ']'], ""),
+    ] {
+        assert_eq!(read(&spelling), read(&clean), "{spelling}");
+    }
+    for (key, section, line) in [("max_runners", 0, 2), ("timeout", 1, 5), ("rounds", 2, 7)] {
+        let (project, workspace, checks) = read(&clean.replace(key, "typo"));
+        let mut errors = [project.err(), workspace.err(), checks.err()];
+        let error = errors[section].take().unwrap();
+        assert!(error.starts_with(&format!("line {line}: ")) && error.contains("typo"), "{error}");
+        assert_eq!(errors, [None, None, None]);
     }
 }

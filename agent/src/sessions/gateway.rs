@@ -35,6 +35,8 @@ pub(crate) enum Error {
     /// An error with a checkpoint.
     #[error(transparent)]
     Checkpoint(#[from] stratavore_checkpoint::Error),
+    #[error(transparent)]
+    Settings(#[from] stratavore_settings::project::InvalidSettings),
     #[error("the session's files on the host cannot be used: {0}")]
     Files(#[from] std::io::Error),
     #[error("a record of the session cannot be read or written: {0}")]

@@ -186,7 +186,7 @@ pub(super) fn settings(tree: PathBuf, trusted: Option<String>) -> Result<Setting
         content = std::fs::read(tree.join(NAME)).unwrap_or_default();
         settings
     };
-    let invalid = |why| stratavore_checkpoint::Error::InvalidSettings { path: NAME.into(), why };
+    let invalid = |why| project::InvalidSettings { path: NAME.into(), why };
     Ok(Settings { warnings: lint(&content, "workspace").map_err(invalid)?, ..settings })
 }
 

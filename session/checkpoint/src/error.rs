@@ -54,8 +54,8 @@ pub enum Error {
     #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]
     PushOutdated { branch: String },
     /// The settings file `.stratavore.yaml` cannot be read or is invalid.
-    #[error("{} cannot be used: {why}; a valid file looks like `workspace: {{carry: [.env], setup: npm ci}}`", path.display())]
-    InvalidSettings { path: PathBuf, why: String },
+    #[error(transparent)]
+    InvalidSettings(#[from] stratavore_settings::project::InvalidSettings),
 }
 
 pub(crate) fn damaged_error(why: impl Into<String>) -> Error {

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
+use crate::Settings;
 use crate::error::{Result, WithPath};
 use crate::git::{Git, bytes_to_path, split_at_nul};
 use crate::repository::Repository;
-use crate::settings::Settings;
 use crate::store::{Format, Store};
 use crate::tree_writer::is_path_allowed;
 

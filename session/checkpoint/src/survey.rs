@@ -13,13 +13,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crate::Settings;
 use crate::beside::{self, on_disk};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, bytes_to_path, join_terminated, join_thread, path_to_bytes, split_at_nul};
 use crate::index::{Index, TrackedPaths};
 use crate::manifest::{ByteString, DIRECTORY, EXECUTABLE, FILE, LINK, SUBMODULE_MODE, SubtreeLocation};
 use crate::repository::Repository;
-use crate::settings::{self, Settings};
 use crate::stat_cache::Stat;
 use crate::state::RepositoryState;
 use crate::store::Store;
@@ -326,7 +326,9 @@ impl Survey {
         fs::read_dir(tree).with_path(tree)?;
         let mut listing = Listing::new(tree);
         let carry_patterns = Settings::read(tree).map(|settings| settings.carry).unwrap_or_else(|_| {
-            listing.left_out.insert((LeftOutReason::InvalidSettings, settings::FILE_NAME.into()));
+            listing
+                .left_out
+                .insert((LeftOutReason::InvalidSettings, stratavore_settings::project::NAME.into()));
             Vec::new()
         });
         let mut survey = Self {

@@ -9,7 +9,7 @@ use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, printable_tail, split_at_nul};
 use crate::manifest::SUBMODULE_MODE;
 use crate::store::{Entry, Store, list_tree_files};
-use crate::{ReachableObjects, Settings, settings};
+use crate::{ReachableObjects, Settings};
 
 /// A shorter value would match by chance.
 const SECRET_BYTES_MIN: usize = 8;
@@ -132,7 +132,7 @@ impl<'a> Search<'a> {
         let published = self.published.iter().map(list).collect::<Result<Vec<_>>>()?;
         let is_rule = |file: &&Entry| {
             is_plain(file)
-                && (file.path == settings::FILE_NAME.as_bytes()
+                && (file.path == stratavore_settings::project::NAME.as_bytes()
                     || bytes_to_path(&file.path).ends_with(".gitignore"))
         };
         let base = Stage::of(self.store, self.published[0])?;

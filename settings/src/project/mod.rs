@@ -1,5 +1,10 @@
-//! Reads `.stratavore.yaml`, the project settings at the top of a work tree, when a runner is launched. The sections `workspace` and
-//! `checks` are only linted here; a session's host reads them with the crate `checkpoint`.
+//! Reads `.stratavore.yaml`, the project settings at the top of a work tree. A launch reads [`ProjectFile`], and a session's host reads
+//! [`Settings`] and [`CheckSettings`]. A mistake in one of the three leaves the others in force.
+
+mod checks;
+mod document;
+mod services;
+mod workspace;
 
 use std::fs::File;
 use std::io::Read;
@@ -9,8 +14,11 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde_json::Value;
 
+pub use self::checks::CheckSettings;
+pub use self::services::Services;
+pub use self::workspace::{InvalidSettings, Settings};
 use crate::quotas::{self, Quota};
-use crate::yaml::{self, Leaf};
+use crate::yaml::Leaf;
 use crate::yaml_lint::{self, Finding, Usage};
 use crate::{amount, file};
 
@@ -73,9 +81,7 @@ impl ProjectFile {
     /// # Errors
     /// As for [`Self::read`].
     pub fn parse(text: &str) -> Result<Self, String> {
-        let leaves = yaml::leaves(text).map_err(|((line, _), why)| {
-            format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
-        })?;
+        let leaves = document::leaves(text)?;
         let mut parsed = Self::default();
         let findings = lint(text);
         if let Some(error) = findings.iter().find(|finding| finding.is_error()) {
@@ -83,9 +89,8 @@ impl ProjectFile {
         }
         parsed.warnings = warnings(&findings);
         for mut leaf in leaves {
-            leaf.path = leaf.path.trim().to_lowercase().replace('-', "_");
             let renamed = quotas::rename(&mut leaf);
-            let line = leaf.keys_at.last().map_or(1, |(line, _)| *line);
+            let line = leaf.line();
             let warning = parsed.take(&leaf).map_err(|why| format!("line {line}: {}", one_line(&why)))?;
             if let Some(warning) = warning.or(renamed).filter(|_| parsed.warnings.len() < WARNINGS_MAX) {
                 parsed.warnings.push(format!("{NAME}:{line}: {}", one_line(&warning)));
@@ -99,7 +104,11 @@ impl ProjectFile {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
         let text = match &leaf.value {
-            _ if section == "workspace" || section == "checks" => return Ok(None),
+            _ if section == "workspace" || section == "checks" => {
+                return Ok(leaf
+                    .has_dotted_section()
+                    .then(|| format!("{path} is ignored; write {key} indented below `{section}:`")));
+            }
             Value::Null => return Ok(None),
             // This is most likely a misplaced limit. It is an error, because with only a warning the launch would run without the limit.
             _ if path.starts_with("max_") || section == "quota" => {

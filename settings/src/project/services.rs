@@ -53,7 +53,7 @@ fn texts(value: &Value) -> Result<Vec<String>, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::Settings;
+    use crate::project::Settings;
 
     #[test]
     fn services_are_read_as_people_write_them_or_the_mistake_is_named() {
