@@ -14,6 +14,7 @@ pub mod raft {
 }
 
 pub mod access;
+mod check_state;
 pub mod datagrams;
 pub mod frame;
 pub mod gather;
@@ -25,6 +26,7 @@ pub mod stream_socket;
 pub mod typed;
 pub mod window;
 
+pub use check_state::CheckState;
 pub use session_state::SessionState;
 
 include!(concat!(env!("OUT_DIR"), "/api_services.rs"));

@@ -233,7 +233,7 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
             list.truncate(RESULTS_MAX);
             list
         });
-    for text in texts.chain(lists).chain([&mut verdict.state, &mut verdict.problem]) {
+    for text in texts.chain(lists).chain([&mut verdict.problem]) {
         *text = format!("{:.300}", redact(secrets, std::mem::take(text)).replace(char::is_control, " "));
     }
     Ok(verdict)

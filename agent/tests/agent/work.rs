@@ -242,7 +242,7 @@ fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a
         let tree = world.start.tree.to_str().unwrap();
         world.work.terms.checks.commands = checks.iter().map(|check| check.replace("TREE", tree)).collect();
         world.session("echo 2 >a; touch new private; rm gone; echo private >>.gitignore");
-        assert_eq!(world.run().1.state, state, "{checks:?}");
+        assert_eq!(world.run().1.state.as_str(), state, "{checks:?}");
         assert_eq!(
             world.session("git status -s; git branch --show-current; rm -f built; ls; cat a"),
             "pr a b new private 2"

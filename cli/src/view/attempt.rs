@@ -1,6 +1,7 @@
 //! Prints the attempts at one task side by side, as a table or as JSON.
 
 use serde::Serialize;
+use stratavore_proto::CheckState;
 use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
 
 use super::assessment::{self, EvidenceJson};
@@ -78,14 +79,14 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         1 => ", 1 fix".into(),
         rounds => format!(", {rounds} fixes"),
     };
-    let checks = match attempt.checks.as_str() {
-        "" if !attempt.edited_tests.is_empty() => Cell::styled(CAUTION, "edited"),
-        "passed" if !attempt.edited_tests.is_empty() => {
+    let checks = match CheckState::parse(&attempt.checks) {
+        CheckState::NotRun if !attempt.edited_tests.is_empty() => Cell::styled(CAUTION, "edited"),
+        CheckState::Passed if !attempt.edited_tests.is_empty() => {
             Cell::styled(CAUTION, format!("passed, edited{fixes}"))
         }
-        "" => nothing(),
-        "passed" => Cell::styled(GOOD, format!("passed{fixes}")),
-        "failed" => Cell::styled(BAD, format!("failed{fixes}")),
+        CheckState::NotRun => nothing(),
+        CheckState::Passed => Cell::styled(GOOD, format!("passed{fixes}")),
+        CheckState::Failed => Cell::styled(BAD, format!("failed{fixes}")),
         other => super::work::check_state(other).into(),
     };
     let lines =

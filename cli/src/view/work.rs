@@ -1,6 +1,7 @@
 //! What has become of a session's work: its checks, its pull, its overlaps, and its place among other tasks.
 
 use serde::Serialize;
+use stratavore_proto::CheckState;
 use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
 
 use super::forge::{PullJson, reference};
@@ -66,8 +67,8 @@ impl From<CheckResult> for CheckJson {
 }
 
 /// A state of [`CheckReport`], to follow the word "checks".
-pub(super) fn check_state(state: &str) -> &str {
-    if state == "fails_on_base" { "fail on the base too" } else { state }
+pub(super) fn check_state(state: CheckState) -> &'static str {
+    if state == CheckState::FailsOnBase { "fail on the base too" } else { state.as_str() }
 }
 
 impl From<&Overlap> for OverlapJson {
@@ -109,8 +110,8 @@ pub(crate) fn brief(session: &Session) -> String {
         .map(|result| result.outcome.as_str())
         .filter(|outcome| pull.is_none() && *outcome != "checks_failed");
     words.extend(outcome.map(|outcome| outcome.replace('_', " ")));
-    let checks = checks(session).filter(|checks| pull.is_none() || checks.state != "passed");
-    words.extend(checks.map(|checks| format!("checks {}", check_state(&checks.state))));
+    let checks = checks(session).filter(|checks| pull.is_none() || checks.state() != CheckState::Passed);
+    words.extend(checks.map(|checks| format!("checks {}", check_state(checks.state()))));
     let report = result.and_then(|result| result.report.as_ref());
     words.extend(report.filter(|report| !report.edited_tests.is_empty()).map(|_| "edited tests".into()));
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {
@@ -131,7 +132,7 @@ pub(super) fn why_stuck(session: &Session) -> String {
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
     let CheckReport { state: outcome, round, results } = checks(session).cloned().unwrap_or_default();
-    let outcome = check_state(&outcome).to_owned();
+    let outcome = check_state(CheckState::parse(&outcome)).to_owned();
     let mut rows = vec![
         ("profile", crate::session::session_launch_settings(session).profile),
         ("after", session.after.join(", ")),

@@ -94,8 +94,8 @@ impl RecordSessionSummaries {
             (became(SessionState::Failed), EventKind::SessionFailed),
             // The session is paused, for example because its budget is used up.
             (became(SessionState::Parked), EventKind::SessionParked),
-            (checks_became(checks::PASSED), EventKind::SessionChecksPassed),
-            (checks_became(checks::FAILED), EventKind::SessionChecksFailed),
+            (checks_became(checks::CheckState::Passed), EventKind::SessionChecksPassed),
+            (checks_became(checks::CheckState::Failed), EventKind::SessionChecksFailed),
             // `closed` means that the epoch has ended and the host has saved all its data.
             (after.closed && !before.closed, EventKind::SessionStored),
         ] {

@@ -8,9 +8,42 @@ const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4096;
 const ROUNDS_MAX: u32 = 100;
 
-/// The final values of [`CheckReport::state`].
-pub const PASSED: &str = "passed";
-pub const FAILED: &str = "failed";
+/// The values of [`CheckReport::state`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CheckState {
+    /// Also stands for a word of a later release.
+    #[default]
+    NotRun,
+    Running,
+    /// The coding agent has been told of a failure.
+    Fixing,
+    Passed,
+    Failed,
+    /// Something fails, but none of it counts against the task.
+    FailsOnBase,
+}
+
+impl CheckState {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NotRun => "",
+            Self::Running => "running",
+            Self::Fixing => "fixing",
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::FailsOnBase => "fails_on_base",
+        }
+    }
+
+    #[must_use]
+    pub fn parse(word: &str) -> Self {
+        [Self::Running, Self::Fixing, Self::Passed, Self::Failed, Self::FailsOnBase]
+            .into_iter()
+            .find(|state| state.as_str() == word)
+            .unwrap_or_default()
+    }
+}
 
 /// What a launch adds to the checks of `.stratavore.yaml`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -52,6 +85,11 @@ impl Checks {
 }
 
 impl CheckReport {
+    #[must_use]
+    pub fn state(&self) -> CheckState {
+        CheckState::parse(&self.state)
+    }
+
     pub(super) fn truncate(&mut self) {
         self.results.truncate(2 * COMMANDS_MAX);
         let texts = self.results.iter_mut().flat_map(|result| [&mut result.command, &mut result.failure]);
@@ -62,9 +100,8 @@ impl CheckReport {
 }
 
 impl super::Summary {
-    /// Empty if the run has no checks.
     #[must_use]
-    pub fn check_state(&self) -> &str {
-        self.checks.as_ref().map_or("", |report| &report.state)
+    pub fn check_state(&self) -> CheckState {
+        self.checks.as_deref().map(CheckReport::state).unwrap_or_default()
     }
 }

@@ -254,7 +254,8 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
     if runner.want != Want::Run {
         return (Outcome::Stopped, format!("it was stopped before it had finished ({cause})"));
     }
-    let is_for_checks = code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::FAILED;
+    let is_for_checks =
+        code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::CheckState::Failed;
     let reason = reported.unwrap_or_else(|| match code {
         Some(super::failed_start::NOT_STARTED_EXIT_CODE)
             if runner.epoch != session.resume_point.map(|point| point.epoch) =>

@@ -88,7 +88,7 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         model: asked_model.unwrap_or(&summary.model).into(),
         state: record.shown_state(state).as_str().into(),
         succeeded: record.is_done(state),
-        checks: summary.check_state().into(),
+        checks: summary.check_state().as_str().into(),
         rounds: summary.checks.as_ref().map_or(0, |report| report.round),
         files_changed: summary.files_changed,
         lines_added: None,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use stratavore_model::command::{AskAboutTask, RecoverTask, WithdrawConcern};
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::SessionState;
+use stratavore_model::session::checks::CheckState;
 use stratavore_model::spending::{cost_limit, format_dollars};
 use stratavore_model::{
     Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, VERSION_9, Want,
@@ -118,7 +119,7 @@ impl TaskWatch {
     /// does not count.
     fn progress(&self, state: &State, session: &SessionRecord, runner: &RunnerRecord) -> Option<Progress> {
         let summary = &session.summary;
-        let is_checking = summary.checks.as_ref().is_some_and(|checks| checks.state == "running");
+        let is_checking = summary.check_state() == CheckState::Running;
         let factor = match session.shown_state(state) {
             _ if !runner.spec.is_agent_task() && !summary.task => return None,
             SessionState::Waiting | SessionState::Paused => return None,

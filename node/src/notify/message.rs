@@ -51,6 +51,8 @@ pub(crate) struct Message {
     pub(super) body: String,
     /// Tells the recipient which `stratavore` command shows more details. Empty if there is none.
     hint: String,
+    /// It asks something that the inbox can answer.
+    has_question: bool,
     /// The events as JSON, for webhooks.
     pub(super) events: Vec<Value>,
     pub(super) buttons: Vec<Button>,
@@ -92,6 +94,7 @@ impl Message {
             title: text::escape_to_single_line(title, TITLE_BYTES_MAX),
             body: text::escape_hidden(body.trim_end()),
             hint: String::new(),
+            has_question: false,
             events: Vec::new(),
             buttons: Vec::new(),
             reply_hint: None,
@@ -340,6 +343,7 @@ impl Composer<'_> {
         } else {
             "This is only the beginning of the question. "
         };
+        message.has_question = true;
         message.hint = format!("{truncation_notice}stratavore inbox show {}", question.id);
         message.link = self
             .web_url
@@ -457,10 +461,11 @@ fn join_messages(parts: Vec<Message>) -> Message {
     let body = parts.iter().map(line).collect::<Vec<_>>().join("\n");
     let priority = parts.iter().map(|part| part.priority).max().unwrap_or(Priority::Default);
     let at = parts.iter().map(|part| part.at).max().unwrap_or_default();
-    let has_question = parts.iter().any(|part| part.hint.contains("stratavore inbox"));
+    let has_question = parts.iter().any(|part| part.has_question);
     let message =
         Message::new("notification.joined", at, priority, &format!("{} notifications", parts.len()), &body);
     Message {
+        has_question,
         hint: if has_question { "stratavore inbox".into() } else { String::new() },
         events: parts.into_iter().flat_map(|part| part.events).collect(),
         ..message

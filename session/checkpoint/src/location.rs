@@ -35,6 +35,8 @@ pub struct WorkLocation {
     pub worktree: Option<String>,
     /// Describes the work that is not there, and is therefore neither checked nor handed on.
     pub elsewhere: Vec<String>,
+    /// How many of `elsewhere`, from the first, are linked worktrees.
+    pub other_worktrees: usize,
 }
 
 impl Baseline {
@@ -90,16 +92,22 @@ pub(crate) fn locate_in(repository: &Repository, baseline: &Baseline) -> Result<
     let chosen = changed.iter().find(|checkout| !is_top_changed && !checkout.name.starts_with('/'));
     let work = chosen.unwrap_or(&top);
     let mut elsewhere = Vec::new();
+    let mut other_worktrees = 0;
     for other in changed.iter().chain([&top]).filter(|other| other.name != work.name) {
         if other.uncommitted.is_empty() && work.has_commits_of(other)? {
             continue;
         }
+        other_worktrees += usize::from(!other.name.is_empty());
         elsewhere.push(match other.name.trim_end_matches('/') {
             "" => "the work that was at the top of the tree before the session began".into(),
             name => format!("the work in the worktree {}", beside::worktree_label(name)),
         });
     }
-    Ok(Some(WorkLocation { worktree: chosen.map(|checkout| checkout.name.clone()), elsewhere }))
+    Ok(Some(WorkLocation {
+        worktree: chosen.map(|checkout| checkout.name.clone()),
+        elsewhere,
+        other_worktrees,
+    }))
 }
 
 fn open(tree: &Path) -> Result<Option<Repository>> {

@@ -232,7 +232,7 @@ fn locate_work(
     let top = repository.filter(|repository| repository.top == request.tree)?;
     let location = crate::location::locate_in(top, request.baseline?).unwrap_or_else(|error| {
         let unknown = format!("any work in linked worktrees, which cannot be read ({error})");
-        Some(WorkLocation { worktree: None, elsewhere: vec![unknown] })
+        Some(WorkLocation { elsewhere: vec![unknown], ..WorkLocation::default() })
     });
     location.map(Box::new)
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Baseline, CheckSettings, Checkpoint, MergePlan, Side, TestChanges};
+use stratavore_proto::CheckState;
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -137,8 +138,9 @@ pub struct Terms {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Verdict {
-    /// As in `CheckReport`, like the next two. Empty if no check has run.
-    pub state: String,
+    /// As in `CheckReport`, like the next two.
+    #[serde(with = "as_word")]
+    pub state: CheckState,
     pub round: u32,
     pub results: Vec<CheckResult>,
     /// Why the run fails.
@@ -156,6 +158,19 @@ pub struct Verdict {
     pub strays: Option<Strays>,
 }
 
+mod as_word {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use stratavore_proto::CheckState;
+
+    pub(super) fn serialize<S: Serializer>(state: &CheckState, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(state.as_str())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckState, D::Error> {
+        String::deserialize(deserializer).map(|word| CheckState::parse(&word))
+    }
+}
+
 /// Where a task's changed files and its work differ.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -168,8 +183,7 @@ pub struct Strays {
     pub refs: Vec<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(default)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckResult {
     pub command: String,
     /// Empty if it has passed.

@@ -1,6 +1,7 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
+use stratavore_proto::CheckState;
 use stratavore_proto::v1::{self, TaskReport};
 
 use super::{History, JournalFacts, evidence, verdict};
@@ -69,7 +70,7 @@ impl Expectations {
     fn missing_assessment(&self, journal: &JournalFacts) -> Option<Box<v1::Assessment>> {
         let checks = verdict::report(&journal.verdict, true);
         let why = match &checks {
-            Some(checks) if checks.state == verdict::FAILED => "the checks fail in the session already",
+            Some(checks) if checks.state() == CheckState::Failed => "the checks fail in the session already",
             Some(_) => "files have changed after the checks",
             None => "the task has not ended with a change to assess",
         };

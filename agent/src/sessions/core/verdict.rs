@@ -3,22 +3,18 @@
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::ROUND_MARK;
 use stratavore_journal::{CheckResult, Verdict};
-use stratavore_proto::v1;
+use stratavore_proto::{CheckState, v1};
 
 /// The exit codes of a task whose program has succeeded.
 pub const CHECKS_FAILED: u8 = 10;
 pub const NOT_COMMITTED: u8 = 11;
 pub(crate) const DEFAULT_ROUNDS: u32 = 3;
-pub(crate) const RUNNING: &str = "running";
-pub(crate) const FIXING: &str = "fixing";
-const PASSED: &str = "passed";
-const FAILS_ON_BASE: &str = "fails_on_base";
-pub(crate) const FAILED: &str = "failed";
+
 /// The output that one message quotes, shared by its failures.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
 const SUBJECT_CHARS_MAX: usize = 72;
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Finding {
     pub result: CheckResult,
     /// `None` if there is nothing that the model could do.
@@ -50,18 +46,12 @@ impl Finding {
 pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<String>) {
     let failed = Vec::from_iter(findings.iter().filter(|found| found.counts()));
     let results = findings.iter().map(|found| found.result.clone()).collect();
-    let verdict = |state: &str, round, problem| Verdict {
-        state: state.into(),
-        round,
-        results,
-        problem,
-        ..Verdict::default()
-    };
+    let verdict = |state, round, problem| Verdict { state, round, results, problem, ..Verdict::default() };
     let Some(Finding { result: first, .. }) = failed.first() else {
         let state = match findings {
-            [] => "",
-            _ if findings.iter().any(|found| found.result.fails_on_base) => FAILS_ON_BASE,
-            _ => PASSED,
+            [] => CheckState::NotRun,
+            _ if findings.iter().any(|found| found.result.fails_on_base) => CheckState::FailsOnBase,
+            _ => CheckState::Passed,
         };
         return (verdict(state, round, String::new()), None);
     };
@@ -74,23 +64,24 @@ pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<
     let quotes: String = failed.iter().copied().filter_map(quote).collect();
     if quotes.is_empty() || round >= rounds {
         let problem = format!("a check has failed: `{:.80}` {}", first.command, first.failure);
-        return (verdict(FAILED, round, problem), None);
+        return (verdict(CheckState::Failed, round, problem), None);
     }
     let message = format!(
         "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. This is round {} of {rounds}.{quotes}",
         round + 1
     );
-    (verdict(FIXING, round + 1, String::new()), Some(message))
+    (verdict(CheckState::Fixing, round + 1, String::new()), Some(message))
 }
 
 /// A run that has ended in the middle of its checks has no result.
 pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckReport> {
     let to_proto =
         |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
-    let state = verdict.state.as_str();
-    (matches!(state, PASSED | FAILED | FAILS_ON_BASE) || (matches!(state, RUNNING | FIXING) && !has_ended))
+    let state = verdict.state;
+    (matches!(state, CheckState::Passed | CheckState::Failed | CheckState::FailsOnBase)
+        || (matches!(state, CheckState::Running | CheckState::Fixing) && !has_ended))
         .then(|| v1::CheckReport {
-            state: state.into(),
+            state: state.as_str().into(),
             round: verdict.round,
             results: verdict.results.iter().cloned().map(to_proto).collect(),
         })

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Verdict;
+use stratavore_proto::CheckState;
 
 use super::git::Git;
 use super::{Steward, guard};
 use crate::isolation::sandbox::SHOWN;
-use crate::sessions::core::verdict::{self, Finding};
+use crate::sessions::core::verdict::Finding;
 
 /// In the folder of the private home that each run begins without.
 pub(crate) const REQUEST_FILE: &str = "run/assess.json";
@@ -46,7 +47,7 @@ impl Steward<'_> {
         if !is_due || self.commit_early().is_err() {
             return Ok(None);
         }
-        self.save(&Verdict { state: verdict::RUNNING.into(), round, ..Verdict::default() });
+        self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
         let excused = findings
             .iter()
             .filter(|found| found.result.fails_on_base)

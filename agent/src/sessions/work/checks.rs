@@ -22,6 +22,21 @@ const FAILURE_MARKS: [&str; 6] = ["not ok ", "--- FAIL", "FAIL ", "FAILED ", "âœ
 const PIPE_BYTES: u64 = 1 << 20;
 const POLL_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 
+/// Results carry these texts.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("cannot be run ({0})")]
+    NotStarted(io::Error),
+    #[error("did not end within {0}")]
+    TimedOut(humantime::Duration),
+    #[error("was ended by signal {0}")]
+    Signaled(i32),
+    #[error("exited with {0}, and seems to lack a program")]
+    LacksProgram(i32),
+    #[error("exited with {0}")]
+    Exited(i32),
+}
+
 pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
     let mut searched = Vec::new();
     let exit = wait_for(&stop_at_first_failure(command), dir, timeout, &mut searched, SEARCHED_BYTES);
@@ -32,23 +47,19 @@ pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> 
     let from = rests.filter(|rest| is_cut && tail.starts_with(rest)).map(<[u8]>::len).max().unwrap_or(0);
     let mut output =
         TranscriptEntry::person(&redact(secrets, String::from_utf8_lossy(&tail[from..]).into())).text;
-    let mut is_conclusive = false;
     let failure = match exit.map(|exit| exit.map(|exit| (exit.code(), exit.signal()))) {
-        Err(error) => format!("cannot be run ({error})"),
-        Ok(None) => format!("did not end within {}", humantime::format_duration(timeout)),
-        Ok(Some((None, signal))) => format!("was ended by signal {}", signal.unwrap_or(0)),
-        Ok(Some((Some(0), _))) => String::new(),
-        Ok(Some((Some(code), _))) if lacks_program(code, &output) => {
-            format!("exited with {code}, and seems to lack a program")
-        }
-        Ok(Some((Some(code), _))) => {
-            is_conclusive = true;
-            format!("exited with {code}")
-        }
+        Err(error) => Some(Failure::NotStarted(error)),
+        Ok(None) => Some(Failure::TimedOut(timeout.into())),
+        Ok(Some((None, signal))) => Some(Failure::Signaled(signal.unwrap_or(0))),
+        Ok(Some((Some(0), _))) => None,
+        Ok(Some((Some(code), _))) if lacks_program(code, &output) => Some(Failure::LacksProgram(code)),
+        Ok(Some((Some(code), _))) => Some(Failure::Exited(code)),
     };
-    if !failure.is_empty() {
+    if failure.is_some() {
         output.extend(earlier_failures(&redact(secrets, String::from_utf8_lossy(&searched).into()), secrets));
     }
+    let is_conclusive = matches!(failure, Some(Failure::Exited(_)));
+    let failure = failure.map(|failure| failure.to_string()).unwrap_or_default();
     Finding {
         is_conclusive,
         ..Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))

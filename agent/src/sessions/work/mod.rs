@@ -31,6 +31,7 @@ use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_adapter::{Kind, Start, Task};
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
+use stratavore_proto::CheckState;
 
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
@@ -241,7 +242,7 @@ impl<'a> Steward<'a> {
             is_reviewed = review.is_some();
             if is_reviewed {
                 message = review;
-                verdict.state = verdict::FIXING.into();
+                verdict.state = CheckState::Fixing;
             }
             if let Some(message) = &mut message {
                 message
@@ -321,7 +322,7 @@ impl<'a> Steward<'a> {
         let outputs =
             findings.iter().filter(|found| !found.result.failure.is_empty()).flat_map(|found| &found.output);
         outputs.filter(|text| !text.is_empty()).for_each(|text| drop(writeln!(io::stderr(), "{text}")));
-        let mut code = if verdict.state == verdict::FAILED { CHECKS_FAILED } else { 0 };
+        let mut code = if verdict.state == CheckState::Failed { CHECKS_FAILED } else { 0 };
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
         let commit = |branch: Branch<'_>| {

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use stratavore_journal::Verdict;
+use stratavore_proto::CheckState;
 
 use super::git::{Git, names};
 use super::{Purpose, Steward, base_trial, checks, strays};
 use crate::isolation::say;
-use crate::sessions::core::verdict::{self, Finding};
+use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
 
 pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
@@ -21,7 +22,7 @@ impl Steward<'_> {
         if !self.work.has_check_commands() || self.branch().is_some_and(|branch| !branch.has_changes()) {
             return Ok(Vec::new());
         }
-        self.save(&Verdict { state: verdict::RUNNING.into(), round, ..Verdict::default() });
+        self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
         // In the project's own directory, the work stays in its worktree.
         let top = stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
             .map_err(io::Error::other)?;

@@ -29,9 +29,7 @@ impl Steward<'_> {
             );
             Ok(Some(Finding::new("git worktree", failure, Some(advice))))
         };
-        let others = Vec::from_iter(
-            location.elsewhere.iter().map(String::as_str).filter(|place| place.contains("in the worktree")),
-        );
+        let others = &location.elsewhere[..location.other_worktrees];
         if is_checked && !others.is_empty() {
             return finding(format!("leaves out {}", others.join(", ")));
         }

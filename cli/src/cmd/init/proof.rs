@@ -178,6 +178,12 @@ fn doubt_of_evidence(session: &Session) -> Option<String> {
 }
 
 fn setup_failure(session: &Session) -> Option<String> {
+    let report = session.result.as_ref().and_then(|result| result.report.as_ref());
+    if let Some(why) = report.and_then(|report| report.setup_failure.first()) {
+        return Some(why.clone());
+    }
+    // Hosts of earlier releases say it only in a note.
+
     let notes = session::latest_report(session).start?.notes;
     let note = notes.first()?.strip_prefix(SETUP_FAILURE_NOTE)?;
     Some(note.rsplit_once("; ").map_or(note, |(why, _)| why).into())

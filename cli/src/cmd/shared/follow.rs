@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use stratavore_proto::CheckState;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
 
@@ -162,7 +163,7 @@ impl Followed {
     async fn new_output(&mut self, app: &App) -> Option<String> {
         let report = session::latest_report(&self.session);
         let is_starting = report.start.is_some_and(|start| !start.waits_for.is_empty());
-        if !is_starting && report.checks?.state != "running" {
+        if !is_starting && report.checks?.state() != CheckState::Running {
             return None;
         }
         let output = Box::pin(cluster_reads::fetch_last_output(app, &self.session.runner, 1)).await.ok()?;
@@ -197,7 +198,7 @@ fn status_of(session: &Session) -> Option<String> {
     let report = session::latest_report(session);
     let checks = report.checks.unwrap_or_default();
     let start = report.start.map(|start| start.waits_for).filter(|phase| !phase.is_empty());
-    match (session.state(), checks.state.as_str()) {
+    match (session.state(), checks.state()) {
         _ if session.wait.is_some() => session.wait.clone(),
         _ if !session.live => None,
         (SessionState::Lost, _) => Some(format!("its host {} does not answer", session.host)),
@@ -206,8 +207,8 @@ fn status_of(session: &Session) -> Option<String> {
         (SessionState::Parked, _) => Some(format!("parked: {}", report.detail)),
         (SessionState::Pending, _) => None,
         _ if start.is_some() => start,
-        (_, "running") => Some("running the checks".into()),
-        (_, "fixing") => {
+        (_, CheckState::Running) => Some("running the checks".into()),
+        (_, CheckState::Fixing) => {
             let failed = checks.results.iter().find(|check| !check.failure.is_empty())?;
             Some(format!(
                 "`{}` {}, so the coding agent goes on (round {})",
@@ -216,7 +217,7 @@ fn status_of(session: &Session) -> Option<String> {
                 checks.round
             ))
         }
-        (SessionState::Working, "") => Some(format!("working on {}", session.host)),
+        (SessionState::Working, CheckState::NotRun) => Some(format!("working on {}", session.host)),
         _ => None,
     }
 }

@@ -118,7 +118,8 @@ pub(crate) fn fails_on_base(base: &str) -> String {
 }
 
 pub(crate) fn checks_failed(session: &Session) -> String {
-    let Some(report) = session.checks.as_ref().filter(|report| report.state == checks::FAILED) else {
+    let Some(report) = session.checks.as_ref().filter(|report| report.state() == checks::CheckState::Failed)
+    else {
         return format!("{CHECKS_FAIL} in a fresh sandbox");
     };
     let failed = report.results.iter().filter(|result| !result.failure.is_empty() && !result.fails_on_base);

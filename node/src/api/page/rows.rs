@@ -81,7 +81,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
         pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
-        checks: summary.check_state().into(),
+        checks: summary.check_state().as_str().into(),
         overlaps: forge::overlaps_to_proto(record, state),
         after: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
