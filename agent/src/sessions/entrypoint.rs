@@ -132,7 +132,8 @@ fn run_plan(
         || setup.is_some()
         || recipe.settings.refresh.is_some()
         || recipe.settings.services.is_some();
-    let untracked = (work.is_task && has_setup).then(|| strays::untracked(&start.tree));
+    let untracked = strays::take_untracked_before_delivery(&start.dir)
+        .or_else(|| (work.is_task && has_setup).then(|| strays::untracked(&start.tree)));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
     let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
     let refresh = recipe
@@ -180,7 +181,7 @@ fn run_plan(
     }
     steward.services = running;
     refresh.for_each(|step| set_up(&mut log, step));
-    untracked.iter().for_each(|before| steward.note_by_products(before));
+    untracked.iter().filter(|_| work.is_task).for_each(|before| steward.note_by_products(before));
     fs::remove_file(marker).ok();
     steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     if work.purpose == Purpose::Checks {

@@ -6,6 +6,7 @@ use std::path::Path;
 use stratavore_journal::Strays;
 
 use super::git::Git;
+use crate::isolation::setup::delivery::{LIST_UNTRACKED, UNTRACKED_FILE};
 
 /// Nobody misses these. Most names that begin with a dot are caches too.
 const CACHES: [&str; 9] =
@@ -13,7 +14,15 @@ const CACHES: [&str; 9] =
 
 /// The paths that git neither tracks nor ignores. A folder stands for all that is in it.
 pub(crate) fn untracked(tree: &Path) -> BTreeSet<String> {
-    list(tree, "ls-files -zo --directory --no-empty-directory --exclude-standard")
+    list(tree, LIST_UNTRACKED)
+}
+
+/// What [`untracked`] was before this run's environment was delivered, if it got one.
+pub(crate) fn take_untracked_before_delivery(home: &Path) -> Option<BTreeSet<String>> {
+    let file = home.join(UNTRACKED_FILE);
+    let content = std::fs::read(&file).ok()?;
+    std::fs::remove_file(file).ok();
+    serde_json::from_slice(&content).ok()
 }
 
 fn list(tree: &Path, command: &str) -> BTreeSet<String> {

@@ -206,3 +206,17 @@ fn trials_go_on_while_their_host_agent_restarts() {
     expect(&farm, "work", "yyy", "");
     assert_eq!(farm.cli(&words("logs work")).stdout.matches("trying the change in").count(), 1);
 }
+
+#[test]
+fn a_file_that_the_environment_delivers_is_not_the_tasks_work() {
+    let farm = with_project(
+        SessionFarm::start(Plan::default(), 1),
+        "echo 'workspace: {setup: touch first.lock}' >.stratavore.yaml",
+    );
+    for (name, task, outcome) in
+        [("asks", "say: Which one?", "needs_answer"), ("works", "run: touch new ;; say: More?", "succeeded")]
+    {
+        launch(&farm, &format!("--name {name}"), task);
+        assert_eq!(result(&farm, name)["outcome"], outcome);
+    }
+}
