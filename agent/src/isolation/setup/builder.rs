@@ -95,6 +95,7 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     let tree = std::env::current_dir()?;
     let source = Path::new(SOURCE).join(tree.file_name().unwrap_or_default());
     Copier::default().merge(&source, &tree, "tree")?;
+    super::downloads::copy()?;
     // The copy has other inodes, so the first `git status` of the setup would read every file. It also reads those that are
     // from the same second as the index.
     await_next_second();

@@ -79,6 +79,8 @@ impl Warden<'_> {
         let warden = self.at(&context);
         let mut mounts = warden.prepare_mounts()?;
         mounts.push(Mount::read_only(workspace_dir::path(&self.context.files), SOURCE));
+        mounts.extend(self.context.earlier_downloads(&about.key));
+        about.shares_downloads = self.context.run.0 == self.context.sessions_run.0;
         let order = Order {
             commands: context.creation_commands(file),
             timeout: recipe.timeout(),

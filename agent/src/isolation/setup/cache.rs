@@ -56,6 +56,8 @@ pub(crate) struct About {
     pub(super) committed_with: Option<Runtime>,
     /// Why the files were not kept. Each session then runs the setup by itself.
     pub(crate) refusal: Option<String>,
+    /// It was not built for a trial, whose files a model has just written.
+    pub(super) shares_downloads: bool,
 }
 
 impl About {

@@ -10,6 +10,7 @@ pub(crate) mod cache;
 pub(crate) mod command;
 pub mod delivery;
 mod download_error;
+mod downloads;
 mod fitness;
 mod git_settings;
 mod provide;

@@ -220,3 +220,19 @@ fn a_file_that_the_environment_delivers_is_not_the_tasks_work() {
         assert_eq!(result(&farm, name)["outcome"], outcome);
     }
 }
+
+#[test]
+fn x7_a_build_reuses_earlier_downloads_but_never_those_of_a_trial() {
+    let setup =
+        "mkdir -p ~/.npm/_cacache; cat app >>~/.npm/_cacache/seen; echo cached: $(cat ~/.npm/_cacache/seen).";
+    let files = format!(
+        "echo base >app; echo '{setup}' >setup; printf 'checks: cat app\nworkspace: {{setup: sh setup}}' >.stratavore.yaml"
+    );
+    let farm = with_project(SessionFarm::start(Plan::default(), 1), &files);
+    for name in ["one", "two"] {
+        launch(&farm, &format!("--name {name}"), &format!("run: echo {name} >app"));
+        result(&farm, name);
+        let log = farm.cli(&["logs", name]).stdout;
+        assert!(log.contains(&format!("cached: base {name}.")), "{log}");
+    }
+}
