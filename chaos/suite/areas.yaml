@@ -177,6 +177,10 @@ releases:
     - "programs/releases::sessions::after_years"
     - "programs/releases::stored::a_stored_cluster_resumes_after_"
 
+reports:
+  gate:
+    - "test-report/"
+
 runners:
   gate:
     - "agent/"

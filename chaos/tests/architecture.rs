@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 28] = [
+const EDGES: [(&str, &[&str]); 29] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -28,6 +28,7 @@ const EDGES: [(&str, &[&str]); 28] = [
     ("checkpoint", &["settings"]),
     ("store", &[]),
     ("signon", &[]),
+    ("test-report", &[]),
     ("forge", &["settings"]),
     ("test-forge", &["forge"]),
     ("contributions", &["checkpoint", "forge", "journal", "model", "settings"]),

@@ -1,0 +1,275 @@
+//! Decides whether a failed command ran all of its steps, and failed only because of its tests.
+
+use crate::files::Tree;
+use crate::output::Run;
+use crate::plan::{Kind, OnFailure, Runner, Step};
+use crate::{Doubt, Listing, Report, text};
+
+pub(crate) struct Audit<'a> {
+    pub tree: Tree<'a>,
+    pub steps: &'a [Step],
+    pub output: &'a str,
+}
+
+impl Audit<'_> {
+    fn last_step(&self) -> Option<&Step> {
+        self.steps.iter().rfind(|step| step.kind != Kind::Message)
+    }
+
+    /// Matches each summary with a step. The last step must be a runner whose failures give `code`.
+    pub(crate) fn of_runs(&self, runs: &[Run], code: i32) -> Option<Doubt> {
+        let Some(last) = self.last_step() else { return Some(Doubt::UnknownCommand) };
+        let mut summaries: Vec<_> = runs.iter().map(|run| (run, run.summaries.iter())).collect();
+        let mut is_explained = false;
+        for step in self.steps {
+            let runner = match step.kind {
+                Kind::Test(runner) => runner,
+                Kind::Program | Kind::Opaque => return Some(Doubt::UnknownCommand),
+                _ => continue,
+            };
+            let next = summaries
+                .iter_mut()
+                .filter(|(run, _)| run.runner == runner)
+                .find_map(|(run, left)| Some((*run, *left.next()?)));
+            let Some((run, failed)) = next else { return Some(Doubt::StoppedEarly) };
+            if failed > 0
+                && let Some(doubt) = self.of_step(step, &run.report)
+            {
+                return Some(doubt);
+            }
+            if std::ptr::eq(step, last) {
+                is_explained = self.own_code(step, code).is_some_and(|code| runner.explains(failed, code));
+            } else if failed > 0
+                && (step.on_failure == OnFailure::Stop || !matches!(last.kind, Kind::Test(_)))
+            {
+                return Some(Doubt::StoppedEarly);
+            }
+        }
+        if summaries.iter().any(|(_, left)| left.len() > 0) {
+            return Some(Doubt::ExtraSummary);
+        }
+        (!is_explained).then_some(Doubt::ExitCode)
+    }
+
+    /// With configured files, the runner can be any program, provided that no other step can have written them.
+    pub(crate) fn of_junit(&self, report: &Report, runs: &[Run], code: i32) -> Option<Doubt> {
+        let printed = runs
+            .iter()
+            .filter_map(|run| run.report.doubt.clone())
+            .filter(|doubt| *doubt != Doubt::UnnamedFailures)
+            .min();
+        if printed.is_some() || report.counts.failed == 0 {
+            return printed;
+        }
+        if runs.iter().map(|run| u64::from(run.report.counts.failed)).sum::<u64>()
+            > u64::from(report.counts.failed)
+        {
+            return Some(Doubt::UnnamedFailures);
+        }
+        let is_runner = |step: &&Step| matches!(step.kind, Kind::Test(_) | Kind::Program | Kind::Opaque);
+        let Some(step) = self
+            .steps
+            .iter()
+            .find(is_runner)
+            .or_else(|| self.last_step().filter(|step| step.kind == Kind::Script))
+        else {
+            return Some(Doubt::UnknownCommand);
+        };
+        if step.kind == Kind::Opaque || self.last_step().is_some_and(|last| !std::ptr::eq(last, step)) {
+            return self.of_runs(runs, code);
+        }
+        let is_explained = self.own_code(step, code).is_some_and(|code| match step.kind {
+            Kind::Test(runner) => runner.explains(report.counts.failed, code),
+            // Higher codes come from `timeout`, the shell or a signal.
+            _ => (1..124).contains(&code),
+        });
+        self.of_step(step, report).or_else(|| (!is_explained).then_some(Doubt::ExitCode))
+    }
+
+    /// Make exits with 2, and prints the code of the step.
+    fn own_code(&self, step: &Step, code: i32) -> Option<i32> {
+        if !step.scope.is_in_make {
+            return Some(code);
+        }
+        let error = self
+            .output
+            .lines()
+            .find(|line| text::starts_with_any(line, &["make", "gmake"]) && line.contains(": *** ["))?;
+        error.rsplit(' ').next()?.parse().ok().filter(|_| matches!(code, 1 | 2))
+    }
+
+    /// Looks for options that hide work after a failure without a trace in the output.
+    fn of_step(&self, step: &Step, report: &Report) -> Option<Doubt> {
+        if step.arguments().iter().any(|word| word.is_dynamic && word.text.starts_with(['$', '`'])) {
+            return Some(Doubt::UnknownCommand);
+        }
+        let settings = step.settings(self.tree);
+        let has_letter = |letter| {
+            step.args().any(|arg| {
+                arg.strip_prefix('-').is_some_and(|letters| {
+                    letters.chars().all(char::is_alphabetic) && letters.contains(letter)
+                })
+            })
+        };
+        let stops = match step.kind {
+            Kind::Test(Runner::Pytest) => step.has_option("--lf --last-failed --sw --stepwise"),
+            Kind::Test(Runner::Unittest) => {
+                has_letter('f') || step.args().any(|arg| arg.starts_with("--fail"))
+            }
+            Kind::Test(Runner::Mocha) => {
+                has_letter('b')
+                    || enables(&settings, "-b")
+                    || enables(&settings, "b")
+                    || self.suite_bails(step, report)
+            }
+            Kind::Test(Runner::Jest) => has_letter('b'),
+            Kind::Test(Runner::Java) => return self.of_java(step, &settings),
+            _ => {
+                step.args().any(|arg| arg.starts_with("--stop-on-"))
+                    || step.has_option("nextest") && !step.has_option("--no-fail-fast")
+            }
+        };
+        let flags = [
+            "bail",
+            "--bail",
+            "--test-bail",
+            "failfast",
+            "-failfast",
+            "--failfast",
+            "--fail-fast",
+            "fail_fast",
+        ];
+        if stops
+            || step.kind != Kind::Test(Runner::Pytest) && flags.iter().any(|flag| enables(&settings, flag))
+        {
+            return Some(Doubt::StoppedEarly);
+        }
+        // These check the coverage only if the tests pass.
+        let skips_threshold = match step.kind {
+            Kind::Test(Runner::Vitest) => {
+                self.output.contains("Coverage enabled") && settings.contains("thresholds")
+            }
+            _ => settings.contains("--no-cov-on-fail"),
+        };
+        skips_threshold.then_some(Doubt::Coverage)
+    }
+
+    /// Whether a file in the stack of a failure calls Mocha's `this.bail()`.
+    fn suite_bails(&self, step: &Step, report: &Report) -> bool {
+        let lines = report.tests.iter().filter_map(|test| test.message.as_deref()).flat_map(str::lines);
+        let files: std::collections::BTreeSet<_> = lines
+            .filter_map(|line| {
+                Some(text::before(line.rsplit_once('(')?.1.trim_start_matches("file://"), ":"))
+            })
+            .collect();
+        files
+            .iter()
+            .filter(|file| !file.contains("node_modules"))
+            .take(1000)
+            .filter_map(|file| self.tree.read(&step.scope.dir.join(file)))
+            .any(|source| source.contains(".bail("))
+    }
+
+    fn of_java(&self, step: &Step, settings: &str) -> Option<Doubt> {
+        let count = |part| self.output.matches(part).count();
+        if text::contains_any(self.output, &["COMPILATION ERROR", "Compilation failed"]) {
+            return Some(Doubt::LoadError);
+        }
+        if text::contains_any(
+            self.output,
+            &[
+                "forked VM terminated",
+                "error in the forked process",
+                "timeout in the fork",
+                "non-zero exit value",
+            ],
+        ) {
+            return Some(Doubt::Crashed);
+        }
+        let goals: Vec<_> = step.args().filter(|arg| !arg.starts_with('-') && *arg != "clean").collect();
+        let (is_whole, is_explained) = if step.program().starts_with("mvn") {
+            let skips_module = self.output.lines().any(|line| line.ends_with(" SKIPPED"));
+            let hides_modules = settings.contains("<module>") && count("Reactor Summary") == 0;
+            let goals_failed = count("Failed to execute goal");
+            (
+                !skips_module && !hides_modules,
+                goals_failed > 0
+                    && goals_failed
+                        == count("Failed to execute goal org.apache.maven.plugins:maven-surefire-plugin"),
+            )
+        } else {
+            let has_modules = self.tree.settings(&step.scope.dir, &["settings.gradle"]).contains("include");
+            let tasks_failed = count("* What went wrong:");
+            (
+                step.has_option("--continue") || !has_modules,
+                tasks_failed > 0 && tasks_failed == count("> There were failing tests"),
+            )
+        };
+        if goals != ["test"]
+            || !is_whole
+            || ["skipAfterFailureCount", "failFast", "--fail-fast"].iter().any(|flag| enables(settings, flag))
+        {
+            return Some(Doubt::StoppedEarly);
+        }
+        (!is_explained).then_some(Doubt::ExitCode)
+    }
+
+    /// Adds what only the command can tell: a compile error belongs to tests, or no binary was left after a failure.
+    pub(crate) fn adjust_cargo(&self, runs: &mut Vec<Run>) {
+        let Some(step) = self.steps.iter().find(|step| step.kind == Kind::Test(Runner::Cargo)) else {
+            return;
+        };
+        if let Some(run) = runs.iter_mut().find(|run| run.runner == Runner::Cargo) {
+            if self.was_last_target(step) {
+                run.report.doubt.take_if(|doubt| *doubt == Doubt::StoppedEarly);
+            }
+        } else if self.output.contains("error: could not compile ") {
+            let report =
+                Report { doubt: Some(Doubt::LoadError), listing: Listing::Failures, ..Report::default() };
+            runs.push(Run { runner: Runner::Cargo, report, summaries: vec![0] });
+        }
+    }
+
+    fn was_last_target(&self, step: &Step) -> bool {
+        let dir = &step.scope.dir;
+        let Some(manifest) = self.tree.read(&dir.join("Cargo.toml")) else { return false };
+        let packages = step.args().filter(|arg| text::starts_with_any(arg, &["-p", "--package"])).count();
+        let is_one_package = packages == 1
+            || packages == 0 && manifest.contains("[package]") && !manifest.contains("default-members");
+        if !is_one_package
+            || step.has_option(
+                "--workspace --all --manifest-path --all-targets --tests --bins --examples --benches",
+            )
+            || step.args().any(|arg| arg.contains(['*', '?', '[']))
+        {
+            return false;
+        }
+        let targets = step
+            .args()
+            .filter(|arg| text::is_in(text::before(arg, "="), "--lib --doc --test --bin --example --bench"))
+            .count();
+        let is_one_binary = packages == 0
+            && !text::contains_any(&manifest, &["[[", "[lib]"])
+            && !["src/lib.rs", "src/bin", "tests"].iter().any(|path| dir.join(path).exists());
+        let last_error = self.output.lines().rfind(|line| line.starts_with("error: "));
+        last_error.is_some_and(|error| {
+            error.starts_with("error: doctest failed")
+                || error.starts_with("error: test failed") && (targets == 1 || targets == 0 && is_one_binary)
+        })
+    }
+}
+
+/// Whether `key` occurs as a word outside comments, and is not plainly switched off.
+fn enables(settings: &str, key: &str) -> bool {
+    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '/');
+    settings.lines().filter(|line| !text::starts_with_any(line.trim_start(), &["#", "//"])).any(|line| {
+        line.match_indices(key).any(|(at, _)| {
+            let rest = &line[at + key.len()..];
+            let value = rest.trim_start_matches(['"', '\'', ':', '=', '>', ' ']);
+            !line[..at].ends_with(is_word)
+                && !rest.starts_with(is_word)
+                && !rest.starts_with('.')
+                && !text::starts_with_any(value, &["false", "False", "0"])
+        })
+    })
+}

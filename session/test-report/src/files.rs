@@ -1,0 +1,71 @@
+//! Reads untrusted files.
+
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Component, Path, PathBuf};
+
+const SOURCE_BYTES_MAX: usize = 1 << 20;
+const O_NONBLOCK: i32 = if cfg!(target_os = "linux") { 0o4000 } else { 4 };
+
+/// Reads a regular file of at most `limit` bytes.
+pub(crate) fn read(path: &Path, limit: usize) -> Option<Vec<u8>> {
+    let size = path.metadata().ok().filter(|file| file.is_file() && file.len() <= limit as u64)?.len();
+    // The file could have been replaced by a FIFO since then.
+    let file = File::options().read(true).custom_flags(O_NONBLOCK).open(path).ok()?;
+    let mut bytes = Vec::with_capacity(size as usize);
+    file.take(limit as u64 + 1).read_to_end(&mut bytes).ok()?;
+    (bytes.len() <= limit).then_some(bytes)
+}
+
+/// Resolves `.` and `..` without following links.
+pub(crate) fn join(dir: &Path, path: impl AsRef<Path>) -> PathBuf {
+    let mut joined = PathBuf::new();
+    for component in dir.join(path).components() {
+        if component == Component::ParentDir {
+            joined.pop();
+        } else {
+            joined.push(component);
+        }
+    }
+    joined
+}
+
+/// The scripts and settings in a work tree.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tree<'a> {
+    pub top: &'a Path,
+}
+
+impl Tree<'_> {
+    /// Reads a file, unless it is outside the tree.
+    pub(crate) fn read(self, path: &Path) -> Option<String> {
+        let top = self.top.canonicalize().ok()?;
+        let path = path.canonicalize().ok().filter(|path| path.starts_with(top))?;
+        Some(
+            String::from_utf8_lossy(&read(&path, SOURCE_BYTES_MAX)?)
+                .trim_start_matches('\u{feff}')
+                .to_owned(),
+        )
+    }
+
+    /// `dir` and its parents within the tree.
+    pub(crate) fn ancestors(self, dir: &Path) -> impl Iterator<Item = &Path> {
+        let count = dir.ancestors().take_while(|dir| dir.starts_with(self.top)).count();
+        dir.ancestors().take(count)
+    }
+
+    /// Joins the files in `dir` and its parents whose names begin with one of `prefixes`.
+    pub(crate) fn settings(self, dir: &Path, prefixes: &[&str]) -> String {
+        let entries = self.ancestors(dir).filter_map(|dir| dir.read_dir().ok()).flatten().flatten();
+        let files = entries
+            .filter(|entry| crate::text::starts_with_any(&entry.file_name().to_string_lossy(), prefixes));
+        files.take(32).filter_map(|entry| Some(self.read(&entry.path())? + "\n")).collect()
+    }
+
+    /// The nearest `package.json`, and its directory.
+    pub(crate) fn package(self, dir: &Path) -> Option<(PathBuf, serde_json::Value)> {
+        let dir = self.ancestors(dir).find(|dir| dir.join("package.json").exists())?;
+        Some((dir.to_owned(), serde_json::from_str(&self.read(&dir.join("package.json"))?).ok()?))
+    }
+}

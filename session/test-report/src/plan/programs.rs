@@ -1,0 +1,197 @@
+//! What well-known programs do.
+
+use super::Word;
+use crate::text::{self, is_in};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Runner {
+    Pytest,
+    Unittest,
+    /// `node --test` or tape.
+    Node,
+    Jest,
+    Vitest,
+    Mocha,
+    Cargo,
+    Go,
+    /// Maven or Gradle.
+    Java,
+}
+
+impl Runner {
+    /// Whether the runner exits with `code` when this many tests fail.
+    pub(crate) fn explains(self, failed: u32, code: i32) -> bool {
+        failed > 0
+            && match self {
+                Self::Cargo => code == 101,
+                Self::Mocha => code == 1 || u32::try_from(code) == Ok(failed.min(255)),
+                _ => code == 1,
+            }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Test(Runner),
+    Lint,
+    Build,
+    /// A known program that runs no tests.
+    Utility,
+    /// Checks nothing, like `echo`.
+    Message,
+    /// A Python or JavaScript file of the project that does not mention tests.
+    Script,
+    /// One unknown program.
+    Program,
+    /// Any number of unknown steps.
+    Opaque,
+}
+
+/// A program that runs the rest of its command line once and passes on the exit code.
+struct Wrapper {
+    programs: &'static str,
+    subcommand: Option<&'static str>,
+    /// Options that are followed by a value.
+    valued: &'static str,
+}
+
+const WRAPPERS: [Wrapper; 9] = [
+    Wrapper {
+        programs: "env cross-env exec command time nice xvfb-run",
+        subcommand: None,
+        valued: "-u -n -s",
+    },
+    Wrapper { programs: "timeout", subcommand: None, valued: "-k -s" },
+    Wrapper { programs: "npx bunx uvx", subcommand: None, valued: "-p --package --from --with" },
+    Wrapper { programs: "dotenv", subcommand: None, valued: "-e -v" },
+    Wrapper {
+        programs: "nyc c8",
+        subcommand: None,
+        valued: "-r --reporter -x --exclude -n --include -o -i --require --lines --branches --functions --statements",
+    },
+    Wrapper { programs: "npm pnpm yarn bundle", subcommand: Some("exec"), valued: "--package" },
+    Wrapper {
+        programs: "uv",
+        subcommand: Some("run"),
+        valued: "--with --extra --group --only-group -p --python --package --project --env-file --with-requirements",
+    },
+    Wrapper { programs: "poetry pipenv pdm", subcommand: Some("run"), valued: "-p" },
+    Wrapper {
+        programs: "coverage",
+        subcommand: Some("run"),
+        valued: "--source --rcfile --omit --include --data-file",
+    },
+];
+
+pub(super) fn is_python(program: &str) -> bool {
+    is_in(program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'), "python pypy")
+}
+
+pub(super) fn name(word: &Word) -> &str {
+    let name = text::base_name(&word.text);
+    if word.text.contains("node_modules/") { text::before(name, ".") } else { text::before(name, "@") }
+}
+
+/// How many words at the start are an assignment or one wrapper.
+pub(super) fn wrapper_length(words: &[Word]) -> Option<usize> {
+    let first = words.first()?;
+    if first.is_assignment() {
+        return Some(1);
+    }
+    let program = name(first);
+    let arg = |index: usize| words.get(index).map(|word| word.text.as_str());
+    let skip_options = |mut index: usize, valued: &str| {
+        while arg(index)?.starts_with('-') {
+            // These take a script, change the directory, or repeat the command.
+            if is_in(
+                text::before(arg(index)?, "="),
+                "-c --call -C --chdir --directory -w --workspace --workspaces -ws --recursive",
+            ) {
+                return None;
+            }
+            index += 1 + usize::from(is_in(arg(index)?, valued));
+        }
+        Some(index)
+    };
+    if is_python(program) {
+        return skip_options(1, "-W -X");
+    }
+    if program == "node" {
+        let index = skip_options(1, "-r --require --import --loader")?;
+        let is_mode =
+            words[..index].iter().any(|word| is_in(&word.text, "--test --run --check -e -p --eval"));
+        return (!is_mode).then_some(index);
+    }
+    let wrapper = WRAPPERS.iter().find(|wrapper| {
+        is_in(program, wrapper.programs) && wrapper.subcommand.is_none_or(|name| arg(1) == Some(name))
+    })?;
+    let index = skip_options(1 + usize::from(wrapper.subcommand.is_some()), wrapper.valued)?
+        + usize::from(program == "timeout");
+    (!is_in(arg(index)?, "report check-coverage")).then_some(index)
+}
+
+const LINTERS: &str = "eslint oxlint biome prettier stylelint standard semistandard xo jshint tslint markdownlint markdownlint-cli2 \
+    knip svelte-check ruff flake8 pyflakes pycodestyle pydocstyle pylint mypy pyright basedpyright ty black isort bandit codespell \
+    rustfmt gofmt goimports golangci-lint staticcheck shellcheck shfmt actionlint yamllint hadolint rubocop standardrb ktlint clang-format";
+const BUILDERS: &str =
+    "webpack rollup esbuild tsup tsdown babel swc unbuild compileall sphinx-build javac cc gcc g++ clang";
+const UTILITIES: &str = "mkdir rm rimraf cp mv ln touch chmod cat ls pwd date sleep test [ false grep diff cmp sed git pip pip3 \
+    coverage nyc c8 prisma alembic createdb psql pg_isready venv";
+/// These run several commands, of which a failure may skip some.
+const TASK_RUNNERS: &str = "turbo nx lerna just task rake nox hatch grunt gulp concurrently run-p xargs find docker podman composer exit";
+
+pub(super) fn kind(program: &str, args: &[&str]) -> Kind {
+    let subcommand = args.iter().copied().find(|arg| !arg.starts_with(['-', '+']));
+    let has = |list| args.iter().any(|arg| is_in(arg, list));
+    match (program, subcommand) {
+        (_, None) if args == ["--version"] => Kind::Utility,
+        ("pytest" | "py.test" | "pytest-3", _) => Kind::Test(Runner::Pytest),
+        ("unittest", _) | ("manage.py" | "django" | "django-admin", Some("test")) => {
+            Kind::Test(Runner::Unittest)
+        }
+        ("node" | "tsx", _) if has("--test") => Kind::Test(Runner::Node),
+        ("tape", _) => Kind::Test(Runner::Node),
+        ("jest", _) | ("react-scripts", Some("test")) => Kind::Test(Runner::Jest),
+        ("vitest", _) => Kind::Test(Runner::Vitest),
+        ("mocha" | "_mocha" | "ts-mocha", _) => Kind::Test(Runner::Mocha),
+        ("cargo", Some("test" | "t")) => Kind::Test(Runner::Cargo),
+        ("go", Some("test")) => Kind::Test(Runner::Go),
+        ("mvn" | "mvnw" | "gradle" | "gradlew", _) => Kind::Test(Runner::Java),
+        ("node", _) if has("--check -c") => Kind::Lint,
+        ("tsc" | "vue-tsc", _) if has("--noEmit") => Kind::Lint,
+        ("cargo", Some("clippy" | "fmt" | "check"))
+        | ("go", Some("vet" | "fmt"))
+        | ("next" | "ng" | "deno", Some("lint")) => Kind::Lint,
+        ("tsc" | "vue-tsc", _) | ("cargo", Some("doc")) => Kind::Build,
+        (
+            "cargo" | "go" | "vite" | "next" | "nuxt" | "ng" | "astro" | "react-scripts" | "uv" | "poetry",
+            Some("build"),
+        ) => Kind::Build,
+        ("npm" | "pnpm" | "yarn" | "uv" | "poetry" | "bundle", Some("ci" | "install" | "sync"))
+        | ("go", Some("mod" | "generate"))
+        | ("manage.py", Some("check" | "migrate" | "makemigrations" | "collectstatic")) => Kind::Utility,
+        ("echo" | "printf" | "true" | ":", _) => Kind::Message,
+        _ if is_in(program, LINTERS) => Kind::Lint,
+        _ if is_in(program, BUILDERS) => Kind::Build,
+        _ if is_in(program, UTILITIES) => Kind::Utility,
+        _ if is_in(program, TASK_RUNNERS) => Kind::Opaque,
+        _ => Kind::Program,
+    }
+}
+
+/// Classifies a Python or JavaScript file by its text.
+pub(super) fn script_kind(source: &str) -> Kind {
+    let last_line = source.trim_end().lines().next_back().unwrap_or_default().trim();
+    if last_line.starts_with("unittest.main(") {
+        Kind::Test(Runner::Unittest)
+    } else if text::contains_any(source, &["'node:test'", "\"node:test\"", "'tape'", "\"tape\""]) {
+        Kind::Test(Runner::Node)
+    } else if text::contains_any(
+        source,
+        &["test", "jest", "mocha", "child_process", "execa", "subprocess", "os.system"],
+    ) {
+        Kind::Program
+    } else {
+        Kind::Script
+    }
+}
