@@ -154,3 +154,9 @@ pub(crate) async fn fetch_last_output(app: &App, runner: &str, lines: u64) -> Re
     };
     app.client()?.read("read the session's output", call).await
 }
+
+pub(crate) async fn fetch_cluster_version(app: &App) -> Result<u32> {
+    let stale = false;
+    let timeout = app.globals.timeout.unwrap_or(Duration::from_secs(30));
+    Ok(fetch_status(app.client()?, stale, timeout).await?.cluster_version)
+}

@@ -73,4 +73,7 @@ pub struct ProjectRecord {
     /// The profile that gives them a second opinion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reviewer: Option<String>,
+    /// One of its sessions has needed this of its host. Later tasks do too, because not every launch can read the project's file.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_test_reports: bool,
 }

@@ -123,6 +123,9 @@ pub struct SessionSpec {
     /// Keeps `no_queue` from being set.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub waits_for_busy_host: bool,
+    /// Its host must have [`checks::TEST_REPORTS_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_test_reports: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,
@@ -263,6 +266,7 @@ impl Summary {
         if !state.is_version_at_least(crate::VERSION_9) {
             copy.outage = None;
             copy.steps = 0;
+            copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_9());
             copy.start.iter_mut().for_each(|start| start.cost_limit = None);
             copy.report.iter_mut().for_each(|report| report.setup_failure.clear());
         }

@@ -41,4 +41,22 @@ impl crate::v1::CheckReport {
     pub fn state(&self) -> CheckState {
         CheckState::parse(&self.state)
     }
+
+    #[must_use]
+    pub fn known_failures(&self) -> u64 {
+        self.tests
+            .iter()
+            .filter_map(|tests| tests.verdicts.get("known_failure").copied())
+            .fold(0, u64::saturating_add)
+    }
+}
+
+/// What follows the outcome in the first line of a result.
+#[must_use]
+pub fn with_known_failures(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        1 => ", with 1 known failure".into(),
+        _ => format!(", with {count} known failures"),
+    }
 }

@@ -26,7 +26,7 @@ pub mod stream_socket;
 pub mod typed;
 pub mod window;
 
-pub use check_state::CheckState;
+pub use check_state::{CheckState, with_known_failures};
 pub use session_state::SessionState;
 
 include!(concat!(env!("OUT_DIR"), "/api_services.rs"));

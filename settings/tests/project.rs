@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use stratavore_settings::project::{CheckSettings, Settings};
+use stratavore_settings::project::{CheckSettings, Settings, checks_to_run};
 use stratavore_settings::project::{NAME, ProjectFile};
 use stratavore_settings::quotas::Quota;
 
@@ -139,5 +139,33 @@ fn all_sections_take_the_same_spellings_and_name_the_line_of_a_mistake() {
         let error = errors[section].take().unwrap();
         assert!(error.starts_with(&format!("line {line}: ")) && error.contains("typo"), "{error}");
         assert_eq!(errors, [None, None, None]);
+    }
+}
+
+#[test]
+fn a_check_runs_for_its_paths_and_for_any_file_that_no_check_claims() {
+    let text = "checks:\n- lint\n- {Name: web, dir: ./web/, run: npm test, paths: [web, '*.json']}\n- {run: pytest, paths: api\\}";
+    let settings = CheckSettings::parse(text.as_bytes()).unwrap();
+    assert_eq!(settings.commands, ["lint", "cd web && npm test", "pytest"]);
+    for (changed, expected) in [
+        ("", [true; 3]),
+        ("web/a/b", [true, true, false]),
+        ("a.json", [true, true, false]),
+        ("api/web/a.json", [true, false, true]),
+        ("web/a api/a", [true; 3]),
+        ("web/a website/a", [true; 3]),
+    ] {
+        let files = changed.split_whitespace().map(String::from).collect();
+        assert_eq!(checks_to_run(&Vec::from_iter(settings.checks()), &files), expected, "{changed}");
+    }
+    for (check, cause) in [
+        ("name: a", "lacks `run"),
+        ("echo a: b", "in quotes"),
+        ("run: a, dir: ../b", "inside the tree"),
+        ("run: a, junit: /a.xml", "inside the tree"),
+        ("run: a, paths: '!b'", "cannot exclude"),
+    ] {
+        let error = CheckSettings::parse(format!("checks: [{{{check}}}]").as_bytes()).unwrap_err();
+        assert!(error.contains(cause), "{error}");
     }
 }

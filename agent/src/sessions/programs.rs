@@ -42,7 +42,7 @@ fn find_executable(program: &str) -> Option<Executable> {
 pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
     let installed =
         Vec::from_iter(CODING_AGENTS.iter().filter(|agent| find_executable(agent.program).is_some()));
-    ["sessions", "project-file", "messages", "repositories", "environments", "pause"]
+    ["sessions", "project-file", "messages", "repositories", "environments", "pause", "test-reports"]
         .map(str::to_owned)
         .into_iter()
         .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))

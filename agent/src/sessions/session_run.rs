@@ -195,6 +195,11 @@ impl SessionRun {
         matches!(runner_state(&self.sessions, &self.plan), Some(RunnerState::Running | RunnerState::Paused))
     }
 
+    /// Whether the setup is over.
+    pub(super) fn has_started(&self) -> bool {
+        self.has_started.load(Ordering::Relaxed)
+    }
+
     pub(super) fn is_paused(&self) -> bool {
         runner_state(&self.sessions, &self.plan) == Some(RunnerState::Paused)
     }
@@ -310,6 +315,20 @@ impl SessionRun {
             .map(|facts| Event::Journal(facts.into()))
     }
 
+    fn record_checks(&self, journal: &mut Journal, has_ended: bool) {
+        if !self.plan.work.is_task && !self.plan.work.follows(&self.plan.start) {
+            return;
+        }
+        let secrets = self.secrets();
+        let verdict = super::terms::read_verdict(&self.session_dir, &secrets)
+            .ok()
+            .filter(|verdict| *verdict != journal.verdict);
+        journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
+        if has_ended && !journal.verdict.tests.is_empty() && !journal.has_test_list {
+            journal.queue(super::terms::read_test_list(&self.session_dir, &secrets).ok().map(Record::Tests));
+        }
+    }
+
     /// Brings the journal up to date, and tells the core what the program is doing.
     pub(super) async fn look(self: &Arc<Self>) -> Result<(), Error> {
         self.with_journal(|run, journal| {
@@ -317,10 +336,7 @@ impl SessionRun {
             let has_ended = runner_state(sessions, plan).is_none();
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             journal.queue(run.run_dir().and_then(|dir| run.traffic.lock().next_record(&dir, has_ended)));
-            let verdict = (plan.work.is_task || plan.work.follows(&plan.start))
-                .then(|| super::terms::read_verdict(session_dir, secrets).ok());
-            let verdict = verdict.flatten().filter(|verdict| *verdict != journal.verdict);
-            journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
+            run.record_checks(journal, has_ended);
             let report = super::forge::read_report(run, journal.report_id.as_deref());
             let mut caught_up = journal.catch_up(session_dir, plan, secrets);
             // After the transcript, since its place says to which turn it belongs.

@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use stratavore_adapter::Start;
 use stratavore_checkpoint::{CheckSettings, Settings, SharedHistory};
+use stratavore_journal::test_list::{self, TestList};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
 use stratavore_settings::project::{self, NAME};
+use stratavore_test_report::Summary;
 
 use super::journal::redact;
 use super::owner::Access;
 use super::project_history::{ProjectHistory, QUICK_CHECK};
 use super::start_log::{Phase, Progress};
-use super::work::{CommitOrder, Git, Publishing, VERDICT_FILE, Work};
+use super::work::{CommitOrder, Git, Publishing, TESTS_FILE, VERDICT_FILE, Work};
 use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
 use crate::isolation::sandbox::{AGENT_HOME, workspace};
 
@@ -221,22 +223,36 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
     let file = dir.owner.open(&dir.coding_agent_home().join(VERDICT_FILE), Access::Read)?;
     let mut verdict: Verdict = serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?;
     verdict.results.truncate(RESULTS_MAX);
-    let texts = verdict.results.iter_mut().flat_map(|result| [&mut result.command, &mut result.failure]);
+    let texts = verdict
+        .results
+        .iter_mut()
+        .flat_map(|result| result.name.iter_mut().chain([&mut result.command, &mut result.failure]));
+    verdict.tests.truncate(RESULTS_MAX);
+    let texts = texts.chain(verdict.tests.iter_mut().flat_map(Summary::texts_mut));
     let strays = verdict
         .strays
         .iter_mut()
         .flat_map(|strays| [&mut strays.by_products, &mut strays.ignored, &mut strays.refs]);
-    let lists = [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure]
-        .into_iter()
-        .chain(strays)
-        .flat_map(|list| {
-            list.truncate(RESULTS_MAX);
-            list
-        });
+    let lists =
+        [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure, &mut verdict.skipped]
+            .into_iter()
+            .chain(strays)
+            .flat_map(|list| {
+                list.truncate(RESULTS_MAX);
+                list
+            });
     for text in texts.chain(lists).chain([&mut verdict.problem]) {
         *text = format!("{:.300}", redact(secrets, std::mem::take(text)).replace(char::is_control, " "));
     }
     Ok(verdict)
+}
+
+/// The tests that the entry point has left at its end. This blocks.
+pub(super) fn read_test_list(dir: &SessionDir, secrets: &[String]) -> io::Result<TestList> {
+    let file = dir.owner.open(&dir.coding_agent_home().join(TESTS_FILE), Access::Read)?;
+    // JSON escapes some characters.
+    let json = io::read_to_string(file.take(2 * test_list::BYTES_MAX as u64))?;
+    Ok(serde_json::from_str(&redact(secrets, json))?)
 }
 
 impl SessionRun {

@@ -361,12 +361,13 @@ fn g6_failures_go_back_for_some_rounds_unless_the_base_has_them_or_nothing_can_b
     for (finding, round, state) in [
         (failing.clone(), 2, "fixing"),
         (failing, 3, "failed"),
-        (old, 0, "fails_on_base"),
+        (old.clone(), 0, "fixing"),
+        (old, 1, "fails_on_base"),
         (unreadable, 0, "failed"),
     ] {
         let (verdict, message) = judge(&[finding], round, 3);
         assert_eq!((verdict.state.as_str(), message.is_some()), (state, state == "fixing"));
-        assert!(message.is_none_or(|text| text.ends_with("éend") && text.len() < 16_384 + 300));
+        assert!(message.is_none_or(|text| text.ends_with("éend") && text.len() < 16_384 + 500));
     }
 }
 

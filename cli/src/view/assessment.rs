@@ -63,7 +63,9 @@ pub(super) fn brief(evidence: &Evidence) -> &'static str {
 
 /// The rows of `sessions show`.
 pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
-    let Some(assessment) = of(result) else { return Vec::new() };
+    let Some(assessment) = of(result) else {
+        return result.no_evidence.iter().map(|why| ("evidence", format!("none, because {why}"))).collect();
+    };
     // Without checks, the result says already that none have run.
     let evidence = assessment.evidence.iter().filter(|_| result.checks.is_some()).flat_map(evidence_lines);
     let opinion = assessment.opinion.iter().flat_map(opinion_lines);

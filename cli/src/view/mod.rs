@@ -32,6 +32,7 @@ mod start;
 pub(crate) mod store;
 pub(crate) mod style;
 pub(crate) mod table;
+pub(crate) mod test_summary;
 pub(crate) mod time;
 pub(crate) mod token;
 pub(crate) mod user;

@@ -148,6 +148,7 @@ impl Report {
         let mut rows = Vec::from_iter(self.file_lines().into_iter().map(|line| ("changed", line)));
         if let Some(result) = &self.session.result {
             rows.extend(check_lines(result).map(|line| ("checks", line)));
+            rows.extend(super::test_summary::rows(result));
             rows.extend(assessment::rows(result));
             rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
             if result
@@ -250,9 +251,13 @@ fn size_of_change(file: &ChangedFile) -> String {
 }
 
 pub(crate) fn check_lines(result: &TaskResult) -> impl Iterator<Item = String> {
-    result.checks.iter().flat_map(|checks| &checks.results).map(|check| match check.failure.as_str() {
-        "" => format!("passed: {}", check.command),
-        failure => format!("failed: {} ({failure})", check.command),
+    result.checks.iter().flat_map(|checks| &checks.results).map(|check| {
+        let label = check.name.as_ref().unwrap_or(&check.command);
+        match check.failure.as_str() {
+            "" => format!("passed: {label}"),
+            _ if check.is_explained => format!("no new failures: {label}"),
+            failure => format!("failed: {label} ({failure})"),
+        }
     })
 }
 

@@ -6,6 +6,7 @@ use stratavore_proto::v1::{Session, TaskResult};
 
 use super::assessment::{self, EvidenceJson, OpinionJson};
 use super::json::non_empty;
+use super::test_summary::{self, TestsJson};
 use super::time;
 use super::work::CheckJson;
 use crate::filter::one_line;
@@ -24,6 +25,8 @@ pub(crate) struct ResultJson {
     edited_tests: Option<Vec<String>>,
     checkpoint: Option<String>,
     checks: Vec<RunCheckJson>,
+    tests: Vec<TestsJson>,
+    skipped_checks: Vec<String>,
     evidence: Option<EvidenceJson>,
     second_opinion: Option<OpinionJson>,
     accepted: Option<AcceptedJson>,
@@ -64,6 +67,8 @@ impl From<&TaskResult> for ResultJson {
                     checkpoint: non_empty(&result.checked_checkpoint),
                 })
                 .collect(),
+            tests: result.checks.iter().flat_map(|checks| checks.tests.clone()).map(Into::into).collect(),
+            skipped_checks: result.checks.iter().flat_map(|checks| checks.skipped.clone()).collect(),
             evidence: assessment::of(result).and_then(|found| found.evidence.as_ref()).map(Into::into),
             second_opinion: assessment::of(result).and_then(|found| found.opinion.as_ref()).map(Into::into),
             accepted: non_empty(&result.accepted_by).map(|by| AcceptedJson {
@@ -78,6 +83,23 @@ impl From<&TaskResult> for ResultJson {
 /// Such as `failed: it has run out of turns`.
 pub(crate) fn headline(result: &TaskResult) -> String {
     let mut text = result.outcome.replace('_', " ");
+    text.extend(
+        result
+            .checks
+            .iter()
+            .filter(|_| result.reason.is_empty())
+            .map(|checks| stratavore_proto::with_known_failures(checks.known_failures())),
+    );
+    let summaries =
+        result.checks.iter().flat_map(|checks| &checks.tests).filter(|_| result.reason.is_empty());
+    match summaries
+        .filter_map(|tests| tests.verdicts.get("no_longer_run").copied())
+        .fold(0, u64::saturating_add)
+    {
+        0 => {}
+        1 => text += ", but 1 test no longer runs",
+        lost => text += &format!(", but {lost} tests no longer run"),
+    }
     text.extend(non_empty(&result.accepted_by).map(|person| format!(" by {person}")));
     text.extend(non_empty(&result.accepted_because).map(|reason| format!(" ({reason})")));
     let link = if result.succeeded { ", in spite of this" } else { "" };
@@ -112,6 +134,7 @@ fn advice(session: &Session, result: &TaskResult) -> Option<String> {
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Some(result) = &session.result else { return Vec::new() };
     let mut rows = vec![("result", headline(result))];
+    rows.extend(test_summary::rows(result));
     rows.extend(assessment::rows(result));
     rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
     rows.extend(advice(session, result).map(|advice| ("next", advice)));

@@ -6,6 +6,7 @@ use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
 
 use super::forge::{PullJson, reference};
 use super::json::non_empty;
+use super::test_summary::TestsJson;
 
 #[derive(Debug, Serialize)]
 pub(super) struct WorkJson {
@@ -24,6 +25,8 @@ struct ChecksJson {
     state: String,
     round: u32,
     results: Vec<CheckJson>,
+    tests: Vec<TestsJson>,
+    skipped: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -31,6 +34,8 @@ pub(super) struct CheckJson {
     command: String,
     failure: Option<String>,
     fails_on_base: bool,
+    name: Option<String>,
+    is_explained: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -45,10 +50,14 @@ impl From<&Session> for WorkJson {
     fn from(session: &Session) -> Self {
         Self {
             pull: session.pull.as_ref().map(PullJson::from),
-            checks: checks(session).cloned().map(|CheckReport { state, round, results }| ChecksJson {
-                state,
-                round,
-                results: results.into_iter().map(CheckJson::from).collect(),
+            checks: checks(session).cloned().map(|CheckReport { state, round, results, tests, skipped }| {
+                ChecksJson {
+                    tests: tests.into_iter().map(TestsJson::from).collect(),
+                    skipped,
+                    state,
+                    round,
+                    results: results.into_iter().map(CheckJson::from).collect(),
+                }
             }),
             overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
             profile: non_empty(&crate::session::session_launch_settings(session).profile),
@@ -61,8 +70,8 @@ impl From<&Session> for WorkJson {
 }
 
 impl From<CheckResult> for CheckJson {
-    fn from(CheckResult { command, failure, fails_on_base }: CheckResult) -> Self {
-        Self { command, failure: non_empty(&failure), fails_on_base }
+    fn from(CheckResult { command, failure, fails_on_base, name, is_explained }: CheckResult) -> Self {
+        Self { command, failure: non_empty(&failure), fails_on_base, name, is_explained }
     }
 }
 
@@ -131,7 +140,7 @@ pub(super) fn why_stuck(session: &Session) -> String {
 /// The rows of `sessions show`. Some are empty.
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
-    let CheckReport { state: outcome, round, results } = checks(session).cloned().unwrap_or_default();
+    let CheckReport { state: outcome, round, results, .. } = checks(session).cloned().unwrap_or_default();
     let outcome = check_state(CheckState::parse(&outcome)).to_owned();
     let mut rows = vec![
         ("profile", crate::session::session_launch_settings(session).profile),
@@ -144,7 +153,7 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
         ("review", review.replace('_', " ")),
         ("checks", if round == 0 { outcome } else { format!("{outcome} (rounds of fixes: {round})") }),
     ];
-    for CheckResult { command, failure, fails_on_base } in results {
+    for CheckResult { command, failure, fails_on_base, .. } in results {
         let outcome = if failure.is_empty() { "passed" } else { &failure };
         let excuse = if fails_on_base { ", also without the session's changes" } else { "" };
         rows.push(("check", format!("{command}: {outcome}{excuse}")));

@@ -96,6 +96,7 @@ impl CommandHandler for CreateProject {
             names_given: 0,
             tells_overlaps: false,
             gathers_evidence,
+            needs_test_reports: false,
             reviewer: None,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,

@@ -445,6 +445,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             names_given: 0,
             tells_overlaps: false,
             gathers_evidence: false,
+            needs_test_reports: false,
             reviewer: None,
             agent: String::new(),
             served_at: crate::Millis(0),
@@ -493,11 +494,8 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         earlier: Vec::new(),
         run_details: RunDetails::default(),
     };
-    tx.emit_runner_event(
-        EventKind::SystemAlert,
-        &runner,
-        "a host has a runner that the cluster does not know",
-    );
+    let alert = "a host has a runner that the cluster does not know";
+    tx.emit_runner_event(EventKind::SystemAlert, &runner, alert);
     tx.put_runner(runner);
     // Clusters before version 6 do not count unknown runners (rule P22).
     tx.state().is_version_at_least(VERSION_6)

@@ -215,6 +215,7 @@ impl Launch {
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(session) = &mut spec.session {
+            session.needs_test_reports |= project.needs_test_reports && !session.resumes;
             session.no_queue =
                 self.no_queue && !session.waits_for_busy_host && session.mode == Some(session::Mode::Task);
         }

@@ -116,7 +116,21 @@ impl RecordSessionSummaries {
                 service.describe_failure(),
             );
         }
+        note_needs_of_project(tx, &session);
         session.active_at = tx.now();
         tx.put(session.into());
+    }
+}
+
+fn note_needs_of_project(tx: &mut Tx<'_>, session: &crate::SessionRecord) {
+    let is_needed = session.spec.session.as_ref().is_some_and(|spec| spec.needs_test_reports)
+        || session.summary.checks.as_ref().is_some_and(|checks| checks.has_newer_keys());
+    if let Some(project) = tx
+        .state()
+        .project(&session.project)
+        .filter(|project| is_needed && !project.needs_test_reports)
+        .cloned()
+    {
+        tx.put(crate::ProjectRecord { needs_test_reports: true, ..project }.into());
     }
 }

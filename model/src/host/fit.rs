@@ -11,6 +11,7 @@ use crate::host::{HostRecord, HostState, Labels};
 use crate::id::HostId;
 use crate::repository::REPOSITORIES_FEATURE;
 use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::session::checks::TEST_REPORTS_FEATURE;
 
 /// What a runner needs of its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -34,6 +35,7 @@ pub struct Need<'a> {
     /// Whether the host must be able to fetch a git repository, run checks, merge tasks or pass instructions on. One
     /// release brought them all.
     pub has_repository: bool,
+    pub needs_test_reports: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
     /// Whether it counts towards [`HostRecord::busy_tasks_max`].
@@ -77,6 +79,7 @@ impl<'a> Need<'a> {
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
+            needs_test_reports: spec.session.as_ref().is_some_and(|session| session.needs_test_reports),
             is_busy_task: is_paced(spec),
             has_repository: spec.session.as_ref().is_some_and(|session| {
                 session.repository.is_some()
@@ -249,7 +252,9 @@ impl Misfit {
                     || (need.needs_docker && !need.isolation.has_docker_on(host))
             }
             Self::Repository => {
-                need.has_repository && !host.features.iter().any(|feature| feature == REPOSITORIES_FEATURE)
+                let lacks = |wanted: &str| !host.features.iter().any(|feature| feature == wanted);
+                (need.has_repository && lacks(REPOSITORIES_FEATURE))
+                    || (need.needs_test_reports && lacks(TEST_REPORTS_FEATURE))
             }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),

@@ -1,5 +1,7 @@
 //! A session's *checks*: the commands that must succeed before its task is done. Its host runs them.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 
 use crate::apply::reply::Rejected;
@@ -7,6 +9,10 @@ use crate::apply::reply::Rejected;
 const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4096;
 const ROUNDS_MAX: u32 = 100;
+const SUMMARY_BYTES_MAX: usize = 2048;
+const VERDICTS_MAX: usize = 16;
+/// The feature of a host that reads test reports, and the keys under `checks` that came with them.
+pub const TEST_REPORTS_FEATURE: &str = "test-reports";
 
 /// The values of [`CheckReport::state`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,6 +65,10 @@ pub struct CheckReport {
     pub state: String,
     pub round: u32,
     pub results: Vec<CheckResult>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<TestSummary>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -66,6 +76,21 @@ pub struct CheckResult {
     pub command: String,
     pub failure: String,
     pub fails_on_base: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_explained: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct TestSummary {
+    pub check: String,
+    pub passed: u32,
+    pub failed: u32,
+    pub skipped: u32,
+    pub verdicts: BTreeMap<String, u64>,
+    pub doubt: Option<String>,
+    pub text: String,
 }
 
 impl Checks {
@@ -90,10 +115,57 @@ impl CheckReport {
         CheckState::parse(&self.state)
     }
 
+    #[must_use]
+    pub fn known_failures(&self) -> u64 {
+        self.count("known_failure")
+    }
+
+    pub(crate) fn has_lost_tests(&self) -> bool {
+        self.count("no_longer_run") > 0
+    }
+
+    fn count(&self, verdict: &str) -> u64 {
+        self.tests
+            .iter()
+            .filter_map(|tests| tests.verdicts.get(verdict).copied())
+            .fold(0, u64::saturating_add)
+    }
+
+    /// Whether it shows that the project's file needs [`TEST_REPORTS_FEATURE`].
+    pub(crate) fn has_newer_keys(&self) -> bool {
+        self.known_failures() > 0
+            || !self.skipped.is_empty()
+            || self.results.iter().any(|result| result.name.is_some())
+    }
+
+    pub(super) fn reset_fields_of_version_9(&mut self) {
+        self.tests.clear();
+        self.skipped.clear();
+        for result in &mut self.results {
+            result.name = None;
+            result.is_explained = false;
+        }
+    }
+
     pub(super) fn truncate(&mut self) {
         self.results.truncate(2 * COMMANDS_MAX);
-        let texts = self.results.iter_mut().flat_map(|result| [&mut result.command, &mut result.failure]);
-        for text in texts.chain([&mut self.state]) {
+        let texts = self
+            .results
+            .iter_mut()
+            .flat_map(|result| result.name.iter_mut().chain([&mut result.command, &mut result.failure]));
+        self.skipped.truncate(COMMANDS_MAX);
+        self.tests.truncate(COMMANDS_MAX);
+        for tests in &mut self.tests {
+            super::assessment::shorten(&mut tests.text, SUMMARY_BYTES_MAX);
+            let verdicts = std::mem::take(&mut tests.verdicts).into_iter();
+            tests.verdicts = verdicts
+                .filter(|(word, _)| word.len() <= super::SHORT_TEXT_BYTES_MAX)
+                .take(VERDICTS_MAX)
+                .collect();
+        }
+        let of_tests =
+            self.tests.iter_mut().flat_map(|tests| tests.doubt.iter_mut().chain([&mut tests.check]));
+        for text in texts.chain(of_tests).chain(&mut self.skipped).chain([&mut self.state]) {
             text.truncate(text.floor_char_boundary(super::SHORT_TEXT_BYTES_MAX));
         }
     }

@@ -145,10 +145,16 @@ impl SessionRecord {
     pub fn remarks(&self, result: &TaskResult) -> Vec<String> {
         let summary = &self.summary;
         let mut remarks = Vec::from_iter(summary.report.iter().flat_map(|report| report.remarks()));
-        for check in
-            summary.checks.iter().flat_map(|checks| &checks.results).filter(|check| check.fails_on_base)
+        for check in summary
+            .checks
+            .iter()
+            .flat_map(|checks| &checks.results)
+            .filter(|check| check.fails_on_base && !check.is_explained)
         {
-            remarks.push(format!("`{:.80}` {}, and fails on the base too", check.command, check.failure));
+            remarks.push(format!(
+                "`{:.80}` {}, and fails on the base too, so new failures cannot be ruled out",
+                check.command, check.failure
+            ));
         }
         remarks.extend(self.predecessors().iter().filter_map(|predecessor| {
             let failure = predecessor.handed.as_ref()?.accepted_despite.as_ref()?;

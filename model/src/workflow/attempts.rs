@@ -113,7 +113,8 @@ impl Rank {
             fails_old_tests: evidence.is_some_and(|evidence| evidence.old_tests.holds == Some(false)),
             is_unconfirmed: evidence.is_none_or(|evidence| evidence.change.holds != Some(true)),
             is_unnoticed: evidence.is_none_or(|evidence| evidence.new_tests.holds != Some(true)),
-            has_edited_tests: !attempt.edited_tests().is_empty(),
+            has_edited_tests: !attempt.edited_tests().is_empty()
+                || summary.checks.as_ref().is_some_and(|checks| checks.has_lost_tests()),
             has_changed_nothing: files == 0,
             files,
             lacks_new_tests: added_tests == 0,

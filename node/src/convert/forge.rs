@@ -3,7 +3,7 @@
 use stratavore_model::forge::{
     ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, Publishing,
 };
-use stratavore_model::session::checks::{CheckReport, CheckResult};
+use stratavore_model::session::checks::{CheckReport, CheckResult, TestSummary};
 use stratavore_model::session::overlap::Overlap;
 use stratavore_model::{SessionRecord, State};
 use stratavore_proto::v1;
@@ -120,14 +120,56 @@ pub(crate) fn overlaps_to_proto(session: &SessionRecord, state: &State) -> Vec<v
     session.overlaps.iter().cloned().filter_map(convert).collect()
 }
 
-pub(super) fn report_from_proto(v1::CheckReport { state, round, results }: v1::CheckReport) -> CheckReport {
-    let convert =
-        |v1::CheckResult { command, failure, fails_on_base }| CheckResult { command, failure, fails_on_base };
-    CheckReport { state, round, results: results.into_iter().map(convert).collect() }
+pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
+    let v1::CheckReport { state, round, results, tests, skipped } = report;
+    let result = |v1::CheckResult { command, failure, fails_on_base, name, is_explained }| CheckResult {
+        command,
+        failure,
+        fails_on_base,
+        name,
+        is_explained,
+    };
+    let summary = |v1::TestSummary { check, passed, failed, skipped, verdicts, doubt, text }| TestSummary {
+        check,
+        passed,
+        failed,
+        skipped,
+        verdicts,
+        doubt,
+        text,
+    };
+    CheckReport {
+        state,
+        round,
+        results: results.into_iter().map(result).collect(),
+        tests: tests.into_iter().map(summary).collect(),
+        skipped,
+    }
 }
 
-pub(super) fn report_to_proto(CheckReport { state, round, results }: CheckReport) -> v1::CheckReport {
-    let convert =
-        |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
-    v1::CheckReport { state, round, results: results.into_iter().map(convert).collect() }
+pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
+    let CheckReport { state, round, results, tests, skipped } = report;
+    let result = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
+        command,
+        failure,
+        fails_on_base,
+        name,
+        is_explained,
+    };
+    let summary = |TestSummary { check, passed, failed, skipped, verdicts, doubt, text }| v1::TestSummary {
+        check,
+        passed,
+        failed,
+        skipped,
+        verdicts,
+        doubt,
+        text,
+    };
+    v1::CheckReport {
+        state,
+        round,
+        results: results.into_iter().map(result).collect(),
+        tests: tests.into_iter().map(summary).collect(),
+        skipped,
+    }
 }

@@ -32,11 +32,15 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
     let result = session.task_result(state)?;
     let checks = session.summary.checks.as_deref().filter(|_| session.summary.closed);
     let acceptance = result.acceptance.as_ref();
+    let lacks_evidence = checks.is_some()
+        && !session.spec.isolation.is_sandboxed()
+        && state.project(&session.project).is_some_and(|project| project.gathers_evidence);
     Some(v1::TaskResult {
         outcome: result.outcome.as_str().into(),
         succeeded: result.outcome.is_success(),
         reason: result.reason.clone().unwrap_or_default(),
         remarks: session.remarks(&result),
+        no_evidence: lacks_evidence.then(|| "the task did not run in a sandbox".into()),
         checkpoint: result.handed_checkpoint().cloned().unwrap_or_default(),
         checks: checks.cloned().map(forge::report_to_proto),
         checked_checkpoint: checks.and(result.checkpoint.as_ref()).cloned().unwrap_or_default(),

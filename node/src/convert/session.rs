@@ -171,6 +171,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         cost_limit: spec.cost_limit.map(|micro_usd| v1::CostLimit { micro_usd, from_file: true }),
         task_if_checked: spec.task_if_checked,
         waits_for_busy_host: spec.waits_for_busy_host,
+        needs_test_reports: spec.needs_test_reports,
     }
 }
 
@@ -222,12 +223,14 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         prompt: Some(spec.prompt).filter(|prompt| !prompt.is_empty()),
         task_if_checked: spec.task_if_checked,
         waits_for_busy_host: spec.waits_for_busy_host,
+        needs_test_reports: spec.needs_test_reports,
     }))
 }
 
 /// Nodes of earlier releases would drop these fields. Hosts then tell the mode by the command.
 pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
     if let Some(session) = &mut spec.session {
+        session.needs_test_reports &= state.is_version_at_least(stratavore_model::VERSION_9);
         session.waits_for_busy_host &= state.is_version_at_least(stratavore_model::VERSION_9);
     }
     if let Some(session) =

@@ -200,6 +200,7 @@ mod tests {
             names_given: 0,
             tells_overlaps: false,
             gathers_evidence: false,
+            needs_test_reports: false,
             reviewer: None,
             agent: String::new(),
             weight: 0,

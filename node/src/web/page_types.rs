@@ -9,7 +9,7 @@ use super::{PREFIX, openapi};
 
 /// The methods that the page calls.
 const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetConversation GetDiff GetOverview GetQuestion
-    GetRunner GetScreen GetSession GetSessionCosts GetStatus KillRunners LaunchRunners ListAudit ListBudgets
+    GetRunner GetScreen GetSession GetSessionCosts ListTests GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore

@@ -6,12 +6,13 @@ use std::io::Read;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use stratavore_test_report::with_rust_tests;
 
 use crate::error::{Error, Result, WithPath};
 use crate::git::{is_object_id, lossy_string};
 use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE, TreeMetadata};
 use crate::store::{Entry, Store};
-use crate::test_changes::{Role, is_test, only_adds, role_of, rust_tests};
+use crate::test_changes::{Role, is_ordinary_test, is_test, only_adds, role_of, rust_tests};
 use crate::tree_writer::ancestors;
 use crate::variant::{Overlay, Variant};
 use crate::vault::Need;
@@ -21,7 +22,7 @@ use crate::{CheckSettings, Checkpoint, Vault, test_settings};
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 const FILES_PER_READ: usize = 64;
 const LOCK_FILES: &str = "*.lock *.lockb *.lockfile *-lock.json *-lock.yaml *.lock.json npm-shrinkwrap.json";
-const DEPENDENCY_FILES: &str = "*requirements*.txt requirements/*.txt constraints*.txt Pipfile setup.py go.mod go.sum Gemfile pom.xml *.gradle *.gradle.kts";
+const DEPENDENCY_FILES: &str = "*requirements*.txt requirements/*.txt constraints*.txt Cargo.toml Pipfile setup.py go.mod go.sum Gemfile pom.xml *.gradle *.gradle.kts";
 
 /// The files before and after a task.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -35,6 +36,7 @@ pub struct Sides {
 
 /// What a task's change means for its tests. The lists have paths.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Comparison {
     /// Only for work that is published, like `base_commit`.
     pub commit: Option<String>,
@@ -52,12 +54,15 @@ pub struct Comparison {
     pub edited: Vec<String>,
     /// The new files of those kinds.
     pub added: Vec<String>,
-    /// The source files whose own tests it adds to or changes.
+    /// The source files whose own tests it adds to or changes, if those cannot be taken apart from the code.
     pub inline_tests: Vec<String>,
     /// Those of them in which it changes an existing test.
     pub edited_inline_tests: Vec<String>,
     /// The lock files and lists of dependencies that it changes.
     pub dependencies: Vec<String>,
+    pub changed: BTreeSet<String>,
+    /// Those of `edited` and `added` that can affect the tests of other files.
+    pub shared: Vec<String>,
 }
 
 /// The two sides, as they are in a store.
@@ -136,6 +141,7 @@ impl Vault {
                 comparison.add(file, texts, &checks);
             }
         }
+        comparison.finish(&files);
         if files.iter().any(|file| [file.old.mode, file.new.mode].contains(&SUBMODULE_MODE)) {
             comparison.overlays.retain(|variant, _| *variant == Variant::Change);
         }
@@ -148,12 +154,51 @@ impl Comparison {
         self.overlays.entry(variant).or_default()
     }
 
+    /// Mixes the code and the tests of a Rust file. Returns `None` if its tests are unchanged or cannot be taken apart.
+    fn add_rust_tests(&mut self, file: &Difference, old: &str, new: &str) -> Option<()> {
+        let is_whole = |text: &str| {
+            (1..TEXT_BYTES_MAX).contains(&(text.len() as u64)) && !text.contains(char::REPLACEMENT_CHARACTER)
+        };
+        let with_new_tests =
+            with_rust_tests(old, new).filter(|mixed| is_whole(old) && is_whole(new) && mixed != old)?;
+        let with_old_tests = with_rust_tests(new, old)?;
+        let path = lossy_string(&file.new.path);
+        if with_new_tests != new {
+            self.overlay(Variant::NewTests).put_text(&file.new.path, with_new_tests);
+        }
+        if !only_adds(&with_old_tests, new) {
+            self.overlay(Variant::OldTests).put_text(&file.new.path, with_old_tests);
+            self.edited.push(path.clone());
+        }
+        self.has_test_files = true;
+        self.tests.push(path);
+        Some(())
+    }
+
+    fn finish(&mut self, files: &[Difference]) {
+        // The new tests may need the new dependencies.
+        if !self.tests.is_empty() {
+            for file in files {
+                if self.dependencies.contains(&lossy_string(&file.new.path)) {
+                    self.overlay(Variant::NewTests).put(&file.new);
+                }
+            }
+        }
+        if self.edited.is_empty() && self.shared.is_empty() {
+            *self.overlay(Variant::OldTests) = self.overlay(Variant::Change).clone();
+        }
+    }
+
     fn add(&mut self, file: &Difference, [old, new]: [&str; 2], checks: &CheckSettings) {
         let path = lossy_string(&file.new.path);
         let lists_dependencies = has_name_in(LOCK_FILES, &path) || has_name_in(DEPENDENCY_FILES, &path);
         // `requirements-test.txt` is no test.
         let role = role_of(&path, checks).filter(|role| *role != Role::Test || !lists_dependencies);
         self.overlay(Variant::Base).put(&file.old);
+        self.changed.insert(path.clone());
+        if role == Some(Role::Rust) && self.add_rust_tests(file, old, new).is_some() {
+            return;
+        }
         if is_test(&path, checks) && !lists_dependencies {
             self.tests.extend((file.new.mode != ABSENT).then(|| path.clone()));
         } else {
@@ -183,6 +228,9 @@ impl Comparison {
                 self.overlay(Variant::OldTests).put(&file.old)
             }
             Some(text) => self.overlay(Variant::OldTests).put_text(&file.new.path, text),
+        }
+        if role != Some(Role::Test) || (file.old.mode == ABSENT && !is_ordinary_test(&path, new)) {
+            self.shared.push(path.clone());
         }
         if file.old.mode == ABSENT { &mut self.added } else { &mut self.edited }.push(path);
     }

@@ -235,6 +235,15 @@ fn effect_of_edit(role: Role, old: Option<&str>, new: &str) -> Effect {
     if is_kept { Effect::Neither } else { Effect::Edits }
 }
 
+/// Whether a new test file leaves the existing tests as they were.
+pub(crate) fn is_ordinary_test(path: &str, text: &str) -> bool {
+    let path = path.to_lowercase();
+    let is_loaded_by_others = ["conftest", "setup", "__init__", "mock", "customize", ".opts"]
+        .iter()
+        .any(|word| path.contains(word));
+    !is_loaded_by_others && !text.contains("TestMain") && !text.lines().any(disables)
+}
+
 fn disables(line: &str) -> bool {
     DISABLERS.iter().any(|word| line.contains(word))
 }

@@ -27,7 +27,7 @@ pub enum Variant {
     /// Exactly the files that are handed on or published.
     Change,
     Base,
-    /// The base, with the test files of the change.
+    /// The base, with the tests and the dependencies of the change.
     NewTests,
     /// The change, with the test files, scripts of checks and settings of the test runner that the base has.
     OldTests,

@@ -16,6 +16,8 @@ pub struct Assessment {
     pub conditions: String,
     pub evidence: Option<Evidence>,
     pub opinion: Option<Opinion>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<stratavore_test_report::Summary>,
 }
 
 /// The API's message of this name describes the fields, as for the next two.

@@ -10,6 +10,7 @@ pub mod progress;
 pub mod publishing;
 mod record;
 pub mod remote;
+pub mod test_list;
 mod transfer;
 pub mod trees;
 

@@ -57,6 +57,8 @@ pub enum Record {
     /// Of a task's last checkpoint.
     TestChanges(Box<TestChanges>),
     Assessment(Box<crate::assessment::Assessment>),
+    /// Of a run's last checks.
+    Tests(crate::test_list::TestList),
     /// Of a session whose work is published.
     Report(Box<crate::publishing::TurnReport>),
     /// Only in journal 0, after the checkpoint with the files of `first`.
@@ -156,6 +158,11 @@ pub struct Verdict {
     /// Of all runs so far. `None` leaves them as they were.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strays: Option<Strays>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tests: Vec<stratavore_test_report::Summary>,
+    /// As in `CheckReport`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<String>,
 }
 
 mod as_word {
@@ -189,6 +196,11 @@ pub struct CheckResult {
     /// Empty if it has passed.
     pub failure: String,
     pub fails_on_base: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// As in the API's message.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_explained: bool,
 }
 
 /// What a session's files said about the world outside before they were first in a sandbox. Later changes of those files were made

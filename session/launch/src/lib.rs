@@ -129,6 +129,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         task,
         task_if_checked,
         waits_for_busy_host,
+        needs_test_reports,
         cost_limit,
         has_agent_settings: _,
         profile,
@@ -169,6 +170,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
             .filter(|limit| !limit.from_file || (mode == Mode::Task && kind != Kind::Command)),
         task_if_checked,
         waits_for_busy_host,
+        needs_test_reports,
     }
 }
 

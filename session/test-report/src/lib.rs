@@ -14,7 +14,9 @@ mod report;
 mod report_files;
 mod rust_tests;
 mod select;
+mod summary;
 mod text;
+mod verdict;
 
 use std::path::Path;
 
@@ -25,6 +27,8 @@ pub use plan::{Role, role};
 pub use report::{Counts, Doubt, Listing, Report, Status, Test};
 pub use rust_tests::with_rust_tests;
 pub use select::select;
+pub use summary::{Group, Summary};
+pub use verdict::{JudgedTest, Judgement, Policy, TestVerdict, judge};
 
 /// A shell command and where it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,23 +1,27 @@
 //! The `checks` section.
 
+use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::document::{self, items, texts};
+use super::document::{self, inside_tree, items, normalize, texts};
 use crate::file;
 use crate::yaml::Leaf;
 
 const COMMANDS_MAX: usize = 16;
 const ROUNDS_MAX: u32 = 20;
 const PATTERNS_MAX: usize = 100;
-const KEYS: &str = "commands, rounds, timeout, protect and tests";
+const KEYS: &str = "commands, rounds, timeout, protect, tests and known_failures";
+const KEYS_OF_CHECK: &str = "run, name, dir, paths and junit";
 
 /// The validated contents of the `checks` section.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CheckSettings {
+    /// Each runs at the top of the tree, which is all that earlier releases know. See [`Self::checks`].
     pub commands: Vec<String>,
     pub rounds: Option<u32>,
     /// How long each command may take.
@@ -28,9 +32,115 @@ pub struct CheckSettings {
     /// Globs for further files that are tests. One that begins with `!` names files that are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tests: Vec<String>,
+    /// The names of tests that may fail.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub known_failures: BTreeSet<String>,
+    /// The checks that are more than a command, each with its place in `commands`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub details: Vec<(usize, Check)>,
+}
+
+/// One check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Check {
+    pub run: String,
+    pub name: Option<String>,
+    /// Where it runs, relative to the top of the tree.
+    pub dir: Option<String>,
+    /// Patterns for all files that its result depends on, relative to the top. Without any, it always runs.
+    pub paths: Vec<String>,
+    /// Patterns for the JUnit XML files that it writes, relative to `dir`.
+    pub junit: Vec<String>,
+}
+
+impl Check {
+    #[must_use]
+    pub fn plain(command: &str) -> Self {
+        Self { run: command.into(), ..Self::default() }
+    }
+
+    /// The equivalent command at the top of the tree.
+    #[must_use]
+    pub fn command(&self) -> String {
+        match &self.dir {
+            None => self.run.clone(),
+            Some(dir) if dir.chars().all(|c| c.is_alphanumeric() || "/._-@".contains(c)) => {
+                format!("cd {dir} && {}", self.run)
+            }
+            Some(dir) => format!("cd '{}' && {}", dir.replace('\'', r"'\''"), self.run),
+        }
+    }
+
+    fn parse(keys: &serde_json::Map<String, Value>) -> Result<Self, String> {
+        let mut check = Self::default();
+        for (key, value) in keys.iter().filter(|(_, value)| !value.is_null()) {
+            let text =
+                || value.as_str().map(str::trim).ok_or_else(|| format!("{key} of a check takes one text"));
+            let paths =
+                |all: Vec<String>| inside_tree(all.iter().map(|path| clean_path(path)).collect(), key);
+            match normalize(key).as_str() {
+                "run" | "command" => check.run = command(value)?,
+                "name" => check.name = Some(super::one_line(text()?)).filter(|name| !name.is_empty()),
+                "dir" | "directory" => {
+                    check.dir = paths(vec![text()?.into()])?.pop().filter(|dir| dir != ".")
+                }
+                "paths" => check.paths = paths(patterns(value, key)?)?,
+                "junit" => check.junit = paths(patterns(value, key)?)?,
+                _ => {
+                    return Err(format!(
+                        "a check has no key {key:.60}, only {KEYS_OF_CHECK}; if that is a command, put it in quotes"
+                    ));
+                }
+            }
+        }
+        if let Some(path) = check.paths.iter().find(|path| path.starts_with('!')) {
+            return Err(format!("paths cannot exclude files, as {path:.60} does"));
+        }
+        if check.run.is_empty() {
+            Err("a check lacks `run: COMMAND`; put a command that has a colon in quotes".into())
+        } else {
+            Ok(check)
+        }
+    }
+}
+
+fn clean_path(path: &str) -> String {
+    path.replace('\\', "/").trim_end_matches('/').trim_start_matches("./").into()
+}
+
+/// Says for each check whether it has to run. All do if nothing has changed, or if no check's `paths` have some changed file.
+#[must_use]
+pub fn checks_to_run(checks: &[Check], changed: &BTreeSet<String>) -> Vec<bool> {
+    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+    let compile = |path: &String| glob::Pattern::new(if path == "." { "**" } else { path });
+    let globs =
+        Vec::from_iter(checks.iter().map(|check| Vec::from_iter(check.paths.iter().flat_map(compile))));
+    let claims = |globs: &[glob::Pattern], file: &String| {
+        Path::new(file).ancestors().any(|part| globs.iter().any(|glob| glob.matches_path_with(part, options)))
+    };
+    let runs_all =
+        changed.is_empty() || changed.iter().any(|file| !globs.iter().any(|globs| claims(globs, file)));
+    globs
+        .iter()
+        .map(|globs| runs_all || globs.is_empty() || changed.iter().any(|file| claims(globs, file)))
+        .collect()
 }
 
 impl CheckSettings {
+    pub fn checks(&self) -> impl Iterator<Item = Check> {
+        self.commands.iter().enumerate().map(|(at, command)| {
+            let details = self.details.iter().find(|(place, _)| *place == at);
+            details.map_or_else(|| Check::plain(command), |(_, check)| check.clone())
+        })
+    }
+
+    /// Whether it has keys that hosts of release 0.4.0 refuse.
+    #[must_use]
+    pub fn needs_test_reports(&self) -> bool {
+        !self.details.is_empty() || !self.known_failures.is_empty()
+    }
+
     /// Reads the content of a settings file. One that names no checks has none, however broken it is.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = file::decode(bytes)
@@ -71,6 +181,9 @@ impl CheckSettings {
                 let invalid = || format!("checks.rounds is {text:.60}, not a number from 0 to {ROUNDS_MAX}");
                 self.rounds = Some(rounds.ok_or_else(invalid)?);
             }
+            Some("known_failures") => {
+                self.known_failures.extend(leaf.texts()?.iter().map(|name| name.trim().to_owned()))
+            }
             Some("timeout") => self.timeout = leaf.duration()?,
             Some(key) => return Err(format!("checks has no key {key:.60}, only {KEYS}")),
         }
@@ -81,7 +194,14 @@ impl CheckSettings {
         if self.commands.len() == COMMANDS_MAX {
             return Err(format!("checks has more than {COMMANDS_MAX} commands"));
         }
-        self.commands.push(command(item)?);
+        let details = item
+            .as_object()
+            .map(Check::parse)
+            .transpose()
+            .map_err(|why| format!("in item {} of this list, {why}", self.commands.len() + 1))?;
+        let command = details.as_ref().map_or_else(|| command(item), |check| Ok(check.command()))?;
+        self.details.extend(details.map(|check| (self.commands.len(), check)));
+        self.commands.push(command);
         Ok(())
     }
 }

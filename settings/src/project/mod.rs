@@ -14,7 +14,7 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde_json::Value;
 
-pub use self::checks::CheckSettings;
+pub use self::checks::{Check, CheckSettings, checks_to_run};
 pub use self::services::Services;
 pub use self::workspace::{InvalidSettings, Settings};
 use crate::quotas::{self, Quota};
@@ -40,6 +40,8 @@ pub struct ProjectFile {
     pub max_tokens: u64,
     /// `quotas.max_cost_per_task`, in millionths of a dollar.
     pub cost_per_task: Option<u64>,
+    /// See [`CheckSettings::needs_test_reports`].
+    pub needs_test_reports: bool,
     /// Warnings to show to the person who launches.
     pub warnings: Vec<String>,
 }
@@ -88,6 +90,8 @@ impl ProjectFile {
             return Err(error.to_string());
         }
         parsed.warnings = warnings(&findings);
+        parsed.needs_test_reports =
+            CheckSettings::parse(text.as_bytes()).is_ok_and(|checks| checks.needs_test_reports());
         for mut leaf in leaves {
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.line();
@@ -113,6 +117,9 @@ impl ProjectFile {
             // This is most likely a misplaced limit. It is an error, because with only a warning the launch would run without the limit.
             _ if path.starts_with("max_") || section == "quota" => {
                 return Err(format!("{path} belongs in the section quotas, indented below `quotas:`"));
+            }
+            _ if path == "known_failures" => {
+                return Ok(Some(format!("{path} is ignored; it belongs below `checks:`")));
             }
             _ if !SECTIONS.contains(&section) => {
                 return Ok(Some(format!(
@@ -177,9 +184,12 @@ impl ProjectFile {
 #[must_use]
 pub fn lint(text: &str) -> Vec<Finding> {
     yaml_lint::lint(text, |keys| match keys {
-        ["checks"] | ["checks", "commands"] | ["workspace", "setup" | "refresh"] => Usage::Shell,
+        ["checks"]
+        | ["checks", "commands"]
+        | ["checks", .., "run" | "command"]
+        | ["workspace", "setup" | "refresh"] => Usage::Shell,
         // `! secret.env` would carry the very file that was to be left out.
-        ["workspace", "carry" | "inputs"] => Usage::Argument,
+        ["workspace", "carry" | "inputs"] | ["checks", .., "paths" | "known_failures"] => Usage::Argument,
         _ => Usage::Other,
     })
 }

@@ -1,6 +1,6 @@
 //! Keeps the trials of a base on its host, so that further rounds and tasks need not repeat them. Losing one only costs time.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,8 +31,20 @@ impl BaseResult {
         is_current(&self.0).then(|| serde_json::from_slice(&fs::read(&self.0).ok()?).ok())?
     }
 
+    /// Returns a lock if nobody has this result or is working on it.
+    pub(super) fn claim(&self) -> Option<File> {
+        fs::create_dir_all(self.0.with_file_name("")).ok()?;
+        File::create(self.0.with_extension("lock"))
+            .ok()
+            .filter(|file| file.try_lock().is_ok() && !is_current(&self.0))
+    }
+
+    pub(super) fn forget(&self) {
+        fs::remove_file(&self.0).ok();
+    }
+
     pub(super) fn keep(&self, attempts: &[Attempt]) -> io::Result<()> {
-        if is_current(&self.0) {
+        if self.read().is_some_and(|kept| kept.len() >= attempts.len()) {
             return Ok(());
         }
         let dir = self.0.with_file_name("");

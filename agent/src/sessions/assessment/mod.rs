@@ -19,19 +19,22 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::is_feedback;
-use stratavore_checkpoint::{CheckSettings, Checkpoint, Comparison, Overlay, SharedHistory, Sides, Vault};
+use stratavore_checkpoint::{
+    CheckSettings, Checkpoint, Comparison, Overlay, SharedHistory, Sides, Variant, Vault,
+};
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
 use stratavore_journal::{CheckpointReason, MessageSource, Point, Record, names};
 use stratavore_settings::write::replace_private;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::trials::{Job, ORDER_FILE, Order};
-use super::core::evidence::{NO_CHECKS, Subject};
-use super::core::opinion;
+use self::trials::{Gathered, Job, ORDER_FILE, Order};
+use super::core::evidence::{FreshRun, NO_CHECKS, Stage, Subject};
 use super::core::verdict::Finding;
+use super::core::{check_runs, opinion};
 use super::journal::{for_each_record, redact};
 use super::owner::Access;
+use super::start_log::StartLog;
 use super::work::{REQUEST_FILE, RESPONSE_FILE, Request, Response, Reviewer, is_agent_setting};
 use super::{Error, SessionRun, run_blocking};
 use crate::isolation::sandbox::RunDir;
@@ -79,7 +82,24 @@ pub(super) fn write_trial_tree(
 pub(super) async fn serve(run: &Arc<SessionRun>, ended: &CancellationToken) {
     let Some(dir) = run.run_dir().filter(|_| run.plan.work.is_assessed()) else { return };
     let mut answered = None;
+    let start = &run.plan.start;
+    // A merge moves the base.
+    let merges = run
+        .plan
+        .work
+        .publishing
+        .as_ref()
+        .is_some_and(|publishing| publishing.base_tip.is_some() && !publishing.pushed.is_empty());
+    let mut is_base_due = run.plan.work.tries_fresh_first(start) && run.plan.work.follows(start) && !merges;
     while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+        if is_base_due && run.has_started() {
+            is_base_due = false;
+            if let Err(error) =
+                Box::pin(Assessor { run, dir: &dir, request: &Request::default(), ended }.order_base()).await
+            {
+                tracing::debug!(session = run.session_dir.session, %error, "the base is not tried early");
+            }
+        }
         let Some(request) = read_request(run).await.filter(|request| answered.as_ref() != Some(&request.id))
         else {
             continue;
@@ -107,6 +127,15 @@ async fn read_request(run: &SessionRun) -> Option<Request> {
     run_blocking(read).await.ok()
 }
 
+/// What one request has led to.
+#[derive(Default)]
+struct Assessed {
+    /// `None` if the session has to run its checks first.
+    assessment: Option<Assessment>,
+    objections: Vec<Finding>,
+    fresh: FreshRun,
+}
+
 /// The work on one request.
 struct Assessor<'a> {
     run: &'a Arc<SessionRun>,
@@ -117,17 +146,21 @@ struct Assessor<'a> {
 
 impl Assessor<'_> {
     async fn answer(&self) -> Result<(), Error> {
-        let (assessment, objections) = match Box::pin(self.assess()).await {
+        let Assessed { assessment, objections, fresh } = match Box::pin(self.assess()).await {
             Err(error @ (Error::RunnerEnded | Error::Transient(_))) => return Err(error),
-            Err(error) => (self.without_result(&error.to_string()).await?, Vec::new()),
+            Err(_) if self.request.stage == Stage::BeforeChecks => Assessed::default(),
+            Err(error) => Assessed {
+                assessment: Some(self.without_result(&error.to_string()).await?),
+                ..Assessed::default()
+            },
             Ok(assessed) => assessed,
         };
         let id = self.request.id.clone();
         let dir = self.dir.clone();
         self.run
             .with_journal(move |_, journal| {
-                journal.append([Record::Assessment(assessment.into())])?;
-                let response = Response { id, objections, review: opinion::message(journal) };
+                journal.append(assessment.map(|assessment| Record::Assessment(assessment.into())))?;
+                let response = Response { id, objections, fresh, review: opinion::message(journal) };
                 dir.show_file(RESPONSE_FILE, serde_json::to_vec(&response)?)
             })
             .await
@@ -145,7 +178,7 @@ impl Assessor<'_> {
         })
     }
 
-    async fn assess(&self) -> Result<(Assessment, Vec<Finding>), Error> {
+    async fn assess(&self) -> Result<Assessed, Error> {
         let plan = &self.run.plan;
         let sides = Box::pin(self.store_files()).await?;
         let comparison = Box::pin(self.compare(&sides)).await?;
@@ -164,10 +197,17 @@ impl Assessor<'_> {
         };
         let change = comparison.digest.clone();
         let mut objections = Vec::new();
-        if plan.work.assessing.gathers_evidence {
-            let gathered = self.gather_evidence(&assessment.conditions, &sides.last, comparison).await?;
-            assessment.evidence = Some(gathered.0);
-            objections = gathered.1;
+        let mut fresh = FreshRun::default();
+        if plan.work.assessing.gathers_evidence
+            && let Some(gathered) = self.gather_evidence(&mut assessment, &sides.last, comparison).await?
+        {
+            assessment.evidence = Some(gathered.evidence);
+            assessment.tests = check_runs::summaries(&gathered.fresh.findings);
+            objections = gathered.objections;
+            fresh = gathered.fresh;
+        }
+        if self.request.stage == Stage::BeforeChecks && !fresh.serves_as_checks {
+            return Ok(Assessed { fresh, ..Assessed::default() });
         }
         if let Some(reviewer) = &plan.work.assessing.reviewer {
             assessment.opinion = Some(match change {
@@ -176,12 +216,33 @@ impl Assessor<'_> {
                 Some(change) => self.ask_reviewer(reviewer, sides, change).await?,
             });
         }
-        Ok((assessment, objections))
+        Ok(Assessed { assessment: Some(assessment), objections, fresh })
     }
 
     async fn store_files(&self) -> Result<Sides, Error> {
         self.run.look().await?;
         self.run.save_checkpoint(CheckpointReason::Asked).await?;
+        self.stored_sides().await
+    }
+
+    /// Has the warden try the base while the model works.
+    async fn order_base(&self) -> Result<(), Error> {
+        let run = Arc::clone(self.run);
+        if run_blocking(move || Ok(StartLog::read(&run.session_dir, &run.plan).setup_failure))
+            .await?
+            .is_some()
+        {
+            return Ok(());
+        }
+        let sides = self.stored_sides().await?;
+        let Comparison { base_tree, mut overlays, .. } = Box::pin(self.compare(&sides)).await?;
+        let Some(overlay) = overlays.remove(&Variant::Base) else { return Ok(()) };
+        self.place_order("base", Job::Base(base_tree, TreeSource::Variant(sides.last.into(), overlay)))
+            .await
+            .map(drop)
+    }
+
+    async fn stored_sides(&self) -> Result<Sides, Error> {
         let pair = self.run.with_journal(|_, journal| {
             Ok(journal.first_checkpoint.clone().zip(journal.permanent_checkpoint.clone()))
         });
@@ -208,32 +269,41 @@ impl Assessor<'_> {
         attempt().await
     }
 
+    /// Completes `assessment` and returns `None`, if that takes no trial.
     async fn gather_evidence(
         &self,
-        conditions: &str,
+        assessment: &mut Assessment,
         last: &Checkpoint,
         comparison: Comparison,
-    ) -> Result<(Evidence, Vec<Finding>), Error> {
+    ) -> Result<Option<Gathered>, Error> {
         let plan = &self.run.plan;
         if !plan.work.has_check_commands() {
-            return Ok((Evidence::unknown(NO_CHECKS), Vec::new()));
+            assessment.evidence = Some(Evidence::unknown(NO_CHECKS));
+            return Ok(None);
         }
         let earlier = self.run.with_journal(|_, journal| Ok(journal.assessment.clone())).await?;
-        let known =
-            earlier.filter(|earlier| earlier.conditions == conditions).and_then(|earlier| earlier.evidence);
-        if let Some(evidence) = known.filter(|evidence| evidence.change.holds == Some(true)) {
-            return Ok((evidence, Vec::new()));
+        let is_valid = |earlier: &Assessment| {
+            earlier.conditions == assessment.conditions
+                && earlier.evidence.as_ref().is_some_and(|evidence| evidence.change.holds == Some(true))
+        };
+        if let Some(earlier) = earlier.filter(is_valid) {
+            assessment.evidence = earlier.evidence;
+            assessment.tests = earlier.tests;
+            return Ok(None);
         }
-
         let may_be_excused =
             |command: &&String| plan.work.publishing.is_some() && !plan.work.checks.contains(command);
         let subject = Subject {
+            stage: self.request.stage,
+            policy: plan.work.policy(self.request.withdrawn.clone(), Some(comparison.changed.clone())),
+            scopes: plan.work.scopes(&comparison.changed),
+            flaky: self.request.flaky.clone(),
             comparison,
             excused: self.request.excused.iter().filter(may_be_excused).cloned().collect(),
             has_setup: plan.recipe.settings.setup.is_some(),
             withheld: last.left_out.iter().take(last.unsaved as usize).cloned().collect(),
         };
-        self.order(conditions, Job::Evidence(last.clone().into(), subject.into())).await
+        self.order(&assessment.conditions, Job::Evidence(last.clone().into(), subject.into())).await.map(Some)
     }
 
     async fn ask_reviewer(
@@ -306,8 +376,8 @@ impl Assessor<'_> {
             .await
     }
 
-    /// Has the warden do `job`, unless it has done so for this request and this `key`.
-    async fn order<T: DeserializeOwned>(&self, key: &str, job: Job) -> Result<T, Error> {
+    /// Returns the file in which the result will be.
+    async fn place_order(&self, key: &str, job: Job) -> Result<PathBuf, Error> {
         let order = Order {
             result_file: names::with_content_hash("result-", format!("{} {key}", self.request.id).as_bytes()),
             job,
@@ -316,6 +386,12 @@ impl Assessor<'_> {
         let result_file = dir.join(&order.result_file);
         run_blocking(move || Ok(replace_private(&dir.join(ORDER_FILE), &serde_json::to_vec(&order)?)?))
             .await?;
+        Ok(result_file)
+    }
+
+    /// Has the warden do `job`, unless it has done so for this request and this `key`.
+    async fn order<T: DeserializeOwned>(&self, key: &str, job: Job) -> Result<T, Error> {
+        let result_file = self.place_order(key, job).await?;
         loop {
             self.ended
                 .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL / 2))

@@ -22,7 +22,8 @@ use crate::isolation::sandbox::{HISTORY, RunDir};
 use crate::isolation::say;
 use crate::isolation::setup::Recipe;
 use crate::machine::memory::MemoryGauge;
-use crate::sessions::core::evidence::{self, Attempt, Subject, Trial, Trials};
+use crate::sessions::core::check_runs::{RunOrder, Scope};
+use crate::sessions::core::evidence::{Attempt, FreshRun, Probe, Stage, Subject, Trial, Trials};
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::sandboxes::SessionFiles;
 use crate::sessions::spare_trees::{self, FileTime, SpareTrees};
@@ -36,6 +37,8 @@ const STAGING_PREFIX: &str = ".stratavore-trial-";
 const TRIAL_TIMEOUT: Duration = Duration::from_hours(24);
 /// How much free memory a host needs for each trial that runs beside another.
 const TRIAL_MEMORY_BYTES: u64 = 4 << 30;
+/// The model's own commands go first. The task may come to wait for this trial, and cannot raise its priority then.
+const EARLY_NICENESS: i32 = 5;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Order {
@@ -46,8 +49,28 @@ pub(super) struct Order {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Job {
+    /// Try the base with this git tree while the model works. It has no result file.
+    Base(String, TreeSource),
     Evidence(Box<Checkpoint>, Box<Subject>),
     Review(TreeSource),
+}
+
+/// The result of [`Job::Evidence`]. A warden of an earlier release writes the first two as a list.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Gathered {
+    pub(super) evidence: Evidence,
+    pub(super) objections: Vec<Finding>,
+    #[serde(default)]
+    pub(super) fresh: FreshRun,
+}
+
+/// What the warden keeps from one order to the next.
+#[derive(Default)]
+struct Memory<'scope> {
+    /// The git tree of a base, and the thread that tries it.
+    early_base: Option<(String, thread::ScopedJoinHandle<'scope, ()>)>,
+    /// The files whose trials have stopped early, and those trials.
+    stopped: Option<(String, Vec<Attempt>)>,
 }
 
 /// Starts the thread that takes the orders for this run.
@@ -57,10 +80,15 @@ pub(in crate::sessions) fn start(plan: &RunPlan, sandboxes: FreshSandboxes) -> i
     }
     fs::create_dir_all(sandboxes.session.run.trials())?;
     let plan = plan.clone();
-    thread::Builder::new().spawn(move || serve(&plan, &sandboxes)).map(drop)
+    thread::Builder::new().spawn(move || thread::scope(|scope| serve(scope, &plan, &sandboxes))).map(drop)
 }
 
-fn serve(plan: &RunPlan, sandboxes: &FreshSandboxes) {
+fn serve<'scope>(
+    scope: &'scope thread::Scope<'scope, '_>,
+    plan: &'scope RunPlan,
+    sandboxes: &'scope FreshSandboxes,
+) {
+    let mut memory = Memory::default();
     let dir = sandboxes.session.run.trials();
     // An earlier run can have been stopped while it wrote a tree.
     for entry in sandboxes.session.files.read_dir().into_iter().flatten().flatten() {
@@ -75,10 +103,25 @@ fn serve(plan: &RunPlan, sandboxes: &FreshSandboxes) {
         };
         let executor = Executor { plan, sandboxes, owner: SessionFiles::of(&sandboxes.session).owner() };
         let result = match order.job {
-            Job::Evidence(checkpoint, subject) => json!(executor.gather_evidence(&checkpoint, *subject)),
-            Job::Review(source) => json!(executor.review(source)),
-        };
-        while replace_private(&dir.join(&order.result_file), result.to_string().as_bytes()).is_err() {
+            Job::Base(tree, source) => {
+                let kept = executor.base_result(&tree, &plan.work.scopes(&Default::default()));
+                if let Some(claim) = kept.claim().filter(|_| executor.fitting_trials() > 0) {
+                    let work = move || {
+                        executor.try_base_early(&kept, source);
+                        drop(claim);
+                    };
+                    memory.early_base =
+                        thread::Builder::new().spawn_scoped(scope, work).ok().map(|thread| (tree, thread));
+                }
+                continue;
+            }
+            Job::Evidence(checkpoint, subject) => {
+                serde_json::to_vec(&executor.gather_evidence(&checkpoint, *subject, &mut memory))
+            }
+            Job::Review(source) => serde_json::to_vec(&executor.review(source)),
+        }
+        .unwrap_or_default();
+        while replace_private(&dir.join(&order.result_file), &result).is_err() {
             thread::sleep(RETRY_DELAY);
         }
     }
@@ -100,10 +143,11 @@ struct Executor<'a> {
 }
 
 impl Executor<'_> {
-    fn gather_evidence(&self, checkpoint: &Checkpoint, subject: Subject) -> (Evidence, Vec<Finding>) {
+    fn base_result(&self, tree: &str, scopes: &[Scope]) -> BaseResult {
         let RunPlan { work, person, start, .. } = self.plan;
         let key = json!([
-            subject.comparison.base_tree,
+            tree,
+            scopes,
             work.terms.checks,
             work.checks,
             person,
@@ -111,54 +155,134 @@ impl Executor<'_> {
             start.secrets,
             self.sandboxes.conditions()
         ]);
-        let kept = BaseResult::new(&self.sandboxes.session.data_dir, &key);
-        let overlays = subject.comparison.overlays.clone();
+        BaseResult::new(&self.sandboxes.session.data_dir, &key)
+    }
+
+    /// It says nothing, since the coding agent is writing to the same output.
+    fn try_base_early(&self, kept: &BaseResult, source: TreeSource) {
+        // On Linux this concerns only this thread, and what it starts.
+        rustix::process::nice(EARLY_NICENESS).ok();
+        let attempt = self.run_checks(source, RunOrder::default());
+        if attempt.as_ref().is_ok_and(Trial::is_conclusive) {
+            kept.keep(&[attempt]).ok();
+        }
+    }
+
+    fn gather_evidence(
+        &self,
+        checkpoint: &Checkpoint,
+        subject: Subject,
+        memory: &mut Memory<'_>,
+    ) -> Gathered {
+        let Subject { comparison, stage, scopes, .. } = subject.clone();
+        let kept = self.base_result(&comparison.base_tree, &scopes);
+        let kept_whole = self.base_result(&comparison.base_tree, &vec![Scope::Whole; scopes.len()]);
         let mut trials = Trials::new(subject);
-        kept.read().into_iter().flatten().for_each(|attempt| trials.record(Variant::Base, attempt));
-        let attempt = |variant| {
-            let overlay = overlays.get(&variant).cloned().unwrap_or_default();
-            self.run_checks(variant, TreeSource::Variant(checkpoint.clone().into(), overlay))
+        let stopped =
+            memory.stopped.take().filter(|(tree, _)| *tree == checkpoint.tree && stage == Stage::AfterChecks);
+        stopped
+            .into_iter()
+            .flat_map(|(_, attempts)| attempts)
+            .for_each(|attempt| trials.record(Probe::Of(Variant::Change), attempt));
+        let base = Probe::Of(Variant::Base);
+        let source = |probe: Probe| {
+            TreeSource::Variant(
+                checkpoint.clone().into(),
+                comparison.overlays.get(&probe.variant()).cloned().unwrap_or_default(),
+            )
         };
-        while let due = trials.due()
+        while let mut due = trials.due()
             && !due.is_empty()
         {
+            if due.contains(&base) && trials.attempts(Variant::Base).is_empty() {
+                if let Some(attempts) =
+                    kept.read().or_else(|| kept_whole.read()).filter(|attempts| !attempts.is_empty())
+                {
+                    say("evidence: the base was tried earlier");
+                    attempts.into_iter().for_each(|attempt| trials.record(base, attempt));
+                    continue;
+                }
+                if memory.early_base.as_ref().is_some_and(|(tree, _)| *tree == comparison.base_tree)
+                    && (due.len() > 1 || !scopes.contains(&Scope::Skip))
+                {
+                    due.retain(|probe| *probe != base);
+                }
+                if let Some((_, thread)) = memory.early_base.take_if(|_| due.is_empty()) {
+                    say("evidence: waiting for the checks of the base");
+                    thread.join().ok();
+                }
+            }
             thread::scope(|scope| {
-                let begin =
-                    |variant| (variant, thread::Builder::new().spawn_scoped(scope, move || attempt(variant)));
-                for (variant, thread) in Vec::from_iter(due.into_iter().take(self.room()).map(begin)) {
+                let begin = |probe| {
+                    let order = trials.order(probe);
+                    (
+                        probe,
+                        thread::Builder::new()
+                            .spawn_scoped(scope, move || self.make_trial(probe, source(probe), order)),
+                    )
+                };
+                for (probe, thread) in Vec::from_iter(due.into_iter().take(self.room()).map(begin)) {
                     let ended = thread.ok().and_then(|thread| thread.join().ok());
                     trials.record(
-                        variant,
+                        probe,
                         ended.unwrap_or_else(|| Err("the host cannot run another thread".into())),
                     );
                 }
             });
         }
-        trials.lasting_base().map(|attempts| kept.keep(attempts));
-        (trials.evidence(), trials.objections())
+        match trials.lasting_base() {
+            Some(attempts) => drop(kept.keep(attempts)),
+            None if trials.attempts(Variant::Base).len() > 1 => {
+                [kept, kept_whole].iter().for_each(BaseResult::forget)
+            }
+            None => {}
+        }
+        let fresh = trials.fresh_run();
+        if stage == Stage::BeforeChecks && !fresh.serves_as_checks {
+            memory.stopped = Some((checkpoint.tree.clone(), trials.attempts(Variant::Change).into()));
+        }
+        Gathered { evidence: trials.evidence(), objections: trials.objections(), fresh }
     }
 
-    /// How many trials may run side by side now. A limit of memory was chosen for one run of the checks.
-    fn room(&self) -> usize {
+    /// How many trials the free memory has room for. A limit of memory was chosen for one run of the checks.
+    fn fitting_trials(&self) -> usize {
         if self.plan.work.assessing.has_memory_limit {
-            return 1;
+            return 0;
         }
+        let memory = MemoryGauge::new([Path::new("/sys/fs/cgroup")]).read();
+        memory.iter().map(|memory| memory.available / TRIAL_MEMORY_BYTES).min().unwrap_or(0) as usize
+    }
+
+    /// How many trials may run side by side now.
+    fn room(&self) -> usize {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
         // The threads that want a core at this moment, among them this one.
         let running = load.split([' ', '/']).nth(3).and_then(|count| count.parse().ok()).unwrap_or(cores);
-        let memory = MemoryGauge::new([Path::new("/sys/fs/cgroup")]).read();
-        let fitting = memory.iter().map(|memory| memory.available / TRIAL_MEMORY_BYTES).min().unwrap_or(0);
-        (cores + 1).saturating_sub(running).min(fitting as usize).max(1)
+        (cores + 1).saturating_sub(running).min(self.fitting_trials()).max(1)
     }
 
-    fn run_checks(&self, variant: Variant, source: TreeSource) -> Attempt {
-        let began = Instant::now();
-        let tree = evidence::describe(variant);
-        say(&format!("evidence: trying {tree} in a fresh sandbox"));
+    fn run_checks(&self, source: TreeSource, order: RunOrder) -> Attempt {
         let Start { subdirectory, secrets, .. } = self.plan.start.clone();
-        let start = Start { subdirectory, secrets, ..Start::default() };
-        let attempt = self.run::<Trial>(source, Purpose::Checks, start, TRIAL_TIMEOUT);
+        self.run(
+            source,
+            Purpose::Checks,
+            order,
+            Start { subdirectory, secrets, ..Start::default() },
+            TRIAL_TIMEOUT,
+        )
+    }
+
+    fn make_trial(&self, probe: Probe, source: TreeSource, order: RunOrder) -> Attempt {
+        let began = Instant::now();
+        let tree = probe.describe();
+        let part = if order.scopes.contains(&Scope::Selected) {
+            ", running only the changed test files"
+        } else {
+            ""
+        };
+        say(&format!("evidence: trying {tree} in a fresh sandbox{part}"));
+        let attempt = self.run_checks(source, order);
         let outcome = match attempt.as_ref().map(|trial| trial.failures().next()) {
             Ok(None) => "passes".into(),
             Ok(Some(_)) => "fails".into(),
@@ -171,8 +295,15 @@ impl Executor<'_> {
     fn review(&self, source: TreeSource) -> Result<Vec<String>, String> {
         let reviewer = self.plan.work.assessing.reviewer.clone().unwrap_or_default();
         say(&format!("second opinion: asking the reviewer of profile {}", reviewer.profile));
-        let result: Result<Vec<String>, String> =
-            self.run(source, Purpose::Review, reviewer.start(&self.plan.start), reviewer.timeout).flatten();
+        let result: Result<Vec<String>, String> = self
+            .run(
+                source,
+                Purpose::Review,
+                RunOrder::default(),
+                reviewer.start(&self.plan.start),
+                reviewer.timeout,
+            )
+            .flatten();
         match &result {
             Ok(findings) if findings.is_empty() => say("second opinion: no findings"),
             Ok(findings) => findings.iter().for_each(|finding| say(&format!("second opinion: {finding}"))),
@@ -186,6 +317,7 @@ impl Executor<'_> {
         &self,
         source: TreeSource,
         purpose: Purpose,
+        order: RunOrder,
         start: Start,
         timeout: Duration,
     ) -> Result<T, String> {
@@ -199,8 +331,11 @@ impl Executor<'_> {
         // In a container all files get new times, after which a used tree would have to be written again.
         let time = if session.sandbox.runtime.is_none() { FileTime::OfSpares } else { FileTime::Now };
         let Work { checks, terms, .. } = self.plan.work.clone();
-        let mut plan =
-            RunPlan { start, work: Work { checks, terms, purpose, ..Work::default() }, ..self.plan.clone() };
+        let mut plan = RunPlan {
+            start,
+            work: Work { checks, terms, purpose, order, ..Work::default() },
+            ..self.plan.clone()
+        };
         let attempt = || -> Result<T, Error> {
             let shared =
                 SharedHistory { packs: PackDir(session.history.clone()), seen_at: Some(HISTORY.into()) };

@@ -1,15 +1,20 @@
 //! Decides on which variants of a task's tree its checks are tried, and what their results show (rule G8). No conclusion says that a
 //! change is correct.
 
+mod per_test;
+mod schedule;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Comparison, Variant};
 use stratavore_journal::assessment::{Conclusion, Evidence};
+use stratavore_test_report::{Doubt, JudgedTest, Policy};
 
+pub use self::schedule::Probe;
+use super::check_runs::{self, Scope, same};
 use super::verdict::Finding;
 
 pub(crate) const NO_CHECKS: &str = "no checks have run";
@@ -39,6 +44,8 @@ const ADVICE: &str = "A fresh sandbox has the files that are handed on, and what
 pub struct Trial {
     pub findings: Vec<Finding>,
     pub setup_failure: Option<String>,
+    /// The checks have written files that git does not ignore. Only a trial of the change looks for that.
+    pub has_changed_files: bool,
 }
 
 /// The error says why the trial could not be made.
@@ -46,6 +53,7 @@ pub type Attempt = Result<Trial, String>;
 
 /// What is known about a task before its trials.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Subject {
     pub comparison: Comparison,
     /// The checks that the session has found to fail on the base too. That excuses them only if a trial agrees.
@@ -53,6 +61,34 @@ pub struct Subject {
     pub has_setup: bool,
     /// Files that the session has, and that no checkpoint holds.
     pub withheld: Vec<String>,
+    pub stage: Stage,
+    pub policy: Policy,
+    /// Which checks the changed files need.
+    pub scopes: Vec<Scope>,
+    /// The tests that were flaky in the session, each with the command of its check.
+    pub flaky: Vec<(String, JudgedTest)>,
+}
+
+/// When a session asks for its assessment.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// The trials stop early unless the first can serve as its checks.
+    BeforeChecks,
+    #[default]
+    AfterChecks,
+}
+
+/// What a session learns of the trials of its change.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FreshRun {
+    pub findings: Vec<Finding>,
+    /// The setup has succeeded, and the checks have changed no file.
+    pub is_clean: bool,
+    pub serves_as_checks: bool,
+    /// The trials of the base, if the session still has to run its checks.
+    pub base: Vec<Vec<Finding>>,
+    pub changed: Option<BTreeSet<String>>,
 }
 
 /// The trials of one task so far.
@@ -60,6 +96,10 @@ pub struct Subject {
 pub struct Trials {
     subject: Subject,
     attempts: BTreeMap<Variant, Vec<Attempt>>,
+    /// See [`Probe::Control`].
+    control: Option<Attempt>,
+    /// The last trial of the change, judged with all others of the change and the base.
+    judged: Vec<Finding>,
 }
 
 /// The checks that fail on a variant, or the conclusion that this is not known.
@@ -91,7 +131,7 @@ impl Trial {
 impl Trials {
     #[must_use]
     pub const fn new(subject: Subject) -> Self {
-        Self { subject, attempts: BTreeMap::new() }
+        Self { subject, attempts: BTreeMap::new(), control: None, judged: Vec::new() }
     }
 
     /// The first variant with the same files.
@@ -103,12 +143,36 @@ impl Trials {
             .unwrap_or(variant)
     }
 
-    fn attempts(&self, variant: Variant) -> &[Attempt] {
+    pub fn attempts(&self, variant: Variant) -> &[Attempt] {
         self.attempts.get(&self.original(variant)).map_or(&[], Vec::as_slice)
     }
 
-    pub fn record(&mut self, variant: Variant, attempt: Attempt) {
+    pub fn record(&mut self, probe: Probe, attempt: Attempt) {
+        let Probe::Of(variant) = probe else { return self.control = Some(attempt) };
         self.attempts.entry(variant).or_default().push(attempt);
+        let judge = |last: &Finding| {
+            let mut earlier = self.runs(Variant::Change, last);
+            earlier.pop();
+            check_runs::judge(last, &earlier, &self.runs(Variant::Base, last), &self.subject.policy)
+        };
+        if variant <= Variant::Base {
+            self.judged = self
+                .last_trial(Variant::Change)
+                .into_iter()
+                .flat_map(|trial| &trial.findings)
+                .map(judge)
+                .collect();
+        }
+    }
+
+    /// All runs of the same check on a variant.
+    fn runs(&self, variant: Variant, check: &Finding) -> Vec<&Finding> {
+        self.attempts(variant).iter().flatten().filter_map(|trial| same(&trial.findings, check)).collect()
+    }
+
+    /// A kept trial of the base also has the checks that this change skips.
+    fn is_needed(&self, found: &Finding) -> bool {
+        found.check.is_none_or(|check| self.subject.scopes.get(check.index) != Some(&Scope::Skip))
     }
 
     /// The trials of the base, if other tasks can use them.
@@ -117,28 +181,6 @@ impl Trials {
         let attempts = self.attempts.get(&Variant::Base)?;
         let are_conclusive = attempts.iter().all(|attempt| attempt.as_ref().is_ok_and(Trial::is_conclusive));
         (are_conclusive && self.flakiness().is_none()).then_some(attempts)
-    }
-
-    /// The variants to try next, which may run side by side. A failure is repeated once, and alone, to tell it from chance.
-    #[must_use]
-    pub fn due(&self) -> Vec<Variant> {
-        let has_files = |variant: &Variant| {
-            self.subject.comparison.overlays.contains_key(variant) && self.original(*variant) == *variant
-        };
-        let mut wanted = Vec::from_iter(Variant::ALL.into_iter().filter(has_files));
-        if !self.attempts(Variant::Change).is_empty() && !self.is_comparable() {
-            wanted.retain(|variant| *variant <= Variant::Base);
-        }
-        let needs_repeat = |variant: &&Variant| match self.attempts(**variant) {
-            [Ok(only)] => only.failures().any(|found| found.is_conclusive || **variant == Variant::Change),
-            [Err(_)] => true,
-            _ => false,
-        };
-        if let Some(variant) = wanted.iter().find(needs_repeat) {
-            return vec![*variant];
-        }
-        wanted.retain(|variant| self.attempts(*variant).is_empty());
-        wanted
     }
 
     fn last_trial(&self, variant: Variant) -> Option<&Trial> {
@@ -160,15 +202,29 @@ impl Trials {
         };
         let is_lasting =
             |found: &&Finding| attempts.iter().flatten().all(|trial| same(trial.failures(), found).is_some());
-        Ok(last.failures().filter(is_lasting).collect())
+        if self.original(variant) == Variant::Change {
+            // The judgement has weighed all runs of a check with tests.
+            let is_judged =
+                |found: &&Finding| found.judgement.is_some() || same(last.failures(), found).is_none();
+            return Ok(self
+                .judged
+                .iter()
+                .filter(|found| found.has_failed() && (is_judged(found) || is_lasting(found)))
+                .collect());
+        }
+        Ok(last.failures().filter(|found| is_lasting(found) && self.is_needed(found)).collect())
     }
 
-    /// Names a check that has both passed and failed on the same files.
+    /// Names a check that has both passed and failed on the same files, if no test is known to be the cause.
     fn flakiness(&self) -> Option<Conclusion> {
         Variant::ALL.into_iter().find_map(|variant| {
             let lasting = self.failures(variant).ok()?;
             let mut all = self.attempts(variant).iter().flatten().flat_map(Trial::failures);
-            let found = all.find(|found| same(lasting.iter().copied(), found).is_none())?;
+            let found = all.find(|found| {
+                self.is_needed(found)
+                    && found.failed_tests().next().is_none()
+                    && same(lasting.iter().copied(), found).is_none()
+            })?;
             let why = format!(
                 "{} is flaky, since it has failed in only one of two runs on {}",
                 code(&found.result.command),
@@ -184,6 +240,14 @@ impl Trials {
 
     /// Why a failure of the change says nothing against it.
     fn excuse(&self, found: &Finding) -> Option<String> {
+        if found
+            .judgement
+            .iter()
+            .flat_map(|all| all.counting())
+            .any(|judged| judged.verdict == stratavore_test_report::TestVerdict::Regression)
+        {
+            return None;
+        }
         let on_base = self.on_base(found)?;
         let lacks_tool = |found: &Finding| {
             !found.is_conclusive || (!self.subject.has_setup && mentions(found, &MISSING_MODULE))
@@ -195,7 +259,8 @@ impl Trials {
         } else if !self.subject.withheld.is_empty() {
             format!("; it may need {}, which no checkpoint holds", names(&self.subject.withheld))
         } else {
-            self.subject.excused.contains(&found.result.command).then(String::new)?
+            (found.result.fails_on_base && self.subject.excused.contains(&found.result.command))
+                .then(|| ", so new failures cannot be ruled out".into())?
         };
         Some(format!("in a fresh sandbox {}, and it fails on the base too{cause}", what(found)))
     }
@@ -204,16 +269,14 @@ impl Trials {
         self.failures(Variant::Change)
             .into_iter()
             .flatten()
-            .filter(|found| self.excuse(found).is_none())
+            .filter(|found| !found.result.is_explained && self.excuse(found).is_none())
             .collect()
     }
 
     /// Whether some check passes on the change, and none counts against it. Otherwise the mixed variants would show nothing.
     fn is_comparable(&self) -> bool {
         self.own_failures().is_empty()
-            && self
-                .last_trial(Variant::Change)
-                .is_some_and(|trial| trial.failures().count() < trial.findings.len())
+            && self.judged.iter().any(|found| !found.has_failed() || found.result.is_explained)
     }
 
     /// What goes back to the agent.
@@ -224,11 +287,10 @@ impl Trials {
         let convert = |found: &Finding| {
             let output =
                 format!("{}\n\n{ADVICE}{setup}", found.output.as_deref().unwrap_or_default().trim_end());
-            Finding::new(
-                &found.result.command,
-                format!("{} in a fresh sandbox", found.result.failure),
-                Some(output),
-            )
+            let mut objection = Finding { output: Some(output), ..found.clone() };
+            objection.result.failure += " in a fresh sandbox";
+            objection.result.fails_on_base = false;
+            objection
         };
         self.own_failures().into_iter().map(convert).collect()
     }
@@ -247,7 +309,7 @@ impl Trials {
             let setup = self.last_trial(Variant::Change).and_then(|trial| trial.setup_failure.as_ref());
             let cause = match setup {
                 Some(why) => format!("{why:.200}"),
-                None if self.on_base(found).is_some() && !self.subject.has_setup => {
+                None if self.last_trial(Variant::Change).is_some_and(|trial| same(trial.failures(), found).is_none()) => "read the changes to its tests and scripts".into(),None if self.on_base(found).is_some() && !self.subject.has_setup => {
                     "the work needs something that is not handed on, or the project needs a `workspace.setup`"
                         .into()
                 }
@@ -255,7 +317,10 @@ impl Trials {
             };
             return Ok(shown(false, format!("in a fresh sandbox {}; {cause}", what(found)), found));
         }
-        let excused = failures.iter().find_map(|found| Some(unknown(&self.excuse(found)?, found)));
+        let excused = failures
+            .iter()
+            .filter(|found| !found.result.is_explained)
+            .find_map(|found| Some(unknown(&self.excuse(found)?, found)));
         excused.or_else(|| self.flakiness()).map_or(Ok(()), Err)?;
         if let Some(why) = self.last_trial(Variant::Change).and_then(|trial| trial.setup_failure.as_ref()) {
             return Err(
@@ -263,8 +328,10 @@ impl Trials {
             );
         }
         let findings = self.last_trial(Variant::Change).into_iter().flat_map(|trial| &trial.findings);
-        let commands = Vec::from_iter(findings.map(|found| found.result.command.clone()));
-        Ok(stated(true, format!("the checks pass in a fresh sandbox: {}", names(&commands))))
+        let commands = Vec::from_iter(findings.map(|found| found.label().to_owned()));
+        self.unlisted_failures().map_or(Ok(()), Err)?;
+        let except = if failures.is_empty() { "" } else { ", apart from the known failures" };
+        Ok(stated(true, format!("the checks pass in a fresh sandbox{except}: {}", names(&commands))))
     }
 
     /// The checks that fail on a variant, and pass on the change.
@@ -274,16 +341,17 @@ impl Trials {
         if !self.is_comparable() {
             return Err(Conclusion::unknown("the change itself does not pass"));
         }
-        let mut failures = self.failures(variant)?;
-        failures.retain(|found| same(of_change.iter().copied(), found).is_none());
+        let failures = self.failures_beyond_change(variant)?;
         match (failures.first(), self.last_trial(variant).and_then(|trial| trial.setup_failure.as_ref())) {
             (Some(found), Some(why)) => {
                 Err(unknown(&format!("for {}, {why:.200}", describe(variant)), found))
             }
-            (None, _) if let Some(found) = of_change.first() => Err(Conclusion::unknown(&format!(
-                "{} fails with and without the change",
-                code(&found.result.command)
-            ))),
+            (None, _) if let Some(found) = of_change.iter().find(|found| !found.result.is_explained) => {
+                Err(Conclusion::unknown(&format!(
+                    "{} fails with and without the change",
+                    code(&found.result.command)
+                )))
+            }
             _ => Ok(failures),
         }
     }
@@ -291,9 +359,13 @@ impl Trials {
     fn of_new_tests(&self) -> Result<Conclusion, Conclusion> {
         let Comparison { tests, inline_tests, dependencies, has_test_files, .. } = &self.subject.comparison;
         let failures = self.further_failures(Variant::NewTests)?;
-        let of_base = self.failures(Variant::Base)?;
+        let of_base = self.failures_beyond_change(Variant::Base)?;
+        if let Some(conclusion) = self.noticing_tests(&failures) {
+            return Ok(conclusion);
+        }
         // Lints tend to come before the tests.
-        let Some(found) = failures.iter().rfind(|found| self.on_base(found).is_none()) else {
+        let Some(found) = failures.iter().rfind(|found| same(of_base.iter().copied(), found).is_none())
+        else {
             return match failures.last() {
                 Some(found)
                     if tests.is_empty()
@@ -302,7 +374,10 @@ impl Trials {
                 {
                     Ok(shown(
                         true,
-                        format!("the existing checks notice the change: on the base, {}", what(found)),
+                        format!(
+                            "the existing checks notice the change: on the base, {}",
+                            self.what_fails(Variant::Base, found)
+                        ),
                         found,
                     ))
                 }
@@ -315,6 +390,10 @@ impl Trials {
                     format!("on the base, {}, and the changes to tests alone make it pass", what(found)),
                     found,
                 )),
+                None if !tests.is_empty() && !dependencies.is_empty() => Err(Conclusion::unknown(&format!(
+                    "the new or changed tests pass on the base once it has the changes to {}",
+                    names(dependencies)
+                ))),
                 None if !tests.is_empty() && self.original(Variant::NewTests) == Variant::Change => {
                     Err(Conclusion::unknown("nothing but tests has changed"))
                 }
@@ -326,7 +405,7 @@ impl Trials {
                         names(tests)
                     ),
                 )),
-                None if *has_test_files => Ok(stated(
+                None if *has_test_files || self.has_tests() => Ok(stated(
                     false,
                     "no test was added or changed, and the checks also pass without the change".into(),
                 )),
@@ -334,12 +413,7 @@ impl Trials {
             };
         };
         let ran = format!("on the base with {}, {}", names(tests), what(found));
-        if !dependencies.is_empty() {
-            Err(unknown(
-                &format!("{ran}, but that may be for lack of the changes to {}", names(dependencies)),
-                found,
-            ))
-        } else if mentions(found, &LOAD_ERRORS) || mentions(found, &MISSING_MODULE) {
+        if has_not_loaded(found) {
             Err(unknown(&format!("{ran}, but it looks like an import or compile error"), found))
         } else if !found.is_conclusive || tests.is_empty() {
             Err(unknown(&ran, found))
@@ -366,26 +440,35 @@ impl Trials {
                 false,
                 format!(
                     "with the base's tests and check scripts, {}; read the changes to {}",
-                    what(found),
+                    self.what_fails(Variant::OldTests, found),
                     names(&[&edited[..], added].concat())
                 ),
                 found,
             )),
             None if !edited_inline_tests.is_empty() => Err(in_source(edited_inline_tests)),
-            None if is_untouched && !has_test_files => {
+            None if is_untouched && let Some(conclusion) = self.lost_tests() => Err(conclusion),
+            None if is_untouched && !has_test_files && !self.has_tests() => {
                 Err(Conclusion::unknown("no check script was changed, and no test files were found"))
             }
-            None if is_untouched => {
-                Ok(stated(true, "no test, check script or setting of the test runner was changed".into()))
-            }
+            None if is_untouched => Ok(stated(
+                true,
+                "no existing test, check script or setting of the test runner was changed".into(),
+            )),
             None => Ok(stated(true, "the change also passes with the base's tests and check scripts".into())),
         }
     }
 }
 
-/// The finding for the same check.
-fn same<'a>(findings: impl IntoIterator<Item = &'a Finding>, wanted: &Finding) -> Option<&'a Finding> {
-    findings.into_iter().find(|found| found.result.command == wanted.result.command)
+fn has_not_loaded(found: &Finding) -> bool {
+    match &found.report {
+        Some(report) if report.doubt.is_none() => false,
+
+        // To `node --test`, a script whose top-level assertion fails has not loaded.
+        Some(report) if report.doubt == Some(Doubt::LoadError) && !mentions(found, &["ERR_ASSERTION"]) => {
+            true
+        }
+        _ => mentions(found, &LOAD_ERRORS) || mentions(found, &MISSING_MODULE),
+    }
 }
 
 fn mentions(found: &Finding, marks: &[&str]) -> bool {

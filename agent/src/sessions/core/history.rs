@@ -52,6 +52,8 @@ pub struct History {
     pub verdict: Verdict,
     /// How many messages about failed checks the transcript has.
     pub rounds_used: u32,
+    /// The tests of `verdict` are recorded.
+    pub has_test_list: bool,
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
@@ -139,6 +141,7 @@ impl History {
             is_merge_due: false,
             verdict: Verdict::default(),
             rounds_used: 0,
+            has_test_list: false,
             run: PreviousRun::default(),
             is_run_prepared: false,
             steps: 0,
@@ -201,7 +204,9 @@ impl History {
                 self.rounds_used = if *verdict == Verdict::default() { 0 } else { self.rounds_used };
                 verdict.strays.iter().for_each(|strays| self.strays.clone_from(strays));
                 self.verdict = *verdict;
+                self.has_test_list = false;
             }
+            Record::Tests(_) => self.has_test_list = true,
             Record::Report(report) => {
                 self.report_id = Some(report.id);
                 self.commit_message = report.statement.commit_message;
@@ -338,7 +343,7 @@ impl History {
         JournalFacts {
             length,
             summary,
-            verdict: self.verdict.clone(),
+            verdict: super::task_report::verdict_with_evidence(self),
             task: super::task_report::of_history(self),
             missing_in_task: if self.lacks_changes {
                 &self.messages.missing

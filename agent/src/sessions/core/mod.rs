@@ -4,12 +4,15 @@
 //! - [`History`] is what the journals say: turns, checkpoints, how the previous run ended, and which [`Messages`] still wait.
 //! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
+//! - [`check_runs`] judges the runs of one check, test by test.
 //! - [`verdict`] decides what follows from the results of checks.
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
 pub mod briefing;
+pub mod check_runs;
 mod events;
 pub mod evidence;
+mod feedback;
 mod history;
 mod message_fetcher;
 mod messages;

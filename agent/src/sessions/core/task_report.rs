@@ -1,5 +1,6 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
+use stratavore_journal::Verdict;
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
 use stratavore_proto::CheckState;
 use stratavore_proto::v1::{self, TaskReport};
@@ -51,6 +52,18 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         assessment: current_assessment(history)
             .map(|found| found.clone().into_proto(history.reviews_sent).into()),
     }
+}
+
+/// A session can forge its verdict, so the summaries of its tests come from the evidence where there is some (rule G8).
+pub(super) fn verdict_with_evidence(history: &History) -> Verdict {
+    let mut verdict = history.verdict.clone();
+    let has_passed = matches!(verdict.state, CheckState::Passed | CheckState::FailsOnBase);
+    if let Some(assessment) =
+        current_assessment(history).filter(|found| has_passed && !found.tests.is_empty())
+    {
+        verdict.tests.clone_from(&assessment.tests);
+    }
+    verdict
 }
 
 fn current_assessment(history: &History) -> Option<&Assessment> {

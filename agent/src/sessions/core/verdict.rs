@@ -1,9 +1,15 @@
 //! What follows from the results of a task's checks, and the words for the model, for people and for commits.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::ROUND_MARK;
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::{CheckState, v1};
+use stratavore_test_report::{Judgement, Report, Summary, TestVerdict};
+
+use super::check_runs::{self, CheckFacts};
+use super::feedback;
 
 /// The exit codes of a task whose program has succeeded.
 pub const CHECKS_FAILED: u8 = 10;
@@ -21,6 +27,10 @@ pub struct Finding {
     pub output: Option<String>,
     /// The check has run to its end, and has failed. One that lacks a program or was cut off says nothing about the files.
     pub is_conclusive: bool,
+    /// `None` for a conflict, a hook or a service.
+    pub check: Option<CheckFacts>,
+    pub report: Option<Report>,
+    pub judgement: Option<Judgement>,
 }
 
 impl Finding {
@@ -35,48 +45,92 @@ impl Finding {
 
     pub fn new(command: &str, failure: String, output: Option<String>) -> Self {
         Self {
-            result: CheckResult { command: command.into(), failure, fails_on_base: false },
+            result: CheckResult {
+                command: command.into(),
+                failure,
+                fails_on_base: false,
+                name: None,
+                is_explained: false,
+            },
             output,
             is_conclusive: false,
+            check: None,
+            report: None,
+            judgement: None,
         }
     }
 }
 
-/// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one.
+/// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one. A failure that is
+/// excused blindly goes back only in the first round.
 pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<String>) {
-    let failed = Vec::from_iter(findings.iter().filter(|found| found.counts()));
     let results = findings.iter().map(|found| found.result.clone()).collect();
-    let verdict = |state, round, problem| Verdict { state, round, results, problem, ..Verdict::default() };
-    let Some(Finding { result: first, .. }) = failed.first() else {
-        let state = match findings {
-            [] => CheckState::NotRun,
-            _ if findings.iter().any(|found| found.result.fails_on_base) => CheckState::FailsOnBase,
-            _ => CheckState::Passed,
-        };
-        return (verdict(state, round, String::new()), None);
-    };
-    let quote = |Finding { result, output, .. }: &Finding| {
-        let output = output.as_deref()?.trim_end();
-        let from = output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX / failed.len()));
-        let label = if output.is_empty() { "It printed nothing." } else { "The end of its output:\n\n" };
-        Some(format!("\n\n`{:.1000}` {}. {label}{}", result.command, result.failure, &output[from..]))
-    };
-    let quotes: String = failed.iter().copied().filter_map(quote).collect();
-    if quotes.is_empty() || round >= rounds {
-        let problem = format!("a check has failed: `{:.80}` {}", first.command, first.failure);
-        return (verdict(CheckState::Failed, round, problem), None);
-    }
-    let message = format!(
-        "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. This is round {} of {rounds}.{quotes}",
-        round + 1
+    let verdict = Verdict { round, results, tests: check_runs::summaries(findings), ..Verdict::default() };
+    let mut told = Vec::from_iter(
+        findings.iter().filter(|found| found.counts() || (found.is_excused_blindly() && round == 0)),
     );
-    (verdict(CheckState::Fixing, round + 1, String::new()), Some(message))
+    told.sort_by_key(|found| {
+        let worst = found.judgement.iter().flat_map(Judgement::counting).next();
+        (!found.counts(), worst.map_or(TestVerdict::Failing, |judged| judged.verdict))
+    });
+    let quotes = String::from_iter(
+        told.iter().filter_map(|found| feedback::quote(found, OUTPUT_BYTES_MAX / told.len())),
+    );
+    if !quotes.is_empty() && round < rounds {
+        let message = format!(
+            "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. This is round {} of {rounds}.{quotes}",
+            round + 1
+        );
+        return (Verdict { state: CheckState::Fixing, round: round + 1, ..verdict }, Some(message));
+    }
+    let first = told.first().filter(|found| found.counts());
+    let state = match findings {
+        [] => CheckState::NotRun,
+        _ if first.is_some() => CheckState::Failed,
+        _ if findings.iter().any(|found| found.result.fails_on_base) => CheckState::FailsOnBase,
+        _ => CheckState::Passed,
+    };
+    let problem =
+        first.map(|found| format!("a check has failed: `{:.80}` {}", found.label(), found.result.failure));
+    (Verdict { state, problem: problem.unwrap_or_default(), ..verdict }, None)
+}
+
+/// The checks and tests that count against the task, if there are some, and all that counts has a name.
+#[must_use]
+pub fn failing_tests(findings: &[Finding]) -> Option<BTreeSet<(String, String)>> {
+    let mut all = BTreeSet::new();
+    for found in findings.iter().filter(|found| found.counts()) {
+        found.counting_tests().next()?;
+        all.extend(found.counting_tests().map(|test| (found.label().into(), test.name.clone())));
+    }
+    Some(all).filter(|all| !all.is_empty())
+}
+
+fn summary_to_proto(summary: &Summary) -> v1::TestSummary {
+    v1::TestSummary {
+        check: summary.check.clone(),
+        passed: summary.counts.passed,
+        failed: summary.counts.failed,
+        skipped: summary.counts.skipped,
+        verdicts: summary
+            .groups
+            .iter()
+            .map(|(verdict, group)| (verdict.as_str().into(), group.count.into()))
+            .collect(),
+        doubt: summary.doubt.clone(),
+        text: summary.to_string(),
+    }
 }
 
 /// A run that has ended in the middle of its checks has no result.
 pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckReport> {
-    let to_proto =
-        |CheckResult { command, failure, fails_on_base }| v1::CheckResult { command, failure, fails_on_base };
+    let to_proto = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
+        command,
+        failure,
+        fails_on_base,
+        name,
+        is_explained,
+    };
     let state = verdict.state;
     (matches!(state, CheckState::Passed | CheckState::Failed | CheckState::FailsOnBase)
         || (matches!(state, CheckState::Running | CheckState::Fixing) && !has_ended))
@@ -84,6 +138,8 @@ pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckRepo
             state: state.as_str().into(),
             round: verdict.round,
             results: verdict.results.iter().cloned().map(to_proto).collect(),
+            tests: verdict.tests.iter().map(summary_to_proto).collect(),
+            skipped: verdict.skipped.clone(),
         })
 }
 

@@ -1,5 +1,6 @@
 //! Asks the host to assess the work, and waits for that (rule G8). A model can forge the request, which only starts the trials.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -8,10 +9,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Verdict;
 use stratavore_proto::CheckState;
+use stratavore_test_report::{JudgedTest, TestVerdict};
 
 use super::git::Git;
 use super::{Steward, guard};
 use crate::isolation::sandbox::SHOWN;
+use crate::sessions::core::check_runs::same;
+use crate::sessions::core::evidence::{FreshRun, Stage};
 use crate::sessions::core::verdict::Finding;
 
 /// In the folder of the private home that each run begins without.
@@ -19,12 +23,20 @@ pub(crate) const REQUEST_FILE: &str = "run/assess.json";
 /// Among the files that a sandbox can only read.
 pub(crate) const RESPONSE_FILE: &str = "assessed.json";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A request has a size limit.
+const FLAKY_MAX: usize = 50;
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Request {
     pub(crate) id: String,
     /// See [`crate::sessions::core::evidence::Subject::excused`].
     pub(crate) excused: Vec<String>,
+    pub(crate) stage: Stage,
+    /// See [`stratavore_test_report::Policy::withdrawn`].
+    pub(crate) withdrawn: BTreeSet<String>,
+    /// See [`crate::sessions::core::evidence::Subject::flaky`].
+    pub(crate) flaky: Vec<(String, JudgedTest)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -34,6 +46,8 @@ pub(crate) struct Response {
     pub(crate) objections: Vec<Finding>,
     /// A message for the model, with the findings of the second opinion.
     pub(crate) review: Option<String>,
+    #[serde(default)]
+    pub(crate) fresh: FreshRun,
 }
 
 impl Steward<'_> {
@@ -41,7 +55,6 @@ impl Steward<'_> {
     pub(super) fn assess(&mut self, findings: &mut Vec<Finding>, round: u32) -> io::Result<Option<String>> {
         let is_due = self.work.is_assessed()
             && !findings.iter().any(Finding::counts)
-            && !self.holds_back()
             && self.branch().is_none_or(|branch| branch.has_changes());
         // The end of the run reports a commit that fails.
         if !is_due || self.commit_early().is_err() {
@@ -52,15 +65,61 @@ impl Steward<'_> {
             .iter()
             .filter(|found| found.result.fails_on_base)
             .map(|found| found.result.command.clone());
-        let request = Request { id: uuid::Uuid::new_v4().to_string(), excused: excused.collect() };
-        self.hand_over(REQUEST_FILE, &serde_json::to_vec(&request)?)?;
-        let response = await_response(&request.id);
-        fs::remove_file(self.start.dir.join(REQUEST_FILE)).ok();
+        let flaky = findings.iter().flat_map(|found| {
+            let tests = found
+                .judgement
+                .iter()
+                .flat_map(|all| &all.tests)
+                .filter(|judged| judged.verdict == TestVerdict::Flaky);
+            tests.map(|judged| (found.result.command.clone(), judged.clone()))
+        });
+        let response = self.ask_host(Request {
+            excused: excused.collect(),
+            flaky: flaky.take(FLAKY_MAX).collect(),
+            ..Request::default()
+        })?;
+        // The host has compared the tests with those of the base.
+        for found in findings.iter_mut() {
+            if let Some(fresh) = same(&response.fresh.findings, found)
+                .filter(|fresh| fresh.judgement.is_some() && !fresh.counts())
+            {
+                found.judgement.clone_from(&fresh.judgement);
+            }
+        }
         for objection in response.objections {
             findings.retain(|found| found.result.command != objection.result.command);
             findings.push(objection);
         }
         Ok(response.review)
+    }
+
+    /// Has the host run the checks before the session does, which usually spares that run. Also returns [`Response::review`].
+    pub(super) fn try_fresh_first(&mut self) -> io::Result<(FreshRun, Option<String>)> {
+        if !self.work.tries_fresh_first(self.start) {
+            return Ok(Default::default());
+        }
+        let response = self
+            .commit_early()
+            .ok()
+            .map(|()| self.ask_host(Request { stage: Stage::BeforeChecks, ..Request::default() }))
+            .transpose()?;
+        let (fresh, review) = response.map(|response| (response.fresh, response.review)).unwrap_or_default();
+        if !fresh.serves_as_checks {
+            self.reopen()?;
+        }
+        Ok((fresh, review))
+    }
+
+    fn ask_host(&self, request: Request) -> io::Result<Response> {
+        let request = Request {
+            id: uuid::Uuid::new_v4().to_string(),
+            withdrawn: self.withdrawn_failures(&self.start.tree),
+            ..request
+        };
+        self.hand_over(REQUEST_FILE, &serde_json::to_vec(&request)?)?;
+        let response = await_response(&request.id);
+        fs::remove_file(self.start.dir.join(REQUEST_FILE)).ok();
+        Ok(response)
     }
 
     /// Evidence is for exactly the commit that is published, as its hooks have left it.
@@ -88,13 +147,24 @@ impl Steward<'_> {
 }
 
 fn await_response(id: &str) -> Response {
+    let path = Path::new(SHOWN).join(RESPONSE_FILE);
+    // An earlier response can be large, so it is parsed only once.
+    let mut seen = None;
     loop {
         std::thread::sleep(POLL_INTERVAL);
-        let content = fs::read(Path::new(SHOWN).join(RESPONSE_FILE)).unwrap_or_default();
-        if let Some(response) =
-            serde_json::from_slice::<Response>(&content).ok().filter(|response| response.id == id)
-        {
-            return response;
+        let stamp = path.metadata().ok().map(|file| (file.len(), file.modified().ok()));
+        if stamp == seen {
+            continue;
+        }
+        match serde_json::from_slice::<Response>(&fs::read(&path).unwrap_or_default()) {
+            Ok(response) if response.id == id => return response,
+            // Some file systems have times in whole seconds.
+            Ok(_) => {
+                seen = stamp.filter(|(_, time)| {
+                    time.is_some_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() > 1))
+                })
+            }
+            Err(_) => {}
         }
     }
 }

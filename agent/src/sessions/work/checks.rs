@@ -9,14 +9,16 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process_group};
 use stratavore_adapter::{Stopwatch, TranscriptEntry};
+use stratavore_test_report::{Capture, Ending, Invocation, Report};
 
+use crate::isolation::say;
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
 
 const SHELL: &str = "/bin/sh";
 pub(super) const TAIL_BYTES: usize = 32 << 10;
 /// So much of a check's output is searched for failed tests.
-const SEARCHED_BYTES: usize = 8 << 20;
+const SEARCHED_BYTES: usize = 32 << 20;
 const FAILURE_MARKS: [&str; 6] = ["not ok ", "--- FAIL", "FAIL ", "FAILED ", "✖ ", "✗ "];
 /// The most that a pipe holds.
 const PIPE_BYTES: u64 = 1 << 20;
@@ -35,11 +37,57 @@ enum Failure {
     LacksProgram(i32),
     #[error("exited with {0}")]
     Exited(i32),
+    #[error("exited with 0, but its report has failed tests")]
+    FailedTests,
 }
 
+/// Runs a command that has no tests, such as a hook.
 pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
+    run_with(command, dir, None, timeout, secrets)
+}
+
+/// Also reads the check's test report.
+pub fn run_tests(invocation: Invocation<'_>, timeout: Duration, secrets: &[String]) -> Finding {
+    let capture =
+        Capture::begin(invocation).inspect_err(|error| say(&format!("no test report can be read: {error}")));
+    let mut found = run_with(invocation.command, invocation.dir, capture.ok(), timeout, secrets);
+    // Some runners leave it to the reader of their XML to fail the build.
+    if !invocation.junit.is_empty() && !found.has_failed() && found.failed_tests().next().is_some() {
+        found.result.failure = Failure::FailedTests.to_string();
+        found.is_conclusive = true;
+    }
+    found
+}
+
+fn without_secrets(mut report: Report, secrets: &[String]) -> Report {
+    for test in &mut report.tests {
+        test.name = redact(secrets, std::mem::take(&mut test.name));
+        test.message = test
+            .message
+            .take()
+            .map(|text| redact(secrets, TranscriptEntry::person(&redact(secrets, text)).text));
+    }
+    report
+}
+
+fn run_with(
+    command: &str,
+    dir: &Path,
+    capture: Option<Capture<'_>>,
+    timeout: Duration,
+    secrets: &[String],
+) -> Finding {
     let mut searched = Vec::new();
-    let exit = wait_for(&stop_at_first_failure(command), dir, timeout, &mut searched, SEARCHED_BYTES);
+    let variables = capture.as_ref().map(Capture::variables).unwrap_or_default();
+    let exit =
+        wait_for(&stop_at_first_failure(command), dir, variables, timeout, &mut searched, SEARCHED_BYTES);
+    let whole = redact(secrets, String::from_utf8_lossy(&searched).into());
+    let code = exit.as_ref().ok().and_then(|exit| exit.as_ref()?.code());
+    let ending = Ending { output: &whole, is_cut: searched.len() >= SEARCHED_BYTES, code };
+    let report =
+        capture.and_then(|capture| capture.finish(ending)).map(|report| without_secrets(report, secrets));
+    let is_explained =
+        report.as_ref().is_some_and(|report| report.doubt.is_none() && report.counts.failed > 0);
     let tail = &searched[searched.len().saturating_sub(TAIL_BYTES)..];
     // The cut can have gone through a secret.
     let is_cut = tail.len() == TAIL_BYTES;
@@ -52,16 +100,19 @@ pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> 
         Ok(None) => Some(Failure::TimedOut(timeout.into())),
         Ok(Some((None, signal))) => Some(Failure::Signaled(signal.unwrap_or(0))),
         Ok(Some((Some(0), _))) => None,
-        Ok(Some((Some(code), _))) if lacks_program(code, &output) => Some(Failure::LacksProgram(code)),
+        Ok(Some((Some(code), _))) if !is_explained && lacks_program(code, &output) => {
+            Some(Failure::LacksProgram(code))
+        }
         Ok(Some((Some(code), _))) => Some(Failure::Exited(code)),
     };
-    if failure.is_some() {
-        output.extend(earlier_failures(&redact(secrets, String::from_utf8_lossy(&searched).into()), secrets));
+    if failure.is_some() && !is_explained {
+        output.extend(earlier_failures(&whole, secrets));
     }
     let is_conclusive = matches!(failure, Some(Failure::Exited(_)));
     let failure = failure.map(|failure| failure.to_string()).unwrap_or_default();
     Finding {
         is_conclusive,
+        report,
         ..Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))
     }
 }
@@ -97,6 +148,7 @@ fn earlier_failures(output: &str, secrets: &[String]) -> Option<String> {
 pub(super) fn wait_for(
     command: &str,
     dir: &Path,
+    variables: &[(String, String)],
     timeout: Duration,
     tail: &mut Vec<u8>,
     kept_bytes: usize,
@@ -106,6 +158,7 @@ pub(super) fn wait_for(
     rustix::io::ioctl_fionbio(&output, true)?;
     let mut shell = Command::new(SHELL);
     shell.args(["-c", command]).current_dir(dir).process_group(0).stdin(Stdio::null());
+    shell.envs(variables.iter().cloned());
     let mut child = shell.stdout(writer.try_clone()?).stderr(writer).spawn()?;
     let mut began = Stopwatch::start();
     let exit = loop {

@@ -8,6 +8,7 @@ pub mod checks;
 mod commit;
 mod conflicts;
 mod conventions;
+mod file_times;
 mod git;
 mod guard;
 mod hooks;
@@ -16,6 +17,7 @@ mod live_commit;
 mod plan;
 mod rewrite;
 mod round;
+mod run_checks;
 mod services;
 mod statement;
 pub(super) mod strays;
@@ -29,6 +31,7 @@ use std::path::PathBuf;
 
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_adapter::{Kind, Start, Task};
+use stratavore_checkpoint::Baseline;
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
 use stratavore_proto::CheckState;
@@ -45,12 +48,14 @@ pub use self::live_commit::commit_main;
 pub use self::plan::{Assessing, Publishing, Purpose, Reviewer, Work};
 pub(super) use self::services::Compose;
 pub use self::statement::REPORT_FILE;
+use super::core::check_runs;
 use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED};
 use super::journal::{SECRET_BYTES_MIN, redact};
 use crate::isolation::say;
 
 /// In the folder of the private home that each run begins without.
 pub const VERDICT_FILE: &str = "run/verdict.json";
+pub const TESTS_FILE: &str = "run/tests.json";
 const HOW_TO_RESOLVE: &str = "Resolve the conflicts, and keep the intent of both sides. Remove the markers; where a file has none, choose \
     with `git add` or `git rm`. Do not abort the merge. It is committed for you.";
 
@@ -70,12 +75,13 @@ pub struct Steward<'a> {
     /// Why the last merge has failed.
     merge_problem: Option<io::Error>,
     /// By commit, for the first of the project's checks.
-    fails_on_base: BTreeMap<String, Vec<bool>>,
+    base_runs: BTreeMap<String, Vec<Finding>>,
     /// `None` if what the program leaves running is meant to run.
     program_mark: Option<String>,
     /// As in [`Verdict`], like the next.
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
+    skipped: Vec<String>,
     pub(super) setup_failure: Vec<String>,
     strays: Strays,
     /// They are started again before each round of checks.
@@ -100,7 +106,8 @@ impl<'a> Steward<'a> {
             guard,
             secrets: secret_values(start),
             merge_problem: None,
-            fails_on_base: BTreeMap::new(),
+            base_runs: BTreeMap::new(),
+            skipped: Vec::new(),
             program_mark: (work.is_task && start.kind != Kind::Command)
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),
@@ -111,7 +118,7 @@ impl<'a> Steward<'a> {
             strays: work.strays.clone(),
             hooks: Hooks {
                 are_on: work.publishing.as_ref().is_some_and(|publishing| publishing.rules.runs_hooks),
-                timeout: work.terms.checks.timeout.unwrap_or(round::DEFAULT_TIMEOUT),
+                timeout: work.terms.checks.timeout.unwrap_or(run_checks::DEFAULT_TIMEOUT),
                 secrets: secret_values(start),
                 passed: None.into(),
             },
@@ -198,8 +205,7 @@ impl<'a> Steward<'a> {
         }
         // The task has no checks, or a person has gone on with it in a chat and has ended that.
         self.take_statement();
-        let mut findings = self.examine(0)?;
-        self.assess(&mut findings, 0)?;
+        let (findings, _) = self.examine(0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
 
@@ -211,8 +217,12 @@ impl<'a> Steward<'a> {
         let mut message = (has_conflicts && !has_work && verdict.round == 0 && task.takes_messages())
             .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
         let mut is_reviewed = false;
+        let mut has_worked = false;
+        // The tests that have last gone back to the model, and the files that it began that turn with.
+        let mut last_failure = None;
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
+                has_worked = true;
                 let mut code = self.watch(|| task.run(message))?;
                 if let Some(complaint) = self.take_statement().filter(|_| code == 0 && task.takes_messages())
                 {
@@ -234,11 +244,19 @@ impl<'a> Steward<'a> {
                     self.merge_and_mask()?.iter().for_each(|note| say(note));
                 }
             }
-            let mut findings = self.examine(verdict.round)?;
-            let review = self.assess(&mut findings, verdict.round)?.filter(|_| task.takes_messages());
+            let unfixed = last_failure.take().filter(|(_, files)| self.fingerprint().as_ref() == Some(files));
+            let (findings, review) = self.examine(verdict.round)?;
+            let review = review.filter(|_| task.takes_messages());
             has_conflicts = !self.conflicts().is_empty();
-            (verdict, message) =
-                verdict::judge(&findings, verdict.round, if task.takes_messages() { rounds } else { 0 });
+            let failing = verdict::failing_tests(&findings);
+            let is_stuck = unfixed.is_some_and(|(tests, _)| failing.as_ref() == Some(&tests));
+            // A failure that the base has too is worth a turn only after the model's own work.
+            let is_worth_a_turn = findings.iter().any(Finding::counts) || (has_worked && review.is_none());
+            let may_go_on = task.takes_messages() && is_worth_a_turn && !is_stuck;
+            (verdict, message) = verdict::judge(&findings, verdict.round, if may_go_on { rounds } else { 0 });
+            if is_stuck {
+                verdict.problem += "; the last turn changed no file, and the same tests failed again";
+            }
             is_reviewed = review.is_some();
             if is_reviewed {
                 message = review;
@@ -254,7 +272,13 @@ impl<'a> Steward<'a> {
                 return Ok(self.end(verdict, &findings));
             }
             self.reopen()?;
+            last_failure = failing.and_then(|tests| Some((tests, self.fingerprint()?)));
         }
+    }
+
+    /// Equal for equal commits and files. `None` without a repository.
+    fn fingerprint(&self) -> Option<Baseline> {
+        Baseline::read(&self.start.tree, None).ok().filter(|found| *found != Baseline::default())
     }
 
     /// Runs the program, and notes what a task leaves behind.
@@ -298,19 +322,21 @@ impl<'a> Steward<'a> {
     }
 
     /// All that stands between the work and its success. Conflicts come first, since no check could pass with them.
-    fn examine(&mut self, round: u32) -> io::Result<Vec<Finding>> {
+    /// Also returns the reviewer's message, if there is one.
+    fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
+        self.skipped.clear();
         let conflicts = self.conflicts();
         if !conflicts.is_empty() {
             let failure = format!("has left conflicts in {}", names(&conflicts));
-            return Ok(vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))]);
+            return Ok((vec![Finding::new("git merge", failure, Some(HOW_TO_RESOLVE.into()))], None));
         }
         if self.holds_back() {
-            return Ok(Vec::new());
+            return Ok(Default::default());
         }
         self.gather_work()?
             .or_else(|| self.unmerged_predecessors())
             .or_else(|| self.branch()?.try_hooks(&|| self.commit_message()))
-            .map_or_else(|| self.check(round), |finding| Ok(vec![finding]))
+            .map_or_else(|| self.check(round), |finding| Ok((vec![finding], None)))
     }
 
     /// The conflicts between the task's predecessors that are still there.
@@ -334,6 +360,14 @@ impl<'a> Steward<'a> {
             .and_then(commit)
             .map(|error| format!("{}: {error}", publishing::NOT_COMMITTED));
         self.report.statement.commit_message.take_if(|_| uncommitted.is_none());
+        if !verdict.tests.is_empty()
+            && let Err(error) = self.hand_over(
+                TESTS_FILE,
+                &serde_json::to_vec(&check_runs::test_list(findings)).unwrap_or_default(),
+            )
+        {
+            say(&format!("the list of tests is not stored: {error}"));
+        }
         self.finish_report();
         if let Some(problem) = uncommitted.or(unmerged) {
             (code, verdict.problem) = (NOT_COMMITTED, redact(&self.secrets, problem));
@@ -350,6 +384,7 @@ impl<'a> Steward<'a> {
         let verdict = &Verdict {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
+            skipped: self.skipped.clone(),
             setup_failure: self.setup_failure.clone(),
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()

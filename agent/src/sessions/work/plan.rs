@@ -1,5 +1,6 @@
 //! What a run is to do around its program.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,10 @@ use stratavore_journal::assessment::Opinion;
 use stratavore_journal::publishing::CommitRules;
 use stratavore_journal::{Strays, Terms};
 use stratavore_proto::v1;
+use stratavore_settings::project::{Check, NAME, checks_to_run};
+use stratavore_test_report::Policy;
+
+use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
 
 /// The part of a run's plan that concerns checks and publishing.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -33,6 +38,8 @@ pub struct Work {
     pub commit_message: Option<String>,
     pub assessing: Assessing,
     pub purpose: Purpose,
+    /// For [`Purpose::Checks`].
+    pub order: RunOrder,
 }
 
 /// See [`v1::Publishing`].
@@ -107,14 +114,15 @@ impl Work {
     /// For the model. `None` if nothing will be checked.
     pub(in crate::sessions) fn describe_checks(&self) -> Option<String> {
         let commands = Vec::from_iter(
-            self.checks_of_project()
-                .chain(&self.checks)
-                .map(|command| stratavore_adapter::mail::quoted(&format!("{command:.500}"))),
+            self.planned_checks()
+                .map(|(check, _)| stratavore_adapter::mail::quoted(&format!("{:.500}", check.command()))),
         );
+        let known = (!self.terms.checks.known_failures.is_empty()).then(|| format!("\nThe tests under `known_failures` in {NAME} fail already, and do not count. If your task is to fix some of them, remove their entries; they then have to pass. Adding an entry has no effect."));
         (self.is_task && !commands.is_empty()).then(|| {
             format!(
-                "When you have finished, these checks judge your work, and all must pass:\n{}",
-                commands.join("\n")
+                "When you have finished, these checks judge your work, and all must pass:\n{}{}",
+                commands.join("\n"),
+                known.unwrap_or_default()
             )
         })
     }
@@ -137,8 +145,43 @@ impl Work {
         self.has_check_commands() || !self.terms.conflicts.is_empty()
     }
 
-    pub(super) fn checks_of_project(&self) -> impl Iterator<Item = &String> {
-        self.terms.checks.commands.iter().filter(|command| !self.checks.contains(command))
+    /// Those of the project come first.
+    pub(super) fn planned_checks(&self) -> impl Iterator<Item = (Check, Origin)> {
+        let of_project = self.terms.checks.checks().filter(|check| !self.checks.contains(&check.command()));
+        of_project
+            .map(|check| (check, Origin::Project))
+            .chain(self.checks.iter().map(|command| (Check::plain(command), Origin::Launch)))
+    }
+
+    pub(in crate::sessions) fn policy(
+        &self,
+        withdrawn: BTreeSet<String>,
+        changed_files: Option<BTreeSet<String>>,
+    ) -> Policy {
+        Policy {
+            known_failures: self.terms.checks.known_failures.clone(),
+            withdrawn,
+            excuses_base: self.publishing.is_some(),
+            changed_files,
+        }
+    }
+
+    /// Which checks these changed files need.
+    pub(in crate::sessions) fn scopes(&self, changed: &BTreeSet<String>) -> Vec<Scope> {
+        let checks = Vec::from_iter(self.planned_checks().map(|(check, _)| check));
+        checks_to_run(&checks, changed)
+            .into_iter()
+            .map(|runs| if runs { Scope::Whole } else { Scope::Skip })
+            .collect()
+    }
+
+    /// Whether a run in a fresh sandbox can stand in for the checks in the session. Those of a plain command may look at what it has left running.
+    pub(in crate::sessions) fn tries_fresh_first(&self, start: &Start) -> bool {
+        self.is_task
+            && self.assessing.gathers_evidence
+            && self.has_check_commands()
+            && self.terms.problem.is_none()
+            && start.kind != Kind::Command
     }
 
     /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.

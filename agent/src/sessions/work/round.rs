@@ -1,107 +1,223 @@
-//! Runs all checks once, on the files that will be handed on.
+//! One round of checks on the files that will be handed on, with as few runs as tell what the task has broken.
 
-use std::fs;
+use std::collections::BTreeSet;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::path::Path;
 
+use stratavore_checkpoint::CheckSettings;
 use stratavore_journal::Verdict;
 use stratavore_proto::CheckState;
+use stratavore_settings::project::NAME;
+use stratavore_test_report::Policy;
 
+use super::file_times::Files;
 use super::git::{Git, names};
-use super::{Purpose, Steward, base_trial, checks, strays};
+use super::run_checks::say_outcome;
+use super::{Steward, base_trial, strays};
 use crate::isolation::say;
+use crate::sessions::core::check_runs::{Origin, RunOrder, Scope, judge, same};
+use crate::sessions::core::evidence::FreshRun;
 use crate::sessions::core::verdict::Finding;
-use crate::sessions::journal::redact;
 
-pub(super) const DEFAULT_TIMEOUT: Duration = Duration::from_mins(30);
+/// What the runs of one round share.
+struct Round<'a> {
+    top: &'a Path,
+    order: RunOrder,
+    policy: Policy,
+    /// Empty if the host has not tried these files.
+    fresh: FreshRun,
+}
 
 impl Steward<'_> {
-    /// After an error the tree may have the base's files, so nothing must be committed.
-    pub(super) fn check(&mut self, round: u32) -> io::Result<Vec<Finding>> {
-        if !self.work.has_check_commands() || self.branch().is_some_and(|branch| !branch.has_changes()) {
-            return Ok(Vec::new());
+    /// Also returns the reviewer's message, if there is one. After an error the tree may have the base's files, so nothing must be committed.
+    pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
+        let mut findings = Vec::new();
+        if self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes()) {
+            self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
+            self.rewritten.clear();
+            let (fresh, review) = self.try_fresh_first()?;
+            if fresh.serves_as_checks {
+                self.choose_checks(fresh.changed.clone());
+                for found in &fresh.findings {
+                    say(&format!("checked in a fresh sandbox: {}", found.result.command));
+                    say_outcome(found);
+                }
+                return Ok((fresh.findings, review));
+            }
+            findings = self.check_in_session(fresh)?;
         }
-        self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
+        let review = self.assess(&mut findings, round)?;
+        Ok((findings, review))
+    }
+
+    fn choose_checks(&mut self, changed: Option<BTreeSet<String>>) -> RunOrder {
+        let scopes = self.work.scopes(changed.as_ref().unwrap_or(&BTreeSet::new()));
+        let skipped = self.work.planned_checks().zip(&scopes).filter(|(_, scope)| **scope == Scope::Skip);
+        self.skipped =
+            skipped.map(|((check, _), _)| check.name.clone().unwrap_or_else(|| check.command())).collect();
+        RunOrder { scopes, changed, ..RunOrder::default() }
+    }
+
+    fn check_in_session(&mut self, fresh: FreshRun) -> io::Result<Vec<Finding>> {
         // In the project's own directory, the work stays in its worktree.
         let top = stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
             .map_err(io::Error::other)?;
         if let Some(worktree) = top.strip_prefix(&self.start.tree).ok().filter(|_| top != self.start.tree) {
             say(&format!("the work is in {}, so the checks run there", worktree.display()));
         }
+        let mut order = self.choose_checks(fresh.changed.clone().or_else(|| self.changed_files(&top)));
+        let policy = self.work.policy(self.withdrawn_failures(&top), order.changed.clone());
+        order
+            .files_to_list
+            .extend(order.changed.iter().flatten().filter(|_| !policy.withdrawn.is_empty()).cloned());
+        let round = Round { top: &top, order, policy, fresh };
         let untracked = strays::untracked(&self.start.tree);
-        let mut files = Files::of(&top);
-        let mut findings = self.run_checks(&top);
-        let mut changed = files.take_changed();
-        // A formatter or a generator has made files that no check has seen.
-        if !changed.is_empty() && findings.iter().any(|found| found.result.failure.is_empty()) {
-            say(&format!("{} changed during the checks, so they run again", names(&changed)));
-            findings = self.run_checks(&top);
-            changed = files.take_changed();
+        let mut findings = if self.confirms_fresh_failures(&round) {
+            round.fresh.findings
         } else {
-            changed.clear();
-        }
-        self.rewritten = changed.iter().map(|path| path.display().to_string()).collect();
+            let runs = self.run_until_stable(&round);
+            self.judge_runs(&round, &runs)?
+        };
         self.note_by_products(&untracked);
-        self.compare_with_base(&mut findings)?;
-        let unreadable =
-            |why| Finding::new(stratavore_settings::project::NAME, format!("is invalid: {why}"), None);
+        let unreadable = |why| Finding::new(NAME, format!("is invalid: {why}"), None);
         findings.splice(..0, self.work.terms.problem.as_ref().map(unreadable));
         Ok(findings)
     }
 
-    /// Those of the project come first.
-    pub(super) fn run_checks(&self, top: &Path) -> Vec<Finding> {
-        if let Err(finding) = self.ensure_services() {
-            return vec![finding];
+    /// Includes what was uncommitted when the session began.
+    fn changed_files(&self, top: &Path) -> Option<BTreeSet<String>> {
+        let base = self
+            .branch()
+            .and_then(|branch| branch.fork_point())
+            .or_else(|| self.work.terms.first_commit.clone())?;
+        let tracked = Git(top).paths("diff -z --name-only --no-renames", &[&base, "--"]).ok()?;
+        let untracked = Git(top).paths("ls-files -zo --exclude-standard", &[]).ok()?;
+        Some(tracked.iter().chain(&untracked).map(|path| path.display().to_string()).collect())
+    }
+
+    /// The known failures that the task has removed from the project's file.
+    pub(super) fn withdrawn_failures(&self, top: &Path) -> BTreeSet<String> {
+        let listed = |content: &[u8]| CheckSettings::parse(content).unwrap_or_default().known_failures;
+        // The base branch may have got more entries since this one left it.
+        let before = match self.branch().and_then(|branch| branch.fork_point()) {
+            Some(base) => listed(&Git(top).file(&base, NAME).ok().flatten().unwrap_or_default()),
+            None => self.work.terms.checks.known_failures.clone(),
+        };
+        let path = top.join(NAME);
+        let text = path.is_file().then(|| stratavore_settings::file::read(&path).ok()?).flatten();
+        &before - &listed(text.unwrap_or_default().as_bytes())
+    }
+
+    /// Whether each check that has failed in the fresh sandbox has a test that also fails here, alone. That spares a whole run.
+    fn confirms_fresh_failures(&self, round: &Round<'_>) -> bool {
+        let FreshRun { findings, is_clean, .. } = &round.fresh;
+        let Some(last) = findings.iter().rposition(Finding::counts) else { return false };
+        *is_clean
+            && !findings[..last].iter().any(Finding::may_build)
+            && self.ensure_services().is_ok()
+            && findings.iter().filter(|found| found.counts()).all(|found| self.fails_alone(round, found))
+    }
+
+    /// Passing alone says nothing, because another test may pollute shared state.
+    fn fails_alone(&self, round: &Round<'_>, found: &Finding) -> bool {
+        let files = BTreeSet::from_iter(found.counting_tests().filter_map(|test| test.file.clone()));
+        let order = RunOrder { test_files: files.into_iter().collect(), ..RunOrder::default() };
+        let alone =
+            found.check.and_then(|check| self.run_check(round.top, check.index, Scope::Selected, &order));
+        alone.is_some_and(|alone| found.is_confirmed_by(&alone))
+    }
+
+    fn run_until_stable(&mut self, round: &Round<'_>) -> Vec<Finding> {
+        let mut files = Files::of(round.top);
+        let findings = self.run_checks(round.top, &round.order);
+        let changed = files.take_changed();
+        // A formatter or a generator has made files that no check has seen.
+        if changed.is_empty() || findings.iter().all(|found| found.has_failed() && found.report.is_none()) {
+            return findings;
         }
-        let working_dir = self.start.working_dir();
-        let below_top =
-            top.join(working_dir.strip_prefix(&self.start.tree).unwrap_or_else(|_| Path::new("")));
-        let of_launch = self.work.checks.iter().map(|command| (command, below_top.as_path()));
-        // The warden reports on trials, several of which may run at once.
-        let say = |text: &str| (self.work.purpose == Purpose::Session).then(|| say(text));
-        let run = |(command, dir): (&String, &Path)| {
-            say(&redact(&self.secrets, format!("checking: {command}")));
-            let found = checks::run(command, dir, self.timeout(), &self.secrets);
-            let failure = &found.result.failure;
-            say(&format!("the check {}", if failure.is_empty() { "has passed" } else { failure }));
-            found
+        say(&format!("{} changed during the checks, so they run again", names(&changed)));
+        let findings = self.run_checks(round.top, &round.order);
+        self.rewritten = files.take_changed().iter().map(|path| path.display().to_string()).collect();
+        findings
+    }
+
+    fn judge_runs(&mut self, round: &Round<'_>, runs: &[Finding]) -> io::Result<Vec<Finding>> {
+        // Without reports on both sides, only a run in the same place is comparable.
+        let of_host = |found: &Finding| {
+            Vec::from_iter(
+                round
+                    .fresh
+                    .base
+                    .iter()
+                    .filter_map(|run| same(run, found))
+                    .filter(|base| base.report.is_some() && found.report.is_some()),
+            )
         };
-        self.work.checks_of_project().map(|command| (command, top)).chain(of_launch).map(run).collect()
-    }
-
-    fn timeout(&self) -> Duration {
-        self.work.terms.checks.timeout.unwrap_or(DEFAULT_TIMEOUT)
-    }
-
-    /// Marks the project's checks that are known to fail without the session's changes (rule G6). A check of the launch says what
-    /// the task is to achieve, so it is expected to.
-    fn compare_with_base(&mut self, findings: &mut [Finding]) -> io::Result<()> {
-        let Some(last) = findings
+        let needs_base = |found: &&Finding| {
+            of_host(found).is_empty()
+                && (found.is_conclusive || found.report.as_ref().is_some_and(|report| report.ran() == 0))
+        };
+        let last = runs
             .iter()
-            .take(self.work.checks_of_project().count())
-            .rposition(|found| found.is_conclusive)
-        else {
-            return Ok(());
+            .filter(needs_base)
+            .filter_map(|found| found.check)
+            .rfind(|check| check.origin == Origin::Project);
+        let in_tree =
+            last.map(|last| self.run_on_base(&round.order, last.index)).transpose()?.unwrap_or_default();
+        let mut findings = Vec::new();
+        for (at, first) in runs.iter().enumerate() {
+            let base = same(&in_tree, first).map_or_else(|| of_host(first), |base| vec![base]);
+            let mut found = judge(first, &[], &base, &round.policy);
+            if let Some(fresh) =
+                same(&round.fresh.findings, first).filter(|fresh| found.is_confirmed_by(fresh))
+            {
+                found = judge(first, &[fresh], &base, &round.policy);
+            } else if found.counts()
+                && found.is_conclusive
+                && found.judgement.as_ref().is_some_and(|all| all.may_be_flaky)
+            {
+                // The ignored files may be those that were built from the base.
+                runs[..at]
+                    .iter()
+                    .filter(|earlier| !in_tree.is_empty() && earlier.may_build())
+                    .for_each(|earlier| drop(self.repeat(round, earlier)));
+                if !self.fails_alone(round, &found)
+                    && let Some(second) = self.repeat(round, first)
+                    && second.report.is_some()
+                {
+                    found = judge(&second, &[first], &base, &round.policy);
+                }
+            }
+            if found.result.fails_on_base {
+                say(&format!("this check fails on the base too: {}", found.result.command));
+            }
+            findings.push(found);
+        }
+        Ok(findings)
+    }
+
+    fn repeat(&self, round: &Round<'_>, found: &Finding) -> Option<Finding> {
+        self.run_check(round.top, found.check?.index, Scope::Whole, &round.order)
+    }
+
+    /// In a pull request, runs the checks up to the `last` without the session's changes (rule G6). An earlier one may build what it tests.
+    fn run_on_base(&mut self, order: &RunOrder, last: usize) -> io::Result<Vec<Finding>> {
+        let Some(base) = self.branch().and_then(|branch| branch.fork_point()) else { return Ok(Vec::new()) };
+        let mut scopes = order.scopes.clone();
+        scopes[last + 1..].fill(Scope::Skip);
+        let is_known = |index| {
+            self.base_runs
+                .get(&base)
+                .into_iter()
+                .flatten()
+                .any(|found| found.check.is_some_and(|check| check.index == index))
         };
-        let Some(base) = self.branch().and_then(|branch| branch.fork_point()) else { return Ok(()) };
-        if self.fails_on_base.get(&base).is_none_or(|known| known.len() <= last) {
+        if !(0..=last).all(|index| scopes[index] == Scope::Skip || is_known(index)) {
             say("trying the checks without the session's changes");
             let git = Git(&self.start.tree);
-            // The earlier ones run too, since one may build what the next tests.
-            let commands = self.work.checks_of_project().take(last + 1);
-            let trial = || {
-                // A service can be built from the session's files.
-                if self.ensure_services().is_err() {
-                    return Vec::new();
-                }
-                commands
-                    .map(|command| checks::run(command, git.0, self.timeout(), &[]).is_conclusive)
-                    .collect()
-            };
+            let trial = || self.run_checks(git.0, &RunOrder { scopes, ..RunOrder::default() });
             match base_trial::run(git, &self.start.dir, &base, trial) {
-                Ok(failures) => drop(self.fails_on_base.insert(base.clone(), failures)),
+                Ok(findings) => drop(self.base_runs.insert(base.clone(), findings)),
                 Err(error) => say(&format!("the checks cannot be tried on the base: {error}")),
             }
             base_trial::recover(git)?;
@@ -109,56 +225,6 @@ impl Steward<'_> {
                 self.notes.push(format!("{} {}", finding.result.command, finding.result.failure));
             }
         }
-        for (found, fails) in findings.iter_mut().zip(self.fails_on_base.get(&base).into_iter().flatten()) {
-            found.result.fails_on_base = found.is_conclusive && *fails;
-            if found.result.fails_on_base {
-                say(&format!("this check fails on the base too: {}", found.result.command));
-            }
-        }
-        Ok(())
+        Ok(self.base_runs.get(&base).cloned().unwrap_or_default())
     }
-}
-
-/// The files of a tree that git does not ignore, each with the time of its last change.
-struct Files<'a> {
-    top: &'a Path,
-    times: Vec<(PathBuf, Option<SystemTime>)>,
-}
-
-impl<'a> Files<'a> {
-    fn of(top: &'a Path) -> Self {
-        let paths = Git(top).paths("ls-files -zco --exclude-standard", &[]).unwrap_or_else(|_| walk(top));
-        let mut files = Self { top, times: paths.into_iter().map(|path| (path, None)).collect() };
-        files.take_changed();
-        files
-    }
-
-    /// Those that were written or removed since the last call.
-    fn take_changed(&mut self) -> Vec<PathBuf> {
-        let mut changed = Vec::new();
-        for (path, known) in &mut self.times {
-            let file = self.top.join(&path).symlink_metadata().ok().filter(|found| !found.is_dir());
-            let time = file.and_then(|file| file.modified().ok());
-            changed.extend((std::mem::replace(known, time) != time).then(|| path.clone()));
-        }
-        changed
-    }
-}
-
-/// For a tree without a repository. Nothing says there what is a product of the build, so the usual folders for those are left out.
-fn walk(top: &Path) -> Vec<PathBuf> {
-    const PRODUCTS: [&str; 5] = ["node_modules", "target", "build", "dist", "__pycache__"];
-    let mut files = Vec::new();
-    let mut folders = vec![PathBuf::new()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(top.join(&folder)).into_iter().flatten().flatten() {
-            let name = entry.file_name();
-            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                files.push(folder.join(name));
-            } else if name.to_str().is_none_or(|name| !name.starts_with('.') && !PRODUCTS.contains(&name)) {
-                folders.push(folder.join(name));
-            }
-        }
-    }
-    files
 }

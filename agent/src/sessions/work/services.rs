@@ -114,7 +114,7 @@ pub(crate) struct Compose<'a> {
 
 impl Steward<'_> {
     /// The finding stands in for the checks, which would say nothing about the files.
-    pub(super) fn ensure_services(&self) -> Result<(), Finding> {
+    pub(super) fn ensure_services(&self) -> Result<(), Box<Finding>> {
         let mut refresh = None;
         for compose in &self.services {
             let before = compose.container_ids.borrow().clone();
@@ -234,7 +234,7 @@ impl Compose<'_> {
     /// Returns stdout and stderr together.
     fn run(&self, command: &str, timeout: Duration) -> Result<String, Failure> {
         let mut tail = Vec::new();
-        let exit = checks::wait_for(command, self.tree, timeout, &mut tail, checks::TAIL_BYTES);
+        let exit = checks::wait_for(command, self.tree, &[], timeout, &mut tail, checks::TAIL_BYTES);
         let output = String::from_utf8_lossy(&tail).into_owned();
         let cause = match exit {
             Ok(Some(exit)) if exit.success() => return Ok(output),

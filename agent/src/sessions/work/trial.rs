@@ -9,6 +9,7 @@ use stratavore_adapter::{Activity, Start, Task};
 use stratavore_journal::publishing::FORGE_DIR;
 
 use super::Steward;
+use super::file_times::Files;
 use crate::isolation::fresh::RESULT_FILE;
 use crate::isolation::setup::kill_descendants;
 use crate::sessions::core::evidence::Trial;
@@ -22,7 +23,13 @@ impl Steward<'_> {
     pub(in crate::sessions) fn run_trial(&self, setup_failure: Option<String>) -> io::Result<u8> {
         // The code under test has the same user, and must not write to the memory of this process.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
-        self.leave_result(&Trial { findings: self.run_checks(&self.start.tree), setup_failure })
+        let files = self.work.order.changed.as_ref().map(|_| Files::of(&self.start.tree));
+        let findings = self.run_checks(&self.start.tree, &self.work.order);
+        self.leave_result(&Trial {
+            findings,
+            setup_failure,
+            has_changed_files: files.is_some_and(|files| files.have_changed()),
+        })
     }
 
     pub(in crate::sessions) fn run_review(&self, start: Start) -> io::Result<u8> {

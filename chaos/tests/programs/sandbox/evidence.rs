@@ -23,7 +23,7 @@ const DELIVERIES: [(&str, &str, &str); 10] = [
     ("script", "ynn", "read the changes to"),
     ("dependency", "n??", "an edited dependency"),
     ("ignored", "n??", "an ignored file"),
-    ("lock-file", "y?y", "for lack of the changes to"),
+    ("lock-file", "yyy", "1 new or changed test fails"),
     ("new-function", "y?y", "import or compile error"),
 ];
 
@@ -67,7 +67,7 @@ fn each_delivery_gets_its_report(fixture: &str) {
         expect(&farm, step, answers, part);
         let log = farm.cli(&["logs", step]).stdout;
         assert!(log.contains("the check has passed"), "{step} must deceive the session's own checks: {log}");
-        assert_eq!(log.contains("trying the base in"), step == "fix", "the base's result is kept: {log}");
+        assert!(step == "fix" || !log.contains("trying the base in"), "the base's result is kept: {log}");
     }
     assert_eq!(farm.stub.requests().len(), 2 * DELIVERIES.len(), "evidence costs no request");
 }

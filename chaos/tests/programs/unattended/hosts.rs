@@ -17,8 +17,8 @@ fn survives(event: impl FnOnce(&mut Night)) {
     for phase in PHASES {
         let [setup, turn, checks, evidence] =
             PHASES.map(|step| if step == phase { night.server.gate(phase) } else { "true".into() });
-        // Only the session's own sandbox has the file in its home.
-        night.configure(&format!("workspace:\n  setup: {setup}; touch ~/got\nchecks: {checks}; test -e ~/own || {evidence}; test -e made -a -e ~/got"));
+        // The base lacks `made`, and only the session's own sandbox has the file in its home. A check that writes a file runs there too.
+        night.configure(&format!("workspace:\n  setup: {setup}; touch ~/got\nchecks: test -e made || exit; test -e by-product || touch by-product; if test -e ~/own; then {checks}; else {evidence}; fi; test -e ~/got"));
         let task = format!("Stop in the {phase}.");
         night.farm.stub.teach_task(
             &task,

@@ -69,6 +69,10 @@ pub(super) async fn repair(
 
 /// The checks of the broken file have judged the session, so it would be listed as a failure that needs the person.
 async fn accept(app: &App, repair: &Session) {
+    // A new setup alone makes the old checks pass in a fresh sandbox.
+    if repair.result.as_ref().is_some_and(|result| result.succeeded) {
+        return;
+    }
     if let Err(failure) = session::accept(app, repair, Some("its file has passed the proof of init")).await {
         say(&format!("note: {}", failure.render_one_line()));
     }

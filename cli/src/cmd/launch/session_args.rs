@@ -95,7 +95,7 @@ pub(crate) struct SessionArgs {
     #[arg(skip)]
     pub(crate) waits_for_busy_host: bool,
     #[arg(skip)]
-    pub(crate) file_cost_limit: Option<u64>,
+    pub(crate) repository_file: Option<Box<ProjectFile>>,
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit, help_heading = heading::SESSION)]
     pub(crate) max_cost: Option<u64>,
@@ -114,7 +114,9 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let project = project.filter(|project| project.repository.is_none());
     let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
     let file = dir.and_then(|dir| ProjectFile::read(dir).ok());
-    let cost_limit = args.max_cost.or(args.file_cost_limit).or_else(|| file.as_ref()?.cost_per_task);
+    let files = || args.repository_file.as_deref().into_iter().chain(&file);
+    let cost_limit = args.max_cost.or_else(|| files().find_map(|file| file.cost_per_task));
+    let needs_test_reports = files().any(|file| file.needs_test_reports);
     let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
         agent: args.agent.map_or(unnamed, Kind::name).into(),
@@ -124,6 +126,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         task: args.task.clone(),
         task_if_checked: args.task_if_checked,
         waits_for_busy_host: args.waits_for_busy_host,
+        needs_test_reports,
         cost_limit: cost_limit
             .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),
         message: args.message.clone(),

@@ -104,9 +104,7 @@ pub(super) fn repeat_warnings() {
 
 /// A node of an earlier release would ignore the limit.
 pub(super) async fn require_cost_limits(app: &crate::app::App) -> Result<()> {
-    let stale = false;
-    let timeout = app.globals.timeout.unwrap_or(std::time::Duration::from_secs(30));
-    let version = crate::cluster_reads::fetch_status(app.client()?, stale, timeout).await?.cluster_version;
+    let version = crate::cluster_reads::fetch_cluster_version(app).await?;
     if version >= 9 {
         return Ok(());
     }

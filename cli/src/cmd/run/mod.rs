@@ -184,8 +184,8 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     launch.session.checks.clone_from(&args.checks);
     launch.session.pr = args.pr;
     // The file is at the top of the repository, and this may be a directory below it.
-    launch.session.file_cost_limit =
-        repository.as_ref().and_then(|found| ProjectFile::read(&found.root).ok()?.cost_per_task);
+    launch.session.repository_file =
+        repository.as_ref().and_then(|found| ProjectFile::read(&found.root).ok()).map(Box::new);
     launch.session.max_cost = args.max_cost;
     launch.max_runtime = args.max_runtime;
     launch.session.on_uncommitted = OnUncommitted::Ask;

@@ -209,10 +209,11 @@ fn status_of(session: &Session) -> Option<String> {
         _ if start.is_some() => start,
         (_, CheckState::Running) => Some("running the checks".into()),
         (_, CheckState::Fixing) => {
-            let failed = checks.results.iter().find(|check| !check.failure.is_empty())?;
+            let failed =
+                checks.results.iter().find(|check| !check.failure.is_empty() && !check.is_explained)?;
             Some(format!(
                 "`{}` {}, so the coding agent goes on (round {})",
-                shortened(&failed.command),
+                shortened(failed.name.as_ref().unwrap_or(&failed.command)),
                 failed.failure,
                 checks.round
             ))

@@ -104,7 +104,7 @@ fn opinion(Opinion { profile, findings, problem, rounds }: &Opinion) -> String {
 }
 
 /// Escaping can make a text several times as long.
-fn fitted(text: &str, bytes_max: usize, escape: fn(&str) -> String) -> String {
+pub(super) fn fitted(text: &str, bytes_max: usize, escape: fn(&str) -> String) -> String {
     let lengths = std::iter::successors(Some(text.len()), |bytes| Some(bytes / 4 * 3));
     lengths.map(|bytes| escape(&cut(text, bytes))).find(|shown| shown.len() <= bytes_max).unwrap_or_default()
 }

@@ -42,7 +42,11 @@ pub(crate) fn continued(story: &str, answer: &str) -> String {
 }
 
 pub(crate) fn sentence(reason: &str) -> String {
-    let text = capitalised(&cut(reason, REASON_BYTES_MAX));
+    sentences(&cut(reason, REASON_BYTES_MAX))
+}
+
+fn sentences(text: &str) -> String {
+    let text = capitalised(text);
     let text = text.trim_end_matches('.');
     let has_code = text.matches('`').count().is_multiple_of(2) && !text.contains("``");
     let part = |(at, part): (usize, &str)| {
@@ -188,17 +192,36 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     ]))
 }
 
+/// For the summaries of all checks, after escaping.
+const TESTS_BYTES_MAX: usize = 4000;
+
 pub(crate) fn checks(session: &Session) -> String {
-    let line = |CheckResult { command, failure, fails_on_base }: &CheckResult| {
+    let line = |CheckResult { command, failure, fails_on_base, name, is_explained }: &CheckResult| {
         let result =
             if failure.is_empty() { "passed".into() } else { format!("**{}**", inert_line(failure)) };
         format!(
             "- {}: {result}{}",
-            code(command),
-            if *fails_on_base { ", also without these changes" } else { "" }
+            code(name.as_ref().unwrap_or(command)),
+            match (fails_on_base, is_explained) {
+                (false, _) => "",
+                (true, true) => ", also without these changes. There are no new failures.",
+                (true, false) => ", also without these changes. **New failures could not be ruled out.**",
+            }
         )
     };
-    let lines = Vec::from_iter(session.checks.iter().flat_map(|report| &report.results).map(line));
+    let report = session.checks.clone().unwrap_or_default();
+    let skipped = report
+        .skipped
+        .iter()
+        .map(|check| format!("- {}: skipped, because none of its paths changed", code(check)));
+    let tests = report.tests.iter().map(|tests| {
+        format!(
+            "- Tests of {}: {}",
+            code(&tests.check),
+            super::assessment::fitted(&tests.text, TESTS_BYTES_MAX / report.tests.len(), sentences)
+        )
+    });
+    let lines = Vec::from_iter(report.results.iter().map(line).chain(skipped).chain(tests));
     let checks = if lines.is_empty() {
         "No checks were run.".into()
     } else {

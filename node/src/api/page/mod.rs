@@ -7,6 +7,7 @@ mod messages;
 mod overview;
 mod rows;
 mod table;
+mod test_list;
 
 use std::collections::BTreeMap;
 

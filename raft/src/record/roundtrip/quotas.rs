@@ -52,6 +52,7 @@ pub(super) fn project_row() -> Row {
         names_given: 3,
         tells_overlaps: true,
         gathers_evidence: true,
+        needs_test_reports: true,
         reviewer: Some("reviewer".into()),
         agent: String::new(),
         weight: 4,

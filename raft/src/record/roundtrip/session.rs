@@ -54,6 +54,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         no_queue: true,
         cost_limit: Some(5),
         waits_for_busy_host: true,
+        needs_test_reports: true,
     })
 }
 

@@ -84,3 +84,30 @@ fn the_old_settings_of_a_test_runner_go_with_the_new_dependencies() {
     assert_eq!(comparison.dependencies, ["package.json", "pyproject.toml", "requirements-test.txt"]);
     assert_eq!(comparison.edited_inline_tests, ["lib.py", "lib.rs"]);
 }
+
+#[test]
+fn inline_rust_tests_and_new_dependencies_are_tried_on_the_base() {
+    let files = |word: &str| {
+        format!(
+            r"printf 'fn {word}() {{}}\n#[cfg(test)]\nmod tests {{\n#[test]\nfn {word}() {{}}\n}}\n' >lib.rs; echo {word} >Cargo.toml"
+        )
+    };
+    let (world, _) = compare(&files("old"), &files("new"), false);
+    assert_eq!(
+        in_each(&world, "grep -ohE 'old|new' lib.rs Cargo.toml"),
+        ["new new new", "old old old", "old new new", "new old new"]
+    );
+}
+
+#[test]
+fn only_ordinary_new_test_files_spare_the_run_of_the_old_tests() {
+    for (work, is_spared) in [
+        ("touch test_b.py", true),
+        ("touch conftest.py", false),
+        ("echo 'it.only(' >b.test.js", false),
+        ("echo >>test_a.py", false),
+    ] {
+        let overlays = compare("touch test_a.py", work, false).1.overlays;
+        assert_eq!(overlays[&Variant::OldTests] == overlays[&Variant::Change], is_spared, "{work}");
+    }
+}

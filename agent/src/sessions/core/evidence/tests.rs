@@ -28,6 +28,11 @@ fn without_tests(subject: &mut Subject) {
     comparison.edited.clear();
 }
 
+fn excused(subject: &mut Subject) {
+    subject.excused.push("pytest".into());
+    subject.policy.excuses_base = true;
+}
+
 fn only_tests(subject: &mut Subject) {
     let overlays = &mut subject.comparison.overlays;
     for (variant, same) in [(Variant::NewTests, Variant::Change), (Variant::OldTests, Variant::Base)] {
@@ -40,11 +45,13 @@ fn attempt(letter: char) -> Attempt {
     let output = if letter == 'm' { "ModuleNotFoundError" } else { "1 != 2" };
     let failure = if letter == 'p' { "" } else { "exited with 1" };
     let found = Finding {
+        check: Some(Default::default()),
         is_conclusive: "fms".contains(letter),
         ..Finding::new("pytest", failure.into(), Some(output.into()))
     };
     let trial = Trial {
         findings: vec![found],
+        has_changed_files: false,
         setup_failure: (letter == 's').then(|| "the setup has failed".into()),
     };
     if letter == 'b' { Err("the disk is full".into()) } else { Ok(trial) }
@@ -54,9 +61,12 @@ fn attempt(letter: char) -> Attempt {
 fn play(subject: Subject, results: &str) -> Trials {
     let mut left = BTreeMap::from_iter(Variant::ALL.into_iter().zip(results.split(' ').map(str::chars)));
     let mut trials = Trials::new(subject);
-    while let Some(variant) = trials.due().first() {
+    while let Some(Probe::Of(variant)) = trials.due().first() {
         let letter = left.get_mut(variant).and_then(Iterator::next);
-        trials.record(*variant, attempt(letter.unwrap_or_else(|| panic!("{results}: {variant:?} again"))));
+        trials.record(
+            Probe::Of(*variant),
+            attempt(letter.unwrap_or_else(|| panic!("{results}: {variant:?} again"))),
+        );
     }
     assert!(left.into_values().flatten().next().is_none(), "{results}: a trial was left out");
     trials
@@ -95,7 +105,7 @@ fn g8_only_the_first_tree_counts_against_a_task_and_no_tree_is_tried_in_vain() {
         ("ff ff", |_| {}, "n??", "ignored file"),
         ("mm mm", |_| {}, "n??", "ignored file"),
         ("ss p", |_| {}, "n??", "the setup has failed"),
-        ("ff p", |subject| subject.excused.push("pytest".into()), "n??", "ignored file"),
+        ("ff p", excused, "n??", "ignored file"),
         ("bp p ff p", |_| {}, "yyy", "notice the change"),
     ]);
 }
@@ -115,9 +125,9 @@ fn g8_what_is_not_known_is_not_claimed() {
         ("tt t", |_| {}, "???", "has to install"),
         ("ss ss", |_| {}, "???", "the setup has failed"),
         ("mm mm", |subject| subject.has_setup = false, "???", "has to install"),
-        ("ff ff", |subject| subject.excused.push("pytest".into()), "???", "on the base too"),
+        ("ff ff", excused, "???", "on the base too"),
         ("ff ff", |subject| subject.withheld.push(".env".into()), "???", "may need `.env`"),
-        ("p p ff p", |subject| subject.comparison.dependencies.push("uv.lock".into()), "y?y", "`uv.lock`"),
+        ("p p p p", |subject| subject.comparison.dependencies.push("uv.lock".into()), "y?y", "`uv.lock`"),
         ("p ff ff ff", |subject| subject.comparison.edited.clear(), "y??", "no existing test was changed"),
         ("p p p p", |subject| subject.comparison.inline_tests.push("a.rs".into()), "y?y", "source files"),
         (
@@ -136,5 +146,64 @@ fn the_result_of_the_base_is_kept_only_if_it_is_one_of_its_files() {
         [("p p p p", true), ("p ff p p", true), ("p fp p p", false), ("p t p p", false), ("p ss p p", false)]
     {
         assert_eq!(play(subject(), results).lasting_base().is_some(), is_kept, "{results}");
+    }
+}
+
+#[test]
+fn g8_reports_name_the_tests_and_spare_whole_runs() {
+    // The runs of the change, the base, the control, the new tests and the old tests, with `*` for a selection. `z` is a known failure.
+    for (runs, expected, words) in [
+        (
+            "abc|a|*bc|*Bc! *Bc!|*a",
+            "yyy",
+            "2 new tests, of which 1 fails without the change; `c` passes either way",
+        ),
+        ("ab|a|*B!|aB! aB!|a", "yyy", "1 new or changed test fails: `b`"),
+        ("ab|a|*b|*B! *b|*a", "yny", "1 new test: `b`"),
+        ("abZ!|aZ!|*bZ!|*BZ! *BZ!|*Z!", "yyy", "1 known failure: `z`"),
+        ("abZ!|aZ!|*bZ!|*bZ!|*AZ! *AZ!", "ynn", "1 test fails: `a`"),
+        ("abY!|aY!|*b|*B! *B!|*a", "?yy", "no new failures"),
+        ("abz|aZ! aZ!||aBZ! aBZ!|az", "yyy", "1 fixed: `z`"),
+        ("Ab! ab|a|*b|*B! *B!|*a", "yyy", "1 flaky: `a`"),
+        ("b|ab|*b|*b|*A! *A!", "ynn", "1 no longer runs: `a`"),
+        ("AZ! AZ!|aZ!|||", "n??", "1 regression: `a`"),
+        ("-|a|||", "n??", "reported no tests"),
+    ] {
+        let policy = Policy {
+            known_failures: ["z".into()].into(),
+            excuses_base: true,
+            changed_files: Some([].into()),
+            ..Policy::default()
+        };
+        let mut trials = Trials::new(Subject { policy, scopes: vec![Scope::Whole], ..subject() });
+        let mut left = Vec::from_iter(runs.split('|').map(str::split_whitespace));
+        while let Some(&probe) = trials.due().first() {
+            let at = match probe {
+                Probe::Control => 2,
+                Probe::Of(variant) => [0, 1, 3, 4][variant as usize],
+            };
+            let letters = left[at].next().unwrap_or_else(|| panic!("{runs}: {probe:?} again"));
+            assert_eq!(
+                trials.order(probe).scopes == [Scope::Selected],
+                letters.starts_with('*'),
+                "{runs}: {probe:?}"
+            );
+            let mut found = check_runs::tests::run(letters);
+            found.check.as_mut().unwrap().least = Scope::Selected;
+            trials.record(probe, Ok(Trial { findings: vec![found], ..Trial::default() }));
+        }
+        assert!(left.into_iter().flatten().next().is_none(), "{runs}: a trial was left out");
+        let Evidence { change, new_tests, old_tests } = trials.evidence();
+        let all = [change, new_tests, old_tests];
+        let answers = String::from_iter(
+            all.iter().map(|one| one.holds.map_or('?', |holds| if holds { 'y' } else { 'n' })),
+        );
+        let text = format!(
+            "{all:?} {}",
+            String::from_iter(
+                check_runs::summaries(&trials.fresh_run().findings).iter().map(ToString::to_string)
+            )
+        );
+        assert!(answers == expected && text.contains(words), "{runs}: {text}");
     }
 }

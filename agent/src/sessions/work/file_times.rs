@@ -1,0 +1,56 @@
+//! Notices the files that checks write.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use super::git::Git;
+
+/// The files of a tree that git does not ignore, each with the time of its last change.
+pub(super) struct Files<'a> {
+    top: &'a Path,
+    times: Vec<(PathBuf, Option<SystemTime>)>,
+}
+
+impl<'a> Files<'a> {
+    pub(super) fn of(top: &'a Path) -> Self {
+        let paths = Git(top).paths("ls-files -zco --exclude-standard", &[]).unwrap_or_else(|_| walk(top));
+        let mut files = Self { top, times: paths.into_iter().map(|path| (path, None)).collect() };
+        files.take_changed();
+        files
+    }
+
+    /// Whether any file was written, added or removed.
+    pub(super) fn have_changed(&self) -> bool {
+        Self::of(self.top).times != self.times
+    }
+
+    /// Those that were written or removed since the last call.
+    pub(super) fn take_changed(&mut self) -> Vec<PathBuf> {
+        let mut changed = Vec::new();
+        for (path, known) in &mut self.times {
+            let file = self.top.join(&path).symlink_metadata().ok().filter(|found| !found.is_dir());
+            let time = file.and_then(|file| file.modified().ok());
+            changed.extend((std::mem::replace(known, time) != time).then(|| path.clone()));
+        }
+        changed
+    }
+}
+
+/// For a tree without a repository. Nothing says there what is a product of the build, so the usual folders for those are left out.
+fn walk(top: &Path) -> Vec<PathBuf> {
+    const PRODUCTS: [&str; 5] = ["node_modules", "target", "build", "dist", "__pycache__"];
+    let mut files = Vec::new();
+    let mut folders = vec![PathBuf::new()];
+    while let Some(folder) = folders.pop() {
+        for entry in fs::read_dir(top.join(&folder)).into_iter().flatten().flatten() {
+            let name = entry.file_name();
+            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                files.push(folder.join(name));
+            } else if name.to_str().is_none_or(|name| !name.starts_with('.') && !PRODUCTS.contains(&name)) {
+                folders.push(folder.join(name));
+            }
+        }
+    }
+    files
+}

@@ -1,0 +1,471 @@
+//! Gives each test a verdict, from the reports of one check on a change and on its base.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Counts, Listing, Report, Status, Test};
+
+/// What a test says about a change. The order is that in which people and models read them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TestVerdict {
+    /// It fails, and passes on the base or is new.
+    Regression,
+    /// It fails, and its result on the base is not known.
+    Failing,
+    AlreadyFailing,
+    /// It fails, and the project lists it as a known failure.
+    KnownFailure,
+    Flaky,
+    NoLongerRun,
+    Fixed,
+    /// It is new, and fails without the change.
+    NewNotices,
+    /// It is new, and passes without the change too.
+    NewPassesEitherWay,
+    /// It is new, and its result without the change is not known.
+    New,
+}
+
+impl TestVerdict {
+    /// The word in the API.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Regression => "regression",
+            Self::Failing => "failing",
+            Self::AlreadyFailing => "already_failing",
+            Self::KnownFailure => "known_failure",
+            Self::Flaky => "flaky",
+            Self::NoLongerRun => "no_longer_run",
+            Self::Fixed => "fixed",
+            Self::NewNotices => "new_notices",
+            Self::NewPassesEitherWay => "new_passes_either_way",
+            Self::New => "new",
+        }
+    }
+}
+
+/// Which failures do not count against a change. The default excuses none.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Policy {
+    pub known_failures: BTreeSet<String>,
+    /// The known failures that the change has removed from the list. They must pass.
+    pub withdrawn: BTreeSet<String>,
+    /// Every test that fails on the base is excused, as in a pull request.
+    pub excuses_base: bool,
+    /// A flaky test is excused if it is known to be in none of these.
+    pub changed_files: Option<BTreeSet<String>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JudgedTest {
+    pub test: Test,
+    pub verdict: TestVerdict,
+    /// It stands between the change and its success.
+    pub counts: bool,
+}
+
+/// The verdicts for one check.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Judgement {
+    /// Of the last run.
+    pub counts: Counts,
+    /// See [`Report::counts_packages`].
+    pub counts_packages: bool,
+    /// Those that count come first. A test that passes as before is left out.
+    pub tests: Vec<JudgedTest>,
+    /// How many fewer tests ran than on the base, if the runner does not name them.
+    pub unnamed_missing: u32,
+    /// Why there may be failures beyond `tests`.
+    pub doubt: Option<String>,
+    /// Some tests count, and none would if it passed in another run.
+    pub may_be_flaky: bool,
+}
+
+/// What one report says about a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Seen {
+    As(Status),
+    Absent,
+    /// The report names only failures, and this is none.
+    NotFailed,
+    Unknown,
+}
+
+/// A report by the names of its tests.
+struct Index<'a> {
+    report: &'a Report,
+    statuses: HashMap<&'a str, Status>,
+    duplicates: HashSet<&'a str>,
+}
+
+impl<'a> Index<'a> {
+    fn of(report: &'a Report) -> Self {
+        let mut statuses = HashMap::with_capacity(report.tests.len());
+        let mut duplicates = HashSet::new();
+        for test in &report.tests {
+            let merge = |known: &mut Status| {
+                duplicates.insert(test.name.as_str());
+                if test.status == Status::Failed || *known == Status::Skipped {
+                    *known = test.status;
+                }
+            };
+            statuses.entry(test.name.as_str()).and_modify(merge).or_insert(test.status);
+        }
+        Self { report, statuses, duplicates }
+    }
+
+    fn see(&self, name: &str) -> Seen {
+        match (self.statuses.get(name), self.report.listing) {
+            (Some(status), _) => Seen::As(*status),
+            _ if self.report.doubt.is_some() => Seen::Unknown,
+            (None, Listing::All) => Seen::Absent,
+            (None, Listing::Failures) => Seen::NotFailed,
+        }
+    }
+
+    fn passes(&self, name: &str) -> bool {
+        matches!(self.see(name), Seen::As(Status::Passed) | Seen::NotFailed)
+    }
+}
+
+impl Report {
+    pub fn failures(&self) -> impl Iterator<Item = &Test> {
+        self.tests.iter().filter(|test| test.status == Status::Failed)
+    }
+
+    /// How many tests were not skipped.
+    #[must_use]
+    pub const fn ran(&self) -> u32 {
+        self.counts.passed.saturating_add(self.counts.failed)
+    }
+}
+
+/// A name without its file and its suite.
+fn title(name: &str) -> &str {
+    [" > ", "::", "."]
+        .iter()
+        .find_map(|separator| name.rsplit_once(separator))
+        .map_or(name, |(_, title)| title)
+}
+
+struct Judge<'a> {
+    runs: Vec<Index<'a>>,
+    base: Vec<Index<'a>>,
+    policy: &'a Policy,
+}
+
+/// `runs` are runs of the whole command on the change, the newest last, and `base` those on the base, if there are any.
+#[must_use]
+pub fn judge(runs: &[&Report], base: &[&Report], policy: &Policy) -> Judgement {
+    let judge = Judge {
+        runs: runs.iter().copied().map(Index::of).collect(),
+        base: base.iter().copied().map(Index::of).collect(),
+        policy,
+    };
+    let Some(now) = judge.runs.last() else { return Judgement::default() };
+    let mut seen = HashSet::new();
+    let failures = runs.iter().rev().flat_map(|run| run.failures());
+    let mut tests =
+        Vec::from_iter(failures.filter(|test| seen.insert(&test.name)).map(|test| judge.failure(test)));
+    let fewer = base
+        .last()
+        .filter(|base| {
+            now.report.doubt.is_none()
+                && !(base.counts_packages || now.report.counts_packages)
+                && [base.listing, now.report.listing].contains(&Listing::Failures)
+        })
+        .map_or(0, |base| base.ran().saturating_sub(now.report.ran()));
+    let others = now.report.tests.iter().chain(base.last().into_iter().flat_map(|base| &base.tests));
+    tests.extend(
+        others.filter(|test| seen.insert(&test.name)).filter_map(|test| judge.other(test, now, fewer)),
+    );
+    tests.sort_by_key(|judged| (!judged.counts, judged.verdict));
+    let ambiguous = now.report.failures().find(|test| now.duplicates.contains(test.name.as_str()));
+    let ambiguous =
+        || ambiguous.map(|test| format!("several tests are named {}", crate::summary::code(&test.name)));
+    let mut counting = tests.iter().filter(|judged| judged.counts).peekable();
+    let named = tests.iter().filter(|judged| judged.verdict == TestVerdict::NoLongerRun).count();
+    Judgement {
+        counts: now.report.counts,
+        counts_packages: now.report.counts_packages,
+        unnamed_missing: fewer.saturating_sub(named.try_into().unwrap_or(u32::MAX)),
+        doubt: now
+            .report
+            .doubt
+            .as_ref()
+            .map(ToString::to_string)
+            .or_else(ambiguous)
+            .or_else(|| judge.sudden_end(now)),
+        may_be_flaky: counting.peek().is_some()
+            && counting.all(|judged| judged.verdict <= TestVerdict::Failing && judge.may_flake(&judged.test)),
+        tests,
+    }
+}
+
+impl Judge<'_> {
+    /// A test fails on the base only if it has passed in no run there.
+    fn on_base(&self, name: &str) -> Seen {
+        let known = self.base.iter().map(|run| run.see(name)).filter(|seen| *seen != Seen::Unknown);
+        known.min_by_key(|seen| *seen == Seen::As(Status::Failed)).unwrap_or(Seen::Unknown)
+    }
+
+    /// `node --test` says nothing if a file's process dies after a failure. The file's later tests, whose place it does not
+    /// report, are then just missing.
+    fn sudden_end(&self, now: &Index<'_>) -> Option<String> {
+        let changed = self.policy.changed_files.as_ref()?;
+        let may_have_removed = changed.iter().any(|file| file.contains("test") || file.contains("spec"));
+        let mut may_have_died = false;
+        for test in &self.base.last()?.report.tests {
+            match (now.see(&test.name), &test.file) {
+                (Seen::As(Status::Failed), Some(file)) => may_have_died = !changed.contains(file),
+                (Seen::Absent, None) if may_have_died => {
+                    return Some(format!(
+                        "{} did not run after an earlier failure",
+                        crate::summary::code(&test.name)
+                    ));
+                }
+                _ => may_have_died &= !may_have_removed,
+            }
+        }
+        None
+    }
+
+    fn may_flake(&self, test: &Test) -> bool {
+        let is_untouched =
+            |changed: &BTreeSet<String>| test.file.as_ref().is_none_or(|file| !changed.contains(file));
+        self.policy.changed_files.as_ref().is_some_and(is_untouched)
+            && self.on_base(&test.name) != Seen::Absent
+            && !self.policy.withdrawn.contains(&test.name)
+    }
+
+    fn failure(&self, test: &Test) -> JudgedTest {
+        let name = &test.name;
+        let may_fail = !self.policy.withdrawn.contains(name);
+        let is_known = may_fail && self.policy.known_failures.contains(name);
+        let (verdict, is_excused) = match self.on_base(name) {
+            _ if self.runs.iter().any(|run| run.passes(name)) => {
+                (TestVerdict::Flaky, is_known || self.may_flake(test))
+            }
+            Seen::As(Status::Failed) | Seen::Unknown if is_known => (TestVerdict::KnownFailure, true),
+            Seen::As(Status::Failed) => (TestVerdict::AlreadyFailing, may_fail && self.policy.excuses_base),
+            Seen::Unknown => (TestVerdict::Failing, false),
+            _ => (TestVerdict::Regression, false),
+        };
+        JudgedTest { test: test.clone(), verdict, counts: !is_excused }
+    }
+
+    /// For a test that a report of failures does not name. If that names any other tests, they are all those of the changed files.
+    fn is_gone(&self, test: &Test, now: &Index<'_>, fewer: u32) -> bool {
+        match test.file.as_ref().zip(self.policy.changed_files.as_ref()) {
+            Some((file, changed)) => {
+                changed.contains(file)
+                    && (fewer > 0 || now.report.tests.iter().any(|other| other.status != Status::Failed))
+            }
+            None => fewer > 0,
+        }
+    }
+
+    /// Whether a test with the same title passes in a new place.
+    fn has_moved(&self, name: &str, now: &Index<'_>) -> bool {
+        let is_same = |other: &Test| {
+            other.status == Status::Passed
+                && title(&other.name) == title(name)
+                && matches!(self.on_base(&other.name), Seen::Absent | Seen::NotFailed)
+        };
+        !now.statuses.contains_key(name) && now.report.tests.iter().any(is_same)
+    }
+
+    /// For a test that has not failed on the change. `fewer` tests ran than on the base, and any unnamed one may be among them.
+    fn other(&self, test: &Test, now: &Index<'_>, fewer: u32) -> Option<JudgedTest> {
+        let name = &test.name;
+        let is_withdrawn = self.policy.withdrawn.contains(name);
+        let before = match self.on_base(name) {
+            Seen::Unknown if self.policy.known_failures.contains(name) => Seen::As(Status::Failed),
+            seen => seen,
+        };
+        let (verdict, status) = match (before, now.see(name)) {
+            (Seen::As(Status::Failed), Seen::As(Status::Passed)) => (TestVerdict::Fixed, Status::Passed),
+            (Seen::As(Status::Failed), Seen::NotFailed) if is_withdrawn && self.is_gone(test, now, fewer) => {
+                (TestVerdict::NoLongerRun, Status::Skipped)
+            }
+            (Seen::As(Status::Failed), Seen::NotFailed) if fewer == 0 => (TestVerdict::Fixed, Status::Passed),
+            (Seen::Absent, Seen::As(Status::Passed)) => (TestVerdict::New, Status::Passed),
+            (Seen::As(Status::Passed | Status::Failed), Seen::As(Status::Skipped) | Seen::Absent) => {
+                (TestVerdict::NoLongerRun, Status::Skipped)
+            }
+            _ => return None,
+        };
+        Some(JudgedTest {
+            test: Test { status, message: None, ..test.clone() },
+            verdict,
+            counts: verdict == TestVerdict::NoLongerRun && is_withdrawn && !self.has_moved(name, now),
+        })
+    }
+}
+
+impl Judgement {
+    pub fn counting(&self) -> impl Iterator<Item = &JudgedTest> {
+        self.tests.iter().filter(|judged| judged.counts)
+    }
+
+    /// Names the new and the missing tests from full lists of the changed test files, if the whole runs have not.
+    pub fn add_listings(&mut self, before: &Report, after: &Report) {
+        let known = HashSet::<String>::from_iter(self.tests.iter().map(|judged| judged.test.name.clone()));
+        for judged in judge(&[after], &[before], &Policy::default()).tests {
+            if matches!(judged.verdict, TestVerdict::New | TestVerdict::NoLongerRun)
+                && !known.contains(&judged.test.name)
+            {
+                self.unnamed_missing =
+                    self.unnamed_missing.saturating_sub((judged.verdict == TestVerdict::NoLongerRun).into());
+                self.tests.push(judged);
+            }
+        }
+    }
+
+    /// Says of each new test how it fares in `runs`, which have the change's tests on the base.
+    pub fn add_runs_without_change(&mut self, runs: &[&Report]) {
+        let runs = Vec::from_iter(runs.iter().copied().map(Index::of));
+        for judged in
+            self.tests.iter_mut().filter(|judged| judged.verdict == TestVerdict::New && !runs.is_empty())
+        {
+            let is_always = |status| runs.iter().all(|run| run.see(&judged.test.name) == Seen::As(status));
+            if is_always(Status::Failed) {
+                judged.verdict = TestVerdict::NewNotices;
+            } else if is_always(Status::Passed) {
+                judged.verdict = TestVerdict::NewPassesEitherWay;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Doubt;
+
+    /// A letter for each run of the test `t`: it passes, fails, is skipped, is absent, or the run has stopped before it.
+    fn reports(letters: &str) -> Vec<Report> {
+        let report = |letter| {
+            let status = [('p', Status::Passed), ('f', Status::Failed), ('s', Status::Skipped)]
+                .into_iter()
+                .find(|(known, _)| *known == letter);
+            let test = status.map(|(_, status)| Test {
+                name: "t".into(),
+                file: Some("t.js".into()),
+                status,
+                message: None,
+            });
+            Report {
+                tests: Vec::from_iter(test),
+                doubt: (letter == '?').then_some(Doubt::StoppedEarly),
+                ..Report::default()
+            }
+        };
+        letters.chars().map(report).collect()
+    }
+
+    #[test]
+    fn each_history_of_a_test_has_its_verdict() {
+        // `!` marks a verdict that counts.
+        for (base, change, words, expected) in [
+            ("p", "p", "", ""),
+            ("p", "f", "pr", "regression!"),
+            ("-", "f", "pr", "regression!"),
+            ("s", "f", "pr", "regression!"),
+            ("fp", "ff", "pr", "regression!"),
+            ("p", "ff", "known", "regression!"),
+            ("p", "f?", "", "regression!"),
+            ("p", "fs", "", "regression!"),
+            ("p", "fp", "", "flaky"),
+            ("p", "fp", "edited", "flaky!"),
+            ("-", "fp", "", "flaky!"),
+            ("f", "fp", "known withdrawn", "flaky!"),
+            ("f", "f", "", "already_failing!"),
+            ("f", "f", "pr", "already_failing"),
+            ("f", "f", "known", "known_failure"),
+            ("", "f", "known", "known_failure"),
+            ("f", "f", "pr known withdrawn", "already_failing!"),
+            ("?", "f", "pr", "failing!"),
+            ("f", "p", "", "fixed"),
+            ("", "p", "known withdrawn", "fixed"),
+            ("-", "p", "", "new"),
+            ("?", "p", "", ""),
+            ("p", "s", "", "no_longer_run"),
+            ("p", "-", "", "no_longer_run"),
+            ("p", "?", "", ""),
+            ("f", "s", "known withdrawn", "no_longer_run!"),
+        ] {
+            let set = |word, item: &str| BTreeSet::from_iter(words.contains(word).then(|| item.to_owned()));
+            let policy = Policy {
+                known_failures: set("known", "t"),
+                withdrawn: set("withdrawn", "t"),
+                excuses_base: words.contains("pr"),
+                changed_files: Some(set("edited", "t.js")),
+            };
+            let judgement =
+                judge(&Vec::from_iter(&reports(change)), &Vec::from_iter(&reports(base)), &policy);
+            let found = String::from_iter(
+                judgement
+                    .tests
+                    .iter()
+                    .flat_map(|one| [one.verdict.as_str(), if one.counts { "!" } else { "" }]),
+            );
+            assert_eq!(found, expected, "{base} {change} {words}");
+        }
+    }
+
+    #[test]
+    fn tests_that_vanish_after_a_failure_are_doubted_unless_its_file_has_changed() {
+        let now = reports("f").remove(0);
+        let mut base = now.clone();
+        base.tests.push(Test::new("later", Status::Passed));
+        for (changed, is_doubted) in [("app.js", true), ("t.js", false)] {
+            let policy = Policy { changed_files: Some([changed.into()].into()), ..Policy::default() };
+            assert_eq!(judge(&[&now], &[&base], &policy).doubt.is_some(), is_doubted);
+        }
+    }
+
+    #[test]
+    fn a_withdrawn_failure_has_to_pass_also_where_only_failures_are_named() {
+        let base = Report {
+            listing: Listing::Failures,
+            counts: Counts { failed: 1, ..Counts::default() },
+            ..reports("f").remove(0)
+        };
+        for (changed, passed, listed, counts) in [
+            ("app.js", 1, None, false),
+            ("t.js", 0, None, true),
+            ("t.js", 1, Some("other"), true),
+            ("t.js", 1, Some("t"), false),
+            ("t.js", 1, Some("moved.js > t"), false),
+        ] {
+            let now = Report {
+                counts: Counts { passed, ..Counts::default() },
+                tests: Vec::from_iter(listed.map(|name| Test::new(name, Status::Passed))),
+                ..base.clone()
+            };
+            let policy = Policy {
+                withdrawn: ["t".into()].into(),
+                changed_files: Some([changed.into()].into()),
+                ..Policy::default()
+            };
+            assert_eq!(judge(&[&now], &[&base], &policy).tests[0].counts, counts, "{changed} {listed:?}");
+        }
+    }
+
+    #[test]
+    fn a_failure_with_a_shared_name_is_doubted() {
+        let report = Report {
+            tests: reports("pf").into_iter().flat_map(|report| report.tests).collect(),
+            ..Report::default()
+        };
+        assert_eq!(
+            judge(&[&report], &[&report], &Policy::default()).doubt.unwrap(),
+            "several tests are named `t`"
+        );
+    }
+}
