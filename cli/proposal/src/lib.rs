@@ -4,6 +4,7 @@
 mod ci;
 mod containers;
 mod destinations;
+mod known_failures;
 mod render;
 mod stacks;
 #[cfg(test)]
@@ -13,6 +14,7 @@ mod tree;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::containers::{Devcontainer, Services};
+pub use self::known_failures::with_known_failures;
 use self::stacks::Stack;
 use self::tree::{Dir, Tree};
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};

@@ -10,7 +10,7 @@ pub(crate) fn is_unprintable(c: char) -> bool {
     c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c)
 }
 
-fn scalar(text: &str) -> String {
+pub(crate) fn scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '.')
         && !text.contains(['#', ',', '[', ']', '{', '}'])
         && !text.contains(is_unprintable)

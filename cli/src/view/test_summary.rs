@@ -22,20 +22,29 @@ impl From<TestSummary> for TestsJson {
     }
 }
 
-pub(crate) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
+pub(crate) fn lines(result: &TaskResult) -> Vec<(&'static str, String)> {
     let Some(checks) = &result.checks else { return Vec::new() };
     let skipped =
         checks.skipped.iter().map(|check| ("skipped", format!("{check}, because none of its paths changed")));
     let tests = checks.tests.iter().map(|TestSummary { check, text, .. }| {
         ("tests", if checks.tests.len() > 1 { format!("{check}: {text}") } else { text.clone() })
     });
-    let is_base_red =
-        !result.succeeded && checks.tests.iter().any(|tests| tests.verdicts.contains_key("already_failing"));
+    skipped.chain(tests).collect()
+}
+
+/// The lines, and what to do about a base that fails.
+pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
+    let is_base_red = !result.succeeded
+        && result
+            .checks
+            .iter()
+            .flat_map(|checks| &checks.tests)
+            .any(|tests| tests.verdicts.contains_key("already_failing"));
     let advice = is_base_red.then(|| {
         (
             "tests",
             "`stratavore init --record-failures` lets new tasks leave the base's failing tests alone".into(),
         )
     });
-    skipped.chain(tests).chain(advice).collect()
+    lines(result).into_iter().chain(advice).collect()
 }

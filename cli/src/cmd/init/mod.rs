@@ -2,12 +2,14 @@
 
 mod access;
 mod files;
+mod known_failures;
 mod proof;
 mod repair;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use self::known_failures::KnownFailures;
 use clap::Args;
 use serde::Serialize;
 use stratavore_proposal::Proposal;
@@ -35,7 +37,7 @@ pub(crate) struct InitArgs {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Only print the proposed file. This needs no cluster.
-    #[arg(long, conflicts_with_all = ["repair", "allow"])]
+    #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures"])]
     dry_run: bool,
     /// Agree to change an existing file, to use the devcontainer, and to allow the destinations that the repository's files name.
     #[arg(short = 'y', long)]
@@ -46,6 +48,9 @@ pub(crate) struct InitArgs {
     /// If the proof fails, have a coding agent repair the file without asking. That costs tokens.
     #[arg(long)]
     repair: bool,
+    /// Record the tests that fail without any change as known failures, without asking.
+    #[arg(long)]
+    record_failures: bool,
     /// The project; by default this repository's, which is created if it is missing.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
@@ -83,8 +88,11 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     if !proposal.sources.is_empty() {
         say(&format!("read {}", Vec::from_iter(proposal.sources.iter().map(String::as_str)).join(", ")));
     }
-    proposal.notes.iter().for_each(|note| say(&format!("note: {note}")));
     let first = Draft::of(&proposal, &existing)?;
+    // The notes are about the proposal, of which a complete file takes nothing.
+    if first.text != existing || first.is_empty() {
+        proposal.notes.iter().for_each(|note| say(&format!("note: {note}")));
+    }
     if args.dry_run {
         return print_proposal(app, &proposal, &first);
     }
@@ -102,7 +110,7 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     let usual_level = prover.level;
     Box::pin(access::arrange(&mut prover, &args, &mut proposal, &first)).await?;
     let (mut draft, mut proof) =
-        Box::pin(prove_and_adapt(&mut prover, proposal, &existing, usual_level)).await?;
+        Box::pin(prove_and_adapt(&mut prover, &args, proposal, &existing, usual_level)).await?;
     let mut is_by_model = false;
     if let Some(failure) = proof.failure.clone() {
         proof.show_output();
@@ -112,7 +120,16 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
         {
             let what = if draft.is_empty() { "there is nothing to prove" } else { PROOF_FAILED };
-            return Err(unproven(what, failure, next_step(&prover, &existing) + "; or add --repair"));
+            let record = if proof.failed_tests.is_empty() || args.record_failures {
+                ""
+            } else {
+                "to accept the failing tests, run `stratavore init --record-failures`; or "
+            };
+            return Err(unproven(
+                what,
+                failure,
+                format!("{record}{}; or add --repair", next_step(&prover, &existing)),
+            ));
         }
         (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
         if let Some(failure) = proof.failure.take() {
@@ -121,7 +138,9 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         is_by_model = true;
     }
     prover.delete_proofs().await;
-    let needs_consent = !existing.trim().is_empty() || (is_by_model && !args.repair);
+    // The person has already agreed to the known failures.
+    let adds_only_failures = first.text == existing && !is_by_model;
+    let needs_consent = (!existing.trim().is_empty() && !adds_only_failures) || (is_by_model && !args.repair);
     if draft.text != existing
         && needs_consent
         && !args.agrees(app, &format!("Write {NAME} as shown last?"), Usually::Yes)?
@@ -177,19 +196,23 @@ fn print_ready(app: &App, draft: &Draft, ready: ReadyJson<'_>) -> Result<ExitCod
 /// Tries again as long as there is something to give up, or a destination was allowed too late for the last try.
 async fn prove_and_adapt(
     prover: &mut Prover<'_>,
+    args: &InitArgs,
     mut proposal: Proposal,
     existing: &str,
     usual_level: Isolation,
 ) -> Result<(Draft, Proof)> {
+    let mut known = KnownFailures::default();
     loop {
-        let draft = Draft::of(&proposal, existing)?;
+        let draft = known.add_to(Draft::of(&proposal, existing)?)?;
         let allowed = prover.allowed_count();
         let proof = Box::pin(prover.prove(&draft)).await?;
         let Some(failure) = &proof.failure else { return Ok((draft, proof)) };
-        let differs = |other: &Proposal| other.render(existing) != draft.text;
+        let differs = |other: &Proposal| other.render(existing) != proposal.render(existing);
         let in_sandbox = Proposal { devcontainer: None, ..proposal.clone() };
         if prover.allowed_count() > allowed {
             say("trying again with the allowed destinations");
+        } else if known.offer(prover.app, args, &proof.failed_tests)? {
+            say("trying again with the known failures");
         } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
             say("a check that fails without any change cannot judge a task, so it is left out");
             proposal = smaller;

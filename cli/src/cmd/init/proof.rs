@@ -1,6 +1,8 @@
 //! The *proof* of a draft is a task that does nothing, on a copy of the repository with that file. So the host sets it up and checks
 //! it exactly as it will for real tasks.
 
+use std::collections::BTreeSet;
+
 use stratavore_adapter::Kind;
 use stratavore_proto::SETUP_FAILURE_NOTE;
 use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session};
@@ -41,6 +43,8 @@ pub(super) struct Proof {
     pub(super) failure: Option<String>,
     /// Empty if the setup has failed too.
     pub(super) failed_checks: Vec<String>,
+    /// Those that could be recorded as known failures.
+    pub(super) failed_tests: BTreeSet<String>,
     /// After a failure, the session's name and its output up to there.
     pub(super) output: Option<(String, String)>,
     /// What the setup and the checks have done to files that git does not ignore. `None` if that is unknown.
@@ -142,6 +146,12 @@ impl<'a> Prover<'a> {
         let mut proof = judge(&session, draft);
         if proof.failure.is_none() || !proof.failed_checks.is_empty() {
             session.result.iter().flat_map(view::report::check_lines).for_each(|line| say(&line));
+            session
+                .result
+                .iter()
+                .flat_map(view::test_summary::lines)
+                .for_each(|(label, line)| say(&format!("{label}: {line}")));
+            proof.failed_tests = Box::pin(super::known_failures::find(self.app, &session)).await?;
         }
         doubt_of_evidence(&session)
             .iter()
@@ -205,16 +215,21 @@ pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
     };
     let commands = &draft.checks.commands;
     if !result.succeeded {
-        let failed = commands
-            .iter()
-            .filter(|command| result_of(command).is_some_and(|check| !check.failure.is_empty()));
+        let failed = commands.iter().filter(|command| {
+            result_of(command).is_some_and(|check| !check.failure.is_empty() && !check.fails_on_base)
+        });
         return Proof { failed_checks: failed.cloned().collect(), ..Proof::failed(&result.reason) };
     }
     let phases = session::latest_report(session).start.unwrap_or_default().phases;
     if draft.workspace.services.is_some() && phases.iter().all(|phase| phase.name != "services") {
         return Proof::failed("its services were not started");
     }
-    if results.len() < commands.len() { Proof::failed("not all checks have run") } else { Proof::default() }
+    let skipped = result.checks.as_ref().map_or(0, |checks| checks.skipped.len());
+    if results.len() + skipped < commands.len() {
+        Proof::failed("not all checks have run")
+    } else {
+        Proof::default()
+    }
 }
 
 impl Proof {

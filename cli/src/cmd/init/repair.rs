@@ -114,7 +114,8 @@ fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> 
         let Draft { mut project, workspace, checks, .. } = draft.clone();
         // A new limit lifts nothing.
         project.cost_per_task.take_if(|_| old.text.is_empty());
-        (project, workspace.carry, workspace.secrets, checks.protect, checks.tests)
+        project.needs_test_reports = false;
+        (project, workspace.carry, workspace.secrets, checks.protect, checks.tests, checks.known_failures)
     };
     if others(&new) != others(old) {
         Err("it changes more than the setup, the services and the checks".into())
