@@ -67,6 +67,7 @@ export interface Answers {
   GetScreen: GetScreenResponse;
   GetSession: GetSessionResponse;
   GetSessionCosts: GetSessionCostsResponse;
+  ListTests: ListTestsResponse;
   GetStatus: GetStatusResponse;
   KillRunners: KillRunnersResponse;
   LaunchRunners: LaunchRunnersResponse;
@@ -193,13 +194,17 @@ export interface ChangedFile {
 export interface CheckReport {
   results: CheckResult[];
   round: number;
+  skipped: string[];
   state: string;
+  tests: TestSummary[];
 }
 
 export interface CheckResult {
   command: string;
   fails_on_base: boolean;
   failure: string;
+  is_explained: boolean;
+  name?: string;
 }
 
 export interface Checks {
@@ -639,6 +644,7 @@ export interface LaunchChoices {
   instructions: string;
   message: string;
   model: string;
+  needs_test_reports: boolean;
   origin?: SessionOrigin;
   profile: string;
   pull_request: boolean;
@@ -834,6 +840,17 @@ export interface ListSecretsRequest {
 
 export interface ListSecretsResponse {
   secrets: Secret[];
+}
+
+export interface ListTestsRequest {
+  session: string;
+  skip: number;
+}
+
+export interface ListTestsResponse {
+  omitted: number;
+  tests: TestResult[];
+  total: number;
 }
 
 export interface ListUsersRequest {
@@ -1210,6 +1227,7 @@ export interface Requests {
   GetScreen: GetScreenRequest;
   GetSession: GetSessionRequest;
   GetSessionCosts: GetSessionCostsRequest;
+  ListTests: ListTestsRequest;
   GetStatus: GetStatusRequest;
   KillRunners: KillRunnersRequest;
   LaunchRunners: LaunchRunnersRequest;
@@ -1462,6 +1480,7 @@ export interface SessionSpec {
   instructions: string;
   message: string;
   mode: string;
+  needs_test_reports: boolean;
   origin?: SessionOrigin;
   profile: string;
   program: string;
@@ -1591,6 +1610,7 @@ export interface TaskResult {
   checked_checkpoint: string;
   checkpoint: string;
   checks?: CheckReport;
+  no_evidence?: string;
   outcome: string;
   reason: string;
   remarks: string[];
@@ -1606,6 +1626,24 @@ export interface TestChannelRequest {
 
 export interface TestChannelResponse {
   failure: string;
+}
+
+export interface TestResult {
+  check: string;
+  message?: string;
+  name: string;
+  status: string;
+  verdict?: string;
+}
+
+export interface TestSummary {
+  check: string;
+  doubt?: string;
+  failed: number;
+  passed: number;
+  skipped: number;
+  text: string;
+  verdicts: Record<string, number>;
 }
 
 export interface UncommittedWork {

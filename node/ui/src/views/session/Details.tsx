@@ -5,6 +5,7 @@ import { Problem, Table } from "../../parts/small";
 import type { Item } from "../../state/live";
 import { useQuery } from "../../state/query";
 import { Assessment } from "./Assessment";
+import { Tests, describeCheck } from "./Tests";
 
 export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
@@ -20,12 +21,14 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
     After: session?.after?.join(", "),
     Model: session?.summary?.model,
     Problem: session?.summary?.problem,
+    "At its start": session?.summary?.start?.notes.join("; "),
     Id: row.id,
     "In your terminal": `stratavore ${row.live ? "attach" : row.session ? "resume" : "logs"} ${row.name}`,
     "Fetch its work": row.session && `stratavore pull ${row.name}`,
   };
   return (
     <div class="pane stack" tabIndex={0} role="group" aria-label="Details">
+      <Tests session={session} />
       <Assessment result={session?.result} />
       <dl class="card padded facts">
         {Object.entries(facts).map(
@@ -44,10 +47,7 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
         <Table
           label="Checks"
           columns={["Check", "Result"]}
-          rows={checks.map(({ command, failure, fails_on_base }) => [
-            <code>{revealed(command)}</code>,
-            (failure || "passed") + (fails_on_base ? ", also without the session's changes" : ""),
-          ])}
+          rows={checks.map((check) => [<code>{revealed(check.name ?? check.command)}</code>, describeCheck(check)])}
         />
       )}
       {row.live && (

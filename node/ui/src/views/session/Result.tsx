@@ -8,6 +8,7 @@ import { Dialog } from "../../parts/Dialog";
 import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
+import { KnownFailures } from "./Tests";
 import { Mark } from "./Work";
 
 export function Result({ session }: { session?: Session }) {
@@ -16,11 +17,13 @@ export function Result({ session }: { session?: Session }) {
   if (!result) return null;
   const because = result.accepted_because && `: ${result.accepted_because}`;
   const accepted = result.accepted_by && `by ${person(result.accepted_by)}${because}`;
-  const texts = [accepted, result.reason, ...result.remarks].filter(Boolean);
+  const noEvidence = result.no_evidence ? `no evidence, because ${result.no_evidence}` : "";
+  const texts = [accepted, result.reason, ...result.remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
         <Mark of="" state={result.outcome} />
+        <KnownFailures checks={result.checks} />
         <AssessmentMarks result={result} session={session.id} />
         {texts.map((text) => (
           <bdi class={text === result.reason ? undefined : "quiet"}>

@@ -9,12 +9,13 @@ import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
 import type { Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
+import { TestSummaries, describeCheck } from "../Tests";
 import { Link, Mark } from "../Work";
 
 const NAMES_MAX = 8;
 
 export function Checks({ row, session }: { row: Item; session?: Session }) {
-  const { results = [], round = 0 } = session?.summary?.checks ?? {};
+  const { results = [], tests = [], round = 0 } = session?.summary?.checks ?? {};
   return (
     <section class="card padded checks">
       <header>
@@ -23,20 +24,19 @@ export function Checks({ row, session }: { row: Item; session?: Session }) {
       </header>
       {results.length > 0 && (
         <ul>
-          {results.map(({ command, failure, fails_on_base }) => (
-            <li class={failure ? "failed" : "good"}>
-              <Icon name={failure ? "cross" : "check"} />
+          {results.map((check) => (
+            <li class={check.failure ? "failed" : "good"}>
+              <Icon name={check.failure ? "cross" : "check"} />
               <div>
-                <code>{revealed(command)}</code>
-                <p class={failure ? "quiet" : "unseen"}>
-                  {failure || "passed"}
-                  {fails_on_base && ", also without these changes"}
-                </p>
+                <code>{revealed(check.name ?? check.command)}</code>
+                <p class={check.failure ? "quiet" : "unseen"}>{describeCheck(check)}</p>
               </div>
             </li>
           ))}
         </ul>
       )}
+      <TestSummaries checks={session?.summary?.checks} />
+      {tests.length > 0 && <a href={`#/sessions/${row.id}/details`}>Show the tests</a>}
       {round > 0 && <p class="quiet">Failures went back to the agent {round === 1 ? "once" : count(round, "time")}.</p>}
     </section>
   );
