@@ -161,6 +161,7 @@ fn main() -> ExitCode {
             kill_children_on_signal();
             let farm = stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
             stratavore_chaos::forge::bent_test::tell(&farm);
+            stratavore_chaos::forge::regression::tell(&farm);
             if keep {
                 let urls = Vec::from_iter(farm.repo.pulls().into_iter().map(|pull| pull.url));
                 println!("\nSee {}, and press Enter to end it.", urls.join(" and "));

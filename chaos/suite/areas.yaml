@@ -210,6 +210,7 @@ sandbox:
     - "programs/sandbox::plain::x1_x3"
     - "programs/sandbox::escapes::"
     - "programs/sandbox::evidence::g8_"
+    - "programs/sandbox::test_reports::g8_"
     - "programs/sandbox::second_opinion::a_change_that"
     - "programs/sandbox::disk::the_"
   rest:

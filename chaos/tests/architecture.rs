@@ -92,7 +92,10 @@ const EDGES: [(&str, &[&str]); 29] = [
             "settings",
         ],
     ),
-    ("chaos", &["certs", "join", "proto", "screen", "servers", "settings", "stub", "test-forge"]),
+    (
+        "chaos",
+        &["certs", "join", "proto", "screen", "servers", "settings", "stub", "test-forge", "test-report"],
+    ),
     (
         "sim",
         &[
@@ -113,6 +116,7 @@ const EDGES: [(&str, &[&str]); 29] = [
             "scheduler",
             "screen",
             "settings",
+            "test-report",
             "store",
         ],
     ),

@@ -31,8 +31,10 @@ pub mod sandbox;
 pub mod scheduler;
 pub mod sessions;
 pub mod sides;
+pub mod slow_suite;
 pub mod start;
 pub mod status;
+pub mod test_report;
 pub mod waiting;
 pub mod year;
 
@@ -99,7 +101,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 45] = [
+pub const ALL: [Benchmark; 47] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -118,6 +120,8 @@ pub const ALL: [Benchmark; 45] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "evidence", run: evidence::run },
+    Benchmark { name: "slow-suite", run: |_| slow_suite::run() },
+    Benchmark { name: "test-report", run: |_| test_report::run() },
     Benchmark { name: "container", run: sandbox::container },
     Benchmark { name: "docker", run: docker::start },
     Benchmark { name: "egress", run: sandbox::downloads },

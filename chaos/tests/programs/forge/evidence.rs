@@ -3,7 +3,7 @@
 use serde_json::json;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::team::state;
-use stratavore_chaos::forge::{ForgeFarm, bent_test};
+use stratavore_chaos::forge::{ForgeFarm, bent_test, regression};
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_test_forge::{Kind, TestForge};
 
@@ -91,4 +91,9 @@ fn a_push_during_the_trials_is_merged_and_tried_too() {
     farm.repo.commit("writer", &pull.branch, "Test it", &[("test.sh", "sh app | grep 11\n")]);
     farm.await_comment(pull.number, "Once more");
     farm.await_evidence(&pull, "success", "Tests notice it: yes");
+}
+
+#[test]
+fn g6_a_regression_is_caught_on_a_base_with_a_failing_test() {
+    regression::tell(&ForgeFarm::of_team(Kind::Gitea, 1).0);
 }

@@ -24,6 +24,7 @@ mod redirection;
 mod repositories;
 mod run;
 mod second_opinion;
+mod test_reports;
 mod toolchains;
 
 use std::io::{BufRead, BufReader, Write};

@@ -26,12 +26,13 @@ mod screen;
 mod settings;
 mod shim;
 mod tasks;
+mod test_report;
 mod token;
 
 use super::Target;
 
 /// Every target.
-pub const ALL: [Target; 26] = [
+pub const ALL: [Target; 27] = [
     frame::TARGET,
     gateway::TARGET,
     agent::TARGET,
@@ -58,4 +59,5 @@ pub const ALL: [Target; 26] = [
     tasks::TARGET,
     machine::TARGET,
     proposal::TARGET,
+    test_report::TARGET,
 ];

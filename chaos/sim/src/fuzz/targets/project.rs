@@ -56,6 +56,7 @@ fn examples() -> Vec<Vec<u8>> {
         "project:\n  name: web\n  description: The shop\nquotas:\n  max_runners: 3\nclaude:\n  model: sonnet\n  max_tokens: 4k\n",
         "workspace:\n  carry: [.env, data/*.db]\n  setup: npm ci\n  inputs:\n    - package-lock.json\n  timeout: 20m\n",
         "checks:\n  commands:\n    - make test\n    - cargo fmt --check\n  rounds: 3\n  timeout: 90s\n",
+        "checks:\n  commands:\n    - {name: ui, dir: ui, run: npm test, paths: [ui], junit: '*.xml'}\n  known_failures: [a > b]\n",
     ]
     .map(|text| text.as_bytes().to_vec())
     .to_vec()
