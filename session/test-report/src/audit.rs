@@ -1,9 +1,11 @@
 //! Decides whether a failed command ran all of its steps, and failed only because of its tests.
 
-use crate::files::Tree;
+use std::collections::BTreeSet;
+
+use crate::files::{self, Tree};
 use crate::output::Run;
 use crate::plan::{Kind, OnFailure, Runner, Step};
-use crate::{Doubt, Listing, Report, text};
+use crate::{Doubt, Listing, Report, report_files, text};
 
 pub(crate) struct Audit<'a> {
     pub tree: Tree<'a>,
@@ -30,10 +32,10 @@ impl Audit<'_> {
             let next = summaries
                 .iter_mut()
                 .filter(|(run, _)| run.runner == runner)
-                .find_map(|(run, left)| Some((*run, *left.next()?)));
-            let Some((run, failed)) = next else { return Some(Doubt::StoppedEarly) };
+                .find_map(|(_, left)| left.next());
+            let Some(&failed) = next else { return Some(Doubt::StoppedEarly) };
             if failed > 0
-                && let Some(doubt) = self.of_step(step, &run.report)
+                && let Some(doubt) = self.of_step(step)
             {
                 return Some(doubt);
             }
@@ -83,7 +85,7 @@ impl Audit<'_> {
             // Higher codes come from `timeout`, the shell or a signal.
             _ => (1..124).contains(&code),
         });
-        self.of_step(step, report).or_else(|| (!is_explained).then_some(Doubt::ExitCode))
+        self.of_step(step).or_else(|| (!is_explained).then_some(Doubt::ExitCode))
     }
 
     /// Make exits with 2, and prints the code of the step.
@@ -99,7 +101,7 @@ impl Audit<'_> {
     }
 
     /// Looks for options that hide work after a failure without a trace in the output.
-    fn of_step(&self, step: &Step, report: &Report) -> Option<Doubt> {
+    fn of_step(&self, step: &Step) -> Option<Doubt> {
         if step.arguments().iter().any(|word| word.is_dynamic && word.text.starts_with(['$', '`'])) {
             return Some(Doubt::UnknownCommand);
         }
@@ -119,8 +121,8 @@ impl Audit<'_> {
             Kind::Test(Runner::Mocha) => {
                 has_letter('b')
                     || enables(&settings, "-b")
-                    || enables(&settings, "b")
-                    || self.suite_bails(step, report)
+                    || enables(&step.configuration(self.tree), "b")
+                    || self.suite_bails(step)
             }
             Kind::Test(Runner::Jest) => has_letter('b'),
             Kind::Test(Runner::Java) => return self.of_java(step, &settings),
@@ -154,20 +156,26 @@ impl Audit<'_> {
         skips_threshold.then_some(Doubt::Coverage)
     }
 
-    /// Whether a file in the stack of a failure calls Mocha's `this.bail()`.
-    fn suite_bails(&self, step: &Step, report: &Report) -> bool {
-        let lines = report.tests.iter().filter_map(|test| test.message.as_deref()).flat_map(str::lines);
-        let files: std::collections::BTreeSet<_> = lines
-            .filter_map(|line| {
-                Some(text::before(line.rsplit_once('(')?.1.trim_start_matches("file://"), ":"))
-            })
+    /// Whether a test file calls Mocha's `this.bail()`, which skips its suite after any failure.
+    fn suite_bails(&self, step: &Step) -> bool {
+        let named = step
+            .args()
+            .filter(|arg| !arg.starts_with('-'))
+            .filter_map(|arg| arg.trim_start_matches("./").split(['/', '*', '{']).next());
+        let roots: BTreeSet<_> = named
+            .chain(["test", "tests", "spec", "src"])
+            .map(|root| files::join(&step.scope.dir, root))
+            .filter(|root| root.starts_with(self.tree.top))
             .collect();
-        files
-            .iter()
-            .filter(|file| !file.contains("node_modules"))
-            .take(1000)
-            .filter_map(|file| self.tree.read(&step.scope.dir.join(file)))
-            .any(|source| source.contains(".bail("))
+        roots
+            .into_iter()
+            .flat_map(|root| report_files::files_under(&root).into_iter().chain([root]))
+            .filter(|file| {
+                file.extension()
+                    .is_some_and(|extension| text::contains_any(&extension.to_string_lossy(), &["js", "ts"]))
+            })
+            .filter_map(|file| self.tree.read(&file))
+            .any(|source| source.contains("this.bail("))
     }
 
     fn of_java(&self, step: &Step, settings: &str) -> Option<Doubt> {
@@ -186,7 +194,11 @@ impl Audit<'_> {
         ) {
             return Some(Doubt::Crashed);
         }
-        let goals: Vec<_> = step.args().filter(|arg| !arg.starts_with('-') && *arg != "clean").collect();
+        let values: Vec<_> = step.values("-s --settings -P -pl --projects -T --tests --console").collect();
+        let goals: Vec<_> = step
+            .args()
+            .filter(|arg| !arg.starts_with('-') && *arg != "clean" && !values.contains(arg))
+            .collect();
         let (is_whole, is_explained) = if step.program().starts_with("mvn") {
             let skips_module = self.output.lines().any(|line| line.ends_with(" SKIPPED"));
             let hides_modules = settings.contains("<module>") && count("Reactor Summary") == 0;

@@ -175,9 +175,6 @@ impl Parser {
                 return Some(Element::Failure);
             }
             (b"failure" | b"error", None) => self.tests.report.add_doubt(Doubt::Crashed),
-            (b"flakyFailure" | b"flakyError" | b"rerunFailure" | b"rerunError", Some(_)) => {
-                self.failures += 1
-            }
             (b"skipped", Some(case)) if !case.is_failed() => case.status = Status::Skipped,
             _ => {}
         }

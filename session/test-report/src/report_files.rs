@@ -32,6 +32,10 @@ pub(crate) fn matches(pattern: &Pattern, path: &Path) -> bool {
     pattern.matches_path_with(path, MatchOptions { require_literal_separator: true, ..MatchOptions::new() })
 }
 
+pub(crate) fn files_under(dir: &Path) -> Vec<PathBuf> {
+    Snapshot::default().walk(dir, usize::MAX, |_| true)
+}
+
 impl Snapshot {
     pub(crate) fn of_globs(dir: &Path, globs: &[String]) -> Self {
         let mut snapshot = Self::default();

@@ -50,6 +50,7 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
 fn has_finished(lines: &[&str]) -> bool {
     lines.iter().rev().find(|line| !text::starts_with_any(line, &["coverage: ", "exit status 1"]))
         == Some(&"FAIL")
+        && lines.iter().filter(|line| **line == "FAIL").count() == 1
 }
 
 fn read_package(package: &str, lines: &[&str], tests: &mut Collector) {

@@ -98,7 +98,7 @@ fn read_failure(first: &str, lines: &[&str], tests: &mut Collector) {
     // An error in a test that has already passed makes Mocha abort the run.
     let last_passed =
         tests.current.report.tests.iter().rev().take(1000).find(|test| test.status == Status::Passed);
-    if last_passed.is_some_and(|passed| passed.name == test.name)
+    if last_passed.is_none_or(|passed| passed.name == test.name)
         && test.message.as_ref().is_some_and(|message| message.starts_with("Uncaught"))
     {
         tests.doubt(Doubt::Crashed);

@@ -39,6 +39,13 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
                 tests.summary(counts);
             }
         } else {
+            // Django leaves the line of its last migration unfinished.
+            let line = line
+                .strip_prefix("  ")
+                .and_then(|rest| rest.split_once("..."))
+                .map(|(_, rest)| rest)
+                .filter(|rest| !rest.starts_with(' '))
+                .unwrap_or(line);
             if let Some((id, _)) =
                 identify(line).filter(|(_, rest)| rest.is_empty() || rest.starts_with(" ..."))
             {

@@ -126,14 +126,10 @@ impl Planner<'_> {
                             if text::is_in(name, "export unset ulimit umask")
                                 || words.iter().all(Word::is_assignment) =>
                         {
-                            // A substitution after the tests may be a check of its own.
-                            let line = shell::source(&words);
-                            if text::contains_any(&line, &["$(", "`"])
-                                && self.steps.iter().any(|step| matches!(step.kind, Kind::Test(_)))
-                            {
+                            if self.may_hide_check(&words) {
                                 return None;
                             }
-                            scope.setup.push(line);
+                            scope.setup.push(shell::source(&words));
                         }
                         _ => self.command(Step {
                             kind: Kind::Program,
@@ -193,8 +189,17 @@ impl Planner<'_> {
                 _ => {}
             }
         }
+        if step.kind == Kind::Message && self.may_hide_check(&step.words) {
+            return None;
+        }
         self.steps.push(step);
         Some(())
+    }
+
+    /// A command substitution after the tests may be a check of its own.
+    fn may_hide_check(&self, words: &[Word]) -> bool {
+        words.iter().any(|word| word.is_dynamic && text::contains_any(&word.raw, &["$(", "`"]))
+            && self.steps.iter().any(|step| matches!(step.kind, Kind::Test(_)))
     }
 
     fn shell(&mut self, step: &Step) -> Option<()> {

@@ -67,13 +67,15 @@ const WRAPPERS: [Wrapper; 9] = [
     Wrapper {
         programs: "nyc c8",
         subcommand: None,
-        valued: "-r --reporter -x --exclude -n --include -o -i --require --lines --branches --functions --statements",
+        valued: "-r --reporter -x --exclude -n --include -o -i --require --lines --branches --functions \
+            --statements",
     },
     Wrapper { programs: "npm pnpm yarn bundle", subcommand: Some("exec"), valued: "--package" },
     Wrapper {
         programs: "uv",
         subcommand: Some("run"),
-        valued: "--with --extra --group --only-group -p --python --package --project --env-file --with-requirements",
+        valued: "--with --extra --group --only-group -p --python --package --project --env-file \
+            --with-requirements",
     },
     Wrapper { programs: "poetry pipenv pdm", subcommand: Some("run"), valued: "-p" },
     Wrapper {
@@ -130,15 +132,17 @@ pub(super) fn wrapper_length(words: &[Word]) -> Option<usize> {
     (!is_in(arg(index)?, "report check-coverage")).then_some(index)
 }
 
-const LINTERS: &str = "eslint oxlint biome prettier stylelint standard semistandard xo jshint tslint markdownlint markdownlint-cli2 \
-    knip svelte-check ruff flake8 pyflakes pycodestyle pydocstyle pylint mypy pyright basedpyright ty black isort bandit codespell \
-    rustfmt gofmt goimports golangci-lint staticcheck shellcheck shfmt actionlint yamllint hadolint rubocop standardrb ktlint clang-format";
+const LINTERS: &str = "eslint oxlint biome prettier stylelint standard semistandard xo jshint tslint \
+    markdownlint markdownlint-cli2 knip svelte-check ruff flake8 pyflakes pycodestyle pydocstyle pylint \
+    mypy pyright basedpyright ty black isort bandit codespell rustfmt gofmt goimports golangci-lint \
+    staticcheck shellcheck shfmt actionlint yamllint hadolint rubocop standardrb ktlint clang-format";
 const BUILDERS: &str =
     "webpack rollup esbuild tsup tsdown babel swc unbuild compileall sphinx-build javac cc gcc g++ clang";
-const UTILITIES: &str = "mkdir rm rimraf cp mv ln touch chmod cat ls pwd date sleep test [ false grep diff cmp sed git pip pip3 \
-    coverage nyc c8 prisma alembic createdb psql pg_isready venv";
+const UTILITIES: &str = "mkdir rm rimraf cp mv ln touch chmod cat ls pwd date sleep test [ false grep diff \
+    cmp sed git pip pip3 coverage nyc c8 prisma alembic createdb psql pg_isready venv";
 /// These run several commands, of which a failure may skip some.
-const TASK_RUNNERS: &str = "turbo nx lerna just task rake nox hatch grunt gulp concurrently run-p xargs find docker podman composer exit";
+const TASK_RUNNERS: &str = "turbo nx lerna just task rake nox hatch grunt gulp concurrently run-p xargs \
+    find docker podman composer exit";
 
 pub(super) fn kind(program: &str, args: &[&str]) -> Kind {
     let subcommand = args.iter().copied().find(|arg| !arg.starts_with(['-', '+']));

@@ -8,15 +8,18 @@ use crate::plan::shell;
 use crate::text;
 
 const CARGO: Syntax = Syntax {
-    switches: "test t --locked --offline --frozen --release --all-features --workspace --all --all-targets --tests",
+    switches: "test t --locked --offline --frozen --release --all-features --workspace --all --all-targets \
+        --tests",
     valued: "-F -j --features --jobs --profile --target --target-dir --color",
     dropped: "--all-targets --tests --no-fail-fast",
-    refused: "-q --quiet -v --verbose -p --package --exclude --manifest-path --lib --doc --bin --bins --test --example --examples --bench --benches",
+    refused: "-q --quiet -v --verbose -p --package --exclude --manifest-path --lib --doc --bin --bins \
+        --test --example --examples --bench --benches",
 };
 
 const GO: Syntax = Syntax {
     switches: "test -v -race -short -cover -failfast -trimpath",
-    valued: "-count -timeout -tags -p -parallel -coverprofile -covermode -coverpkg -ldflags -mod -vet -shuffle -skip",
+    valued: "-count -timeout -tags -p -parallel -coverprofile -covermode -coverpkg -ldflags -mod -vet \
+        -shuffle -skip",
     dropped: "-v -failfast",
     refused: "-run --run -args -json -bench -fuzz -C",
 };

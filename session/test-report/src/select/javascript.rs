@@ -6,31 +6,37 @@ use crate::plan::shell;
 use crate::text;
 
 const NODE: Syntax = Syntax {
-    switches: "--test --test-only --test-force-exit --enable-source-maps --expose-gc --trace-warnings --experimental-strip-types \
-        --experimental-transform-types --experimental-test-coverage --experimental-test-module-mocks --experimental-vm-modules",
-    valued: "-r --require --import --loader --env-file --conditions --test-concurrency --test-timeout --test-name-pattern \
-        --test-skip-pattern --test-reporter --test-reporter-destination",
+    switches: "--test --test-only --test-force-exit --enable-source-maps --expose-gc --trace-warnings \
+        --experimental-strip-types --experimental-transform-types --experimental-test-coverage \
+        --experimental-test-module-mocks --experimental-vm-modules",
+    valued: "-r --require --import --loader --env-file --conditions --test-concurrency --test-timeout \
+        --test-name-pattern --test-skip-pattern --test-reporter --test-reporter-destination",
     dropped: "--test-coverage-lines --test-coverage-branches --test-coverage-functions",
     refused: "--test-shard --watch",
 };
 
 const JEST: Syntax = Syntax {
-    switches: "-i -b --runInBand --ci --coverage --verbose --silent --bail --forceExit --detectOpenHandles --passWithNoTests --colors --runTestsByPath",
+    switches: "-i -b --runInBand --ci --coverage --verbose --silent --bail --forceExit --detectOpenHandles \
+        --passWithNoTests --colors --runTestsByPath",
     valued: "-c -t -w --config --env --maxWorkers --testTimeout --testNamePattern --reporters",
     dropped: "-b --bail --coverage --verbose --runTestsByPath",
-    refused: "-o --onlyChanged --changedSince --findRelatedTests --shard --testPathPattern --testPathPatterns --watch",
+    refused: "-o --onlyChanged --changedSince --findRelatedTests --shard --testPathPattern \
+        --testPathPatterns --watch",
 };
 
 const VITEST: Syntax = Syntax {
     switches: "run --run --globals --coverage --passWithNoTests --typecheck",
-    valued: "-c -t --config --environment --pool --project --reporter --bail --maxWorkers --testTimeout --exclude --mode",
+    valued: "-c -t --config --environment --pool --project --reporter --bail --maxWorkers --testTimeout \
+        --exclude --mode",
     dropped: "--bail --coverage --coverage.enabled --reporter",
     refused: "related bench watch --changed --shard -r --root --dir",
 };
 
 const MOCHA: Syntax = Syntax {
-    switches: "-b -c -p --bail --recursive --exit --check-leaks --colors --parallel --forbid-only --full-trace --inline-diffs --throw-deprecation",
-    valued: "-r -R -t -u -g -s -j --require --reporter --timeout --ui --grep --slow --jobs --config --extension --ignore --exclude --file --import --retries",
+    switches: "-b -c -p --bail --recursive --exit --check-leaks --colors --parallel --forbid-only \
+        --full-trace --inline-diffs --throw-deprecation",
+    valued: "-r -R -t -u -g -s -j --require --reporter --timeout --ui --grep --slow --jobs --config \
+        --extension --ignore --exclude --file --import --retries",
     dropped: "-b --bail -R --reporter",
     refused: "--spec --opts --watch",
 };

@@ -114,7 +114,8 @@ const FIXTURE_DIRS: &str = "fixture fixtures __fixtures__ testdata __mocks__ __s
 
 /// Whether tests may use this file, given that it is not a test itself.
 fn is_test_support(file: &str) -> bool {
-    let words = "test tests testing spec specs e2e conftest pytest jest vitest mocharc setuptests testutil testutils testhelper testhelpers";
+    let words = "test tests testing spec specs e2e conftest pytest jest vitest mocharc setuptests testutil \
+        testutils testhelper testhelpers";
     file.to_lowercase().split(['/', '.', '_', '-']).any(|word| text::is_in(word, words))
 }
 

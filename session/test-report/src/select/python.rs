@@ -8,10 +8,12 @@ use crate::plan::{ini_value, shell};
 use crate::text;
 
 const PYTEST: Syntax = Syntax {
-    switches: "-q -qq -v -vv -vvv -x -s -l -xvs -sv -vs --quiet --verbose --exitfirst --showlocals --strict --strict-markers --strict-config \
-        --doctest-modules --disable-warnings --cov-branch --cov-append --reuse-db",
-    valued: "-k -m -p -c -o -n -r -W --tb --maxfail --ignore --ignore-glob --deselect --rootdir --basetemp --durations --color --timeout \
-        --cov --cov-report --cov-config --cov-fail-under --junitxml --junit-xml --import-mode --dist --ds",
+    switches: "-q -qq -v -vv -vvv -x -s -l -xvs -sv -vs --quiet --verbose --exitfirst --showlocals \
+        --strict --strict-markers --strict-config --doctest-modules --disable-warnings --cov-branch \
+        --cov-append --reuse-db",
+    valued: "-k -m -p -c -o -n -r -W --tb --maxfail --ignore --ignore-glob --deselect --rootdir --basetemp \
+        --durations --color --timeout --cov --cov-report --cov-config --cov-fail-under --junitxml \
+        --junit-xml --import-mode --dist --ds",
     dropped: "-x --exitfirst --maxfail",
     refused: "--pyargs --lf --last-failed --sw --stepwise --splits",
 };
