@@ -180,6 +180,11 @@ releases:
 reports:
   gate:
     - "test-report/"
+  rest:
+    - "test-report/outcomes::"
+    - "test-report/traps::"
+    - "test-report/verdicts::"
+    - "test-report/wrappers::"
 
 runners:
   gate:

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks]
+# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks] [reports]
 # With `optional` it asks nothing and succeeds with whatever it can get, and the tests then say what they lack.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -34,6 +34,7 @@ for extra in "${@:2}"; do
   case $extra in
     embedder) attempt ./venv.sh embedder ;;
     stacks) attempt ./stacks.sh languages ;;
+    reports) attempt ./reports.sh ;;
   esac
 done
 attempt ./page.sh nodejs

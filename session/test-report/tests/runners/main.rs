@@ -1,0 +1,8 @@
+//! Drives the real test runners, which `chaos/tools/reports.sh` installs.
+#![cfg(test)]
+
+mod fixture;
+mod outcomes;
+mod traps;
+mod verdicts;
+mod wrappers;
