@@ -25,6 +25,8 @@ pub struct TaskFacts {
     is_new_request: bool,
     was_edit_denied: bool,
     was_last_call_denied: bool,
+    /// Codex's own sandbox is on.
+    pub(crate) is_confined: bool,
 }
 
 fn remember<T: PartialEq>(list: &mut VecDeque<T>, entry: T) {

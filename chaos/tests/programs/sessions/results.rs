@@ -203,3 +203,26 @@ fn wait_says_that_a_task_waits_for_a_person() {
     farm.await_session("job", "waiting", |session| session["state"] == "waiting");
     farm.cli(&words("wait job --timeout 3s")).exits(8).says(&["touch made; next: ", " inbox"]);
 }
+
+#[test]
+fn a_codex_task_that_its_own_sandbox_has_blocked_fails() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    farm.cli(&[
+        "launch",
+        "web",
+        "-d",
+        "--from",
+        ".",
+        "--name",
+        "blocked",
+        "--",
+        "codex",
+        "exec",
+        "-s",
+        "read-only",
+        "run: touch a ;; say: I cannot.",
+    ])
+    .ok();
+    assert!(ends(&farm, "blocked", "failed")["reason"].to_string().contains("was denied Shell: touch a"));
+}

@@ -9,6 +9,7 @@ mod provider;
 pub(crate) mod questions;
 mod server;
 mod status;
+mod task_facts;
 mod tool_details;
 mod transcript;
 

@@ -15,6 +15,7 @@ const CWD_BYTES_MAX: usize = 4096;
 pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEntry> {
     let payload = &line["payload"];
     let mut entries = Vec::new();
+    super::task_facts::apply_line(&mut thread.task, line);
     match (line["type"].text(), payload["type"].text()) {
         // Only the first `session_meta` line counts. The transcript of a sub-agent (a helper that Codex starts) has a second one,
         // because it includes a copy of the parent conversation's lines.
@@ -85,7 +86,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
 }
 
 /// Describes a tool call. Its input is JSON or JavaScript; in both, a shell command is the quoted value of `cmd`.
-fn describe_tool_call(payload: &Value) -> String {
+pub(super) fn describe_tool_call(payload: &Value) -> String {
     let input = payload.get("input").unwrap_or_else(|| &payload["arguments"]).text();
     let after_cmd_key =
         input.split_once("cmd\":").or_else(|| input.split_once("cmd:")).map_or("", |(_, rest)| rest);
