@@ -14,6 +14,8 @@ pub(crate) type Place = (u64, u64);
 pub(crate) struct Leaf {
     /// The key's path, such as `daemon.grpc_port`.
     pub(crate) path: String,
+    /// The last key of the path, as it is written.
+    pub(crate) key: String,
     /// The location of each part of the path.
     pub(crate) keys_at: Vec<Place>,
     pub(crate) value_at: Place,
@@ -132,7 +134,15 @@ impl<'de> Visitor<'de> for Section<'_> {
                     (text.value.into(), place(text.referenced))
                 }
             };
-            self.found.push(Leaf { path, keys_at, value_at, value, typed: shape.clone(), spellings });
+            self.found.push(Leaf {
+                path,
+                key: key.value,
+                keys_at,
+                value_at,
+                value,
+                typed: shape.clone(),
+                spellings,
+            });
         }
         Ok(())
     }

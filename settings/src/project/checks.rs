@@ -4,53 +4,77 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::document::{self, inside_tree, items, normalize, texts};
+use super::schema::{Commands, Texts, keys_of};
 use crate::file;
 use crate::yaml::Leaf;
 
 const COMMANDS_MAX: usize = 16;
 const ROUNDS_MAX: u32 = 20;
 const PATTERNS_MAX: usize = 100;
-const KEYS: &str = "commands, rounds, timeout, protect, tests and known_failures";
-const KEYS_OF_CHECK: &str = "run, name, dir, paths and junit";
 
-/// The validated contents of the `checks` section.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The commands that decide whether a task has succeeded.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(deny_unknown_fields)]
 pub struct CheckSettings {
     /// Each runs at the top of the tree, which is all that earlier releases know. See [`Self::checks`].
+    #[schemars(with = "Commands", extend("examples" = [["npm test"]]))]
+    #[schemars(
+        description = "Up to 16 checks, which run in order. Each is a shell command, or a map with `run`."
+    )]
     pub commands: Vec<String>,
+    /// How many times the coding agent may try to fix failed checks.
+    #[schemars(range(max = ROUNDS_MAX), example = 3)]
     pub rounds: Option<u32>,
     /// How long each command may take.
+    #[schemars(with = "String", example = &"20m")]
     pub timeout: Option<Duration>,
     /// Files and folders that the checks rely on, beside those that are recognised as tests.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Texts", extend("examples" = [["scripts/check.sh"]]))]
     pub protect: Vec<String>,
-    /// Globs for further files that are tests. One that begins with `!` names files that are none.
+    /// Globs for more test files. A glob that begins with `!` excludes files.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Texts", extend("examples" = [["qa/**/*.py"]]))]
     pub tests: Vec<String>,
     /// The names of tests that may fail.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(with = "Texts", extend("examples" = [["tests/test_mail.py::test_send"]]))]
     pub known_failures: BTreeSet<String>,
+    /// The directories of packages that no check covers. A task's result names the files that it changed in them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(with = "Texts", extend("examples" = [["mobile"]]))]
+    pub unchecked: Vec<String>,
     /// The checks that are more than a command, each with its place in `commands`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schemars(skip)]
     pub details: Vec<(usize, Check)>,
 }
 
 /// One check.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
+#[schemars(deny_unknown_fields, extend("required" = ["run"]))]
 pub struct Check {
+    /// The shell command.
+    #[schemars(example = &"npm test")]
     pub run: String,
+    /// The name to show instead of the command.
+    #[schemars(example = &"web tests")]
     pub name: Option<String>,
     /// Where it runs, relative to the top of the tree.
+    #[schemars(example = &"web")]
     pub dir: Option<String>,
     /// Patterns for all files that its result depends on, relative to the top. Without any, it always runs.
+    #[schemars(with = "Texts", extend("examples" = [["web", "shared"]]))]
     pub paths: Vec<String>,
     /// Patterns for the JUnit XML files that it writes, relative to `dir`.
+    #[schemars(with = "Texts", example = &"reports/*.xml")]
     pub junit: Vec<String>,
 }
 
@@ -89,7 +113,8 @@ impl Check {
                 "junit" => check.junit = paths(patterns(value, key)?)?,
                 _ => {
                     return Err(format!(
-                        "a check has no key {key:.60}, only {KEYS_OF_CHECK}; if that is a command, put it in quotes"
+                        "a check has no key {key:.60}, only {}; if that is a command, put it in quotes",
+                        keys_of::<Self>()
                     ));
                 }
             }
@@ -138,7 +163,7 @@ impl CheckSettings {
     /// Whether it has keys that hosts of release 0.4.0 refuse.
     #[must_use]
     pub fn needs_test_reports(&self) -> bool {
-        !self.details.is_empty() || !self.known_failures.is_empty()
+        !self.details.is_empty() || !self.known_failures.is_empty() || !self.unchecked.is_empty()
     }
 
     /// Reads the content of a settings file. One that names no checks has none, however broken it is.
@@ -184,8 +209,12 @@ impl CheckSettings {
             Some("known_failures") => {
                 self.known_failures.extend(leaf.texts()?.iter().map(|name| name.trim().to_owned()))
             }
+            Some(key @ "unchecked") => {
+                self.unchecked =
+                    inside_tree(leaf.texts()?.iter().map(|dir| clean_path(dir.trim())).collect(), key)?
+            }
             Some("timeout") => self.timeout = leaf.duration()?,
-            Some(key) => return Err(format!("checks has no key {key:.60}, only {KEYS}")),
+            Some(key) => return Err(format!("checks has no key {key:.60}, only {}", keys_of::<Self>())),
         }
         Ok(())
     }

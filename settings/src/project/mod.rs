@@ -3,7 +3,10 @@
 
 mod checks;
 mod document;
+mod registries;
+mod schema;
 mod services;
+mod tools;
 mod workspace;
 
 use std::fs::File;
@@ -12,11 +15,15 @@ use std::path::Path;
 
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
+use schemars::JsonSchema;
 use serde_json::Value;
 
 pub use self::checks::{Check, CheckSettings, checks_to_run};
+pub use self::registries::{Registry, RegistryKind};
+pub use self::schema::schema;
 pub use self::services::Services;
-pub use self::workspace::{InvalidSettings, Settings};
+pub use self::tools::{InvalidVersion, Requirement, Tool, Version};
+pub use self::workspace::{InvalidSettings, Settings, is_package_name, is_settable_variable};
 use crate::quotas::{self, Quota};
 use crate::yaml::Leaf;
 use crate::yaml_lint::{self, Finding, Usage};
@@ -31,18 +38,31 @@ const WARNINGS_MAX: usize = 10;
 const SECTIONS: [&str; 3] = ["project", "quotas", "claude"];
 
 /// The file's content; 0 and empty = not set.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, JsonSchema)]
 pub struct ProjectFile {
+    /// The project that this repository belongs to.
+    #[schemars(rename = "project.name", example = &"web")]
     pub name: String,
+    /// A one-line description of the project.
+    #[schemars(rename = "project.description", example = &"The online shop")]
     pub description: String,
+    #[schemars(skip)]
     quotas: [Option<u64>; 4],
+    /// The default model for Claude Code.
+    #[schemars(rename = "claude.model", example = &"sonnet")]
     pub model: String,
+    /// The maximum number of tokens in one response.
+    #[schemars(rename = "claude.max_tokens", with = "schema::Amount", example = 4096)]
     pub max_tokens: u64,
     /// `quotas.max_cost_per_task`, in millionths of a dollar.
+    #[schemars(rename = "quotas.max_cost_per_task", with = "schema::Amount", example = 25)]
+    #[schemars(description = "A task pauses and asks when it has spent this many dollars.")]
     pub cost_per_task: Option<u64>,
-    /// See [`CheckSettings::needs_test_reports`].
+    /// It has keys that hosts of release 0.4.0 refuse. Later hosts have the feature `test-reports`.
+    #[schemars(skip)]
     pub needs_test_reports: bool,
     /// Warnings to show to the person who launches.
+    #[schemars(skip)]
     pub warnings: Vec<String>,
 }
 
@@ -90,8 +110,9 @@ impl ProjectFile {
             return Err(error.to_string());
         }
         parsed.warnings = warnings(&findings);
-        parsed.needs_test_reports =
-            CheckSettings::parse(text.as_bytes()).is_ok_and(|checks| checks.needs_test_reports());
+        parsed.needs_test_reports = CheckSettings::parse(text.as_bytes())
+            .is_ok_and(|checks| checks.needs_test_reports())
+            || Settings::parse(text.as_bytes()).is_ok_and(|workspace| workspace.has_new_keys());
         for mut leaf in leaves {
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.line();

@@ -1,16 +1,22 @@
 //! Reads `workspace.services` of the settings file.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+use super::schema::Texts;
 
 const EXAMPLE: &str = "write `services: compose.yaml`, or `services: {file: compose.yaml, only: [db]}`";
 
 /// The containers that run beside a session, as Compose files describe them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
 pub struct Services {
-    /// Relative to the top of the work tree. A later one overrides an earlier one.
+    /// The Compose files. A later one overrides an earlier one.
+    #[schemars(rename = "file", with = "Texts", example = &"compose.yaml")]
     pub files: Vec<String>,
-    /// The services to start. Without any, those start that `docker compose up` would.
+    /// The services to start. The default is those that `docker compose up` starts.
+    #[schemars(default, with = "Texts", extend("examples" = [["db"]]))]
     pub only: Vec<String>,
 }
 
