@@ -69,7 +69,7 @@ impl Resolver {
         address
     }
 
-    /// `None` for what is no query. A name has no record but its IPv4 address.
+    /// `None` for what is no query. A name has one IPv4 address, and its other records are unknown.
     pub(super) fn answer(&mut self, query: &[u8], exists: impl Fn(&str) -> bool) -> Option<Vec<u8>> {
         // One question and at most the record of EDNS, since the parser reserves room for as many as the header claims.
         let [_, _, _, _, 0, 1, 0, 0, 0, 0, 0, 0 | 1, ..] = query else { return None };
@@ -99,6 +99,9 @@ impl Resolver {
                 TTL_SECONDS,
                 RData::A(address.into()),
             ));
+        } else if question.qtype != QTYPE::TYPE(TYPE::AAAA) {
+            // An empty answer would say that the domain has no such record, and e-mail validators would reject it.
+            *reply.rcode_mut() = RCODE::ServerFailure;
         }
         reply.build_bytes_vec().ok()
     }
@@ -126,7 +129,9 @@ mod tests {
             ("A.Test.", TYPE::A, RCODE::NoError, Some([198, 18, 0, 2])),
             ("app.localhost", TYPE::A, RCODE::NoError, Some([127, 0, 0, 1])),
             ("a.test", TYPE::AAAA, RCODE::NoError, None),
-            ("a.test", TYPE::TXT, RCODE::NoError, None),
+            ("a.test", TYPE::TXT, RCODE::ServerFailure, None),
+            ("a.test", TYPE::MX, RCODE::ServerFailure, None),
+            ("a.invalid", TYPE::MX, RCODE::NameError, None),
             ("a.invalid", TYPE::A, RCODE::NameError, None),
             ("a\r\nb.test", TYPE::A, RCODE::NameError, None),
             ("2.0.18.198.in-addr.arpa", TYPE::PTR, RCODE::NameError, None),
