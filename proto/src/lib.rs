@@ -69,3 +69,6 @@ pub fn is_placeholder_in_sandbox(name: &str) -> bool {
         "ANTHROPIC_API_KEY ANTHROPIC_AUTH_TOKEN CLAUDE_CODE_OAUTH_TOKEN CODEX_API_KEY OPENAI_API_KEY";
     name == GIT_TOKEN || logins.split(' ').any(|login| name.split("__").next() == Some(login))
 }
+
+/// The last word of the command of a session with which `init` tries a project file.
+pub const PROOF_MARK: &str = "stratavore-init";

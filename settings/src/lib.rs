@@ -8,6 +8,7 @@ pub mod address;
 pub mod agent;
 pub mod amount;
 pub mod backoff;
+pub mod ca_bundle;
 pub mod clock;
 pub mod context;
 pub mod dirs;

@@ -182,7 +182,8 @@ impl<'a> Warden<'a> {
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
         let mut toolchains = match sandbox.runtime {
-            Some(_) => Toolchains::default(),
+            Some(_) if context.recipe.settings.tools.is_empty() => Toolchains::default(),
+            Some(_) => Toolchains::for_container(&toolchains::Host::current()),
             None => Toolchains::for_sandbox(&toolchains::Host::current(), &sandbox.bubblewrap),
         };
         sandbox.docker.iter().for_each(|docker| docker.add_to(&mut toolchains));

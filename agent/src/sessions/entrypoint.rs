@@ -30,7 +30,7 @@ use super::work::{Compose, Purpose, Steward, Work, strays};
 use crate::isolation::SESSION;
 use crate::isolation::exec_socket::STARTING_FILE;
 use crate::isolation::setup::Recipe;
-use crate::isolation::setup::command::{Output, run_command, with_retries};
+use crate::isolation::setup::command::{Output, describe, run_command, with_retries};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -38,24 +38,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const NOT_FOUND: u8 = 127;
 
 /// The entry point of a session's runner. The argument after [`SESSION`] is the plan's path. A further argument, `direct`, is
-/// present only if `bypass_proxy_if_needed` has restarted the process.
+/// present only if `restart_if_needed` has restarted the process.
 #[must_use]
 pub fn run_session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
-        None => wait_until_ready(&path).and_then(|plan| {
-            // The tree of a guarded session does not have the settings yet that the program will get.
-            if plan.sandbox.is_some() || plan.start.is_guarded {
-                Ok(plan)
-            } else {
-                bypass_proxy_if_needed(plan, &path)
-            }
-        }),
+        None => wait_until_ready(&path).and_then(|plan| restart_if_needed(plan, &path)),
         Some(_) => session_dir::read_plan(&path).ok_or_else(|| format!("{} cannot be read", path.display())),
     };
-    let run = |mut plan: RunPlan| match plan.sandbox.take().filter(|_| plan.finished_with.is_none()) {
-        Some(sandbox) => Ok(super::sandboxes::run_session(&plan, sandbox, &path)),
-        None => run_plan(plan),
+    let run = |mut plan: RunPlan| {
+        if let Some(code) = plan.finished_with {
+            return Ok(u8::try_from(code).unwrap_or(1).into());
+        }
+        plan.warn_of_missing_packages();
+        match plan.sandbox.take() {
+            Some(sandbox) => Ok(super::sandboxes::run_session(&plan, sandbox, &path)),
+            None => run_plan(plan),
+        }
     };
     plan.and_then(run).unwrap_or_else(|reason| report_failure("the session cannot start", &reason))
 }
@@ -68,22 +67,26 @@ pub(super) fn report_failure(what: &str, reason: &str) -> ExitCode {
 
 /// The coding agent's model requests normally go through a proxy on the host, which adds the API key and counts the usage. If the
 /// coding agent's settings select a different API endpoint or HTTP proxy, this function restarts the process without the
-/// environment variables that point at the host's proxy. Otherwise it returns the plan.
-fn bypass_proxy_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
-    let Some(env) = super::proxy::env_without_proxy(&plan) else { return Ok(plan) };
-    print_to_stderr(
-        "stratavore: the coding agent's own settings name an API endpoint or HTTP proxy, so it gets no API key \
+/// environment variables that point at the host's proxy. It also restarts it to add the variables of `.stratavore.yaml`.
+/// Otherwise it returns the plan.
+fn restart_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
+    let mut restart = Command::new(CURRENT_EXE);
+    let added = plan.variables_on_host(&|name| std::env::var(name).ok());
+    // The tree of a guarded session does not have the settings yet that the program will get.
+    if plan.sandbox.is_none()
+        && !plan.start.is_guarded
+        && let Some(env) = super::proxy::env_without_proxy(&plan)
+    {
+        print_to_stderr(
+            "stratavore: the coding agent's own settings name an API endpoint or HTTP proxy, so it gets no API key \
          and its usage is estimated; to get a key, name that address in a variable instead, such as with \
          `stratavore secrets set ANTHROPIC_BASE_URL` or `stratavore secrets set HTTPS_PROXY`\n",
-    );
-    Err(Command::new(CURRENT_EXE)
-        .arg(SESSION)
-        .arg(path)
-        .arg("direct")
-        .env_clear()
-        .envs(env)
-        .exec()
-        .to_string())
+        );
+        restart.env_clear().envs(env);
+    } else if added.is_empty() {
+        return Ok(plan);
+    }
+    Err(restart.arg(SESSION).arg(path).arg("direct").envs(added).exec().to_string())
 }
 
 /// Waits until the host agent marks the plan as ready or failed, and prints the host agent's progress messages meanwhile.
@@ -107,21 +110,17 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 }
 
 /// Sets the tree up, and then runs the coding agent.
-fn run_plan(
-    RunPlan {
-        mut start, project, setup, recipe, steps, start_log, finished_with, work, public_values, ..
-    }: RunPlan,
-) -> Result<ExitCode, String> {
-    if let Some(code) = finished_with {
-        return Ok(u8::try_from(code).unwrap_or(1).into());
-    }
+fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
+    let mut log = plan.start_log.clone().kept_in(&plan.start.dir);
+    plan.provide_tools(&mut log);
+    let RunPlan { mut start, project, setup, recipe, steps, work, public_values, .. } = plan;
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     start.secrets.retain(|name| {
         stratavore_proto::is_hidden_in_files(name)
             && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
     });
     name_lost_variables();
-    let (mut log, marker) = (start_log.kept_in(&start.dir), SessionDir::setup_marker(&start.dir));
+    let marker = SessionDir::setup_marker(&start.dir);
     if work.is_task && start.kind != Kind::Command {
         match ProjectFile::read(&start.tree) {
             Ok(file) => log.cost_limit = file.cost_per_task,
@@ -135,6 +134,11 @@ fn run_plan(
     let untracked = strays::take_untracked_before_delivery(&start.dir)
         .or_else(|| (work.is_task && has_setup).then(|| strays::untracked(&start.tree)));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
+    let setup = if setup.is_some() && !recipe.settings.steps.is_empty() {
+        &recipe.settings.steps
+    } else {
+        setup.as_slice()
+    };
     let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
     let refresh = recipe
         .settings
@@ -188,6 +192,9 @@ fn run_plan(
         return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
     }
     steward.setup_failure = log.failure_lines();
+    if recipe.is_proof && log.setup_failure.is_some() {
+        start.command = vec!["false".into()];
+    }
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
@@ -200,6 +207,12 @@ fn run_setup_step(
     output: Output<'_>,
     log: &mut StartLog,
 ) {
+    let source = match recipe.settings.step_name(command) {
+        // A step relies on those before it.
+        Some(_) if log.setup_failure.is_some() => return,
+        Some(_) => describe(command, &recipe.settings),
+        None => source.into(),
+    };
     let attempt = || log.time(Phase::Setup, |_| run_command(command, recipe.timeout(), output));
     let Err(failure) = with_retries(recipe.retry, home, |failure| Some(failure), attempt) else { return };
     log.warn(format!("{source} {failure}; the session starts anyway, with what it has done so far"));

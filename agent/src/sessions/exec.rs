@@ -103,7 +103,12 @@ impl SessionRun {
         } else {
             command.current_dir(self.plan.start.working_dir());
         }
-        command.envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value)));
+        let inherited = |name: &str| {
+            base_env.iter().chain(&env).rfind(|var| var.name == name).map(|var| var.value.clone())
+        };
+        let mut of_file = self.plan.variables_on_host(&inherited);
+        of_file.retain(|name, _| name == "PATH" || env.iter().all(|var| var.name != *name));
+        command.envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value))).envs(of_file);
         Ok(Exec { command, uid, proxy_route_lock })
     }
 

@@ -35,6 +35,7 @@ mod prepare;
 mod pressure;
 mod programs;
 mod project_history;
+mod project_tools;
 pub mod proxy;
 mod questions;
 mod repository;

@@ -1,6 +1,6 @@
 //! The named lists of hosts that a project can allow its sandboxes.
 
-use crate::command::{VERSION_7, VERSION_8};
+use crate::command::{VERSION_7, VERSION_8, VERSION_9};
 
 /// A project stores only the name, so a release can correct the hosts.
 pub(super) struct Preset {
@@ -13,7 +13,7 @@ pub(super) struct Preset {
     pub(super) hosts: &'static str,
 }
 
-pub(super) const PRESETS: [Preset; 13] = [
+pub(super) const PRESETS: [Preset; 14] = [
     // Corepack fetches Yarn, and node-gyp the headers of Node.
     Preset {
         name: "@npm",
@@ -80,6 +80,8 @@ pub(super) const PRESETS: [Preset; 13] = [
         default_since: Some(VERSION_8),
         hosts: "repo.hex.pm builds.hex.pm",
     },
+    // micromamba installs the language versions of `workspace.tools` from here.
+    Preset { name: "@conda", since: VERSION_9, default_since: Some(VERSION_9), hosts: "conda.anaconda.org" },
     // The last three deliver the layers.
     Preset {
         name: "@docker-hub",

@@ -7,6 +7,7 @@ use crate::isolation::devcontainer::{DevContainer, with_image_variables};
 use crate::isolation::environment::{self, DIRECT_NAMES, Variables};
 use crate::isolation::init::{ENVIRONMENT_MARK, PRINT_ENVIRONMENT};
 use crate::isolation::sandbox::{BIN, OWN_PROGRAM};
+use crate::isolation::setup::variables::{self, Places};
 use crate::isolation::start_log::StartLog;
 use crate::isolation::started::Started;
 use crate::isolation::toolchains::SAVED_PATH;
@@ -26,6 +27,19 @@ impl Warden<'_> {
         file: &DevContainer,
         log: &mut StartLog,
     ) -> Variables {
+        let mut env = self.log_in(started, file, log);
+        let inherited = |name: &str| match name {
+            "PATH" => env.get(name).or_else(|| started.ready.env.get(name)).cloned(),
+            "SSL_CERT_FILE" => std::env::var(name).ok(),
+            _ => environment::given(name),
+        };
+        let places = Places::in_sandbox(&crate::isolation::sandbox::workspace(&self.context.project));
+        let of_file = variables::of(&self.context.recipe.settings, &places, &inherited);
+        env.extend(of_file);
+        env
+    }
+
+    fn log_in(&self, started: &Started, file: &DevContainer, log: &mut StartLog) -> Variables {
         let mut env = self.toolchains.variables.clone();
         let Some(account) = started.ready.account.as_ref().filter(|_| started.ready.has_shell) else {
             return env;

@@ -10,14 +10,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Secrets, Sources, file_hash};
+use stratavore_checkpoint::{Secrets, Settings, Sources, file_hash};
 
 use super::Usage;
-use super::command::{Output, SetupFailure, run_command};
+use super::command::{Output, SetupFailure, describe, run_command};
 use super::delivery::{Copier, walk};
 use super::reads::{Fingerprints, Watcher};
-use super::{SOURCE, git_settings, kill_descendants};
-use crate::isolation::sandbox::{AGENT_HOME, HOME, SHOWN, WORKSPACE};
+use super::variables::Places;
+use super::{SOURCE, git_settings, kill_descendants, registries, tools};
+use crate::isolation::sandbox::{AGENT_HOME, HISTORY, HOME, SHOWN, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
 use crate::isolation::{docker, workspace_dir};
 
@@ -26,6 +27,8 @@ pub(super) const ORDER_FILE: &str = "build.json";
 pub(super) const RESULT_FILE: &str = "result.json";
 /// Beside it, from [`Sources::times`].
 pub(super) const TIMES_FILE: &str = "times";
+/// Beside it after a failure. It has the [`Usage`] of the downloads, which are all that is left.
+pub(super) const DOWNLOADS_FILE: &str = "downloads.json";
 /// A smaller directory is copied, which spares the session a mount point.
 const LAYER_FILES_MIN: u64 = 200;
 const LAYER_BYTES_MIN: u64 = 8 << 20;
@@ -41,6 +44,11 @@ pub(super) struct Order {
     pub(super) secrets: Vec<String>,
     #[serde(default)]
     pub(super) has_docker: bool,
+    #[serde(default)]
+    pub(super) settings: Settings,
+    /// After a failure, leave the downloads and the [`DOWNLOADS_FILE`].
+    #[serde(default)]
+    pub(super) keeps_downloads: bool,
 }
 
 /// What an environment holds. Its paths begin with `tree/` or `home/`.
@@ -62,6 +70,9 @@ pub(super) struct Contents {
     pub(super) secret_in: Option<String>,
     /// What another user of a container owns, so that no session could copy it.
     pub(super) unreadable: Option<String>,
+    /// It has another language version, because a download failed.
+    #[serde(default)]
+    pub(super) is_provisional: bool,
 }
 
 impl Contents {
@@ -102,18 +113,17 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
     let watcher = Watcher::start(&tree);
     let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
-    for command in &order.commands {
-        if let Err(failure) = run_command(command, order.timeout, Output::Captured { secrets: &values }) {
-            let line = command.trim().replace('\n', "; ");
-            let more = if line.chars().count() > 80 { "…" } else { "" };
-            return Ok(Err(SetupFailure {
-                what: format!("the setup `{line:.80}{more}` {failure}"),
-                ..failure
-            }));
-        }
-    }
+    let result = set_up(&order, &tree, &values);
     // A daemon would go on writing.
     kill_descendants(1);
+    let tools = match result {
+        Ok(tools) => tools,
+        Err(failure) => {
+            // Without the file, nothing is kept.
+            order.keeps_downloads.then(|| keep_downloads(&tree, &values));
+            return Ok(Err(failure));
+        }
+    };
     if order.has_docker && Path::new(docker::LOG).exists() {
         std::process::Command::new("/bin/sh").args(["-c", "docker stop $(docker ps -q)"]).output()?;
     }
@@ -121,8 +131,10 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     let read = watcher.finish(&tree, &source, &sources);
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
-    let mut harvest =
-        Harvest { contents: Contents { read, ..Contents::default() }, secrets: Secrets::of(&values) };
+    let mut harvest = Harvest {
+        contents: Contents { read, is_provisional: tools.download_error().is_some(), ..Contents::default() },
+        secrets: Secrets::of(&values),
+    };
     harvest.keep_changes(&tree, Some(&source), "tree")?;
     harvest.keep_changes(Path::new(HOME), None, "home")?;
     for path in Path::new(WORKSPACE).read_dir()?.flatten().map(|entry| entry.path()) {
@@ -134,6 +146,31 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     fs::write(Path::new(AGENT_HOME).join(TIMES_FILE), sources.times())?;
     harvest.contents.layers.sort_by(|one, other| other.cmp(one));
     Ok(Ok(harvest.contents))
+}
+
+fn set_up(order: &Order, tree: &Path, secrets: &[String]) -> Result<tools::Choices, SetupFailure> {
+    let places = Places::in_sandbox(tree);
+    let tools = registries::configure(&order.settings, &places)
+        .and_then(|()| tools::provide(&order.settings.tools, &places, order.timeout, secrets))
+        .map_err(|error| SetupFailure::new(format!("the setup cannot be prepared: {error}")))?;
+    for command in &order.commands {
+        run_command(command, order.timeout, Output::Captured { secrets }).map_err(|mut failure| {
+            failure.what = format!("{} {failure}", describe(command, &order.settings));
+            // The wrong language version is a likely cause, and a failed download of the right one is worth a retry.
+            failure.what.extend(tools.warnings().map(|warning| format!("; {warning}")));
+            failure.output.extend(tools.download_error().map(|line| format!("\n{line}")));
+            failure
+        })?;
+    }
+    Ok(tools)
+}
+
+fn keep_downloads(tree: &Path, secrets: &[String]) -> io::Result<()> {
+    super::downloads::remove_others(Path::new(""))?;
+    tree.read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
+    let usage =
+        Usage::of(Path::new(WORKSPACE), secrets, |path, _| (path != Path::new(HISTORY)).then_some(true));
+    fs::write(Path::new(AGENT_HOME).join(DOWNLOADS_FILE), serde_json::to_vec(&usage)?)
 }
 
 fn remove(path: &Path) -> io::Result<()> {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use stratavore_journal::progress::format_size;
 use stratavore_settings::remove::force_remove_dir;
 
-use super::builder::{Contents, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
+use super::builder::{Contents, DOWNLOADS_FILE, LAYERS_MAX, ORDER_FILE, Order, RESULT_FILE};
 use super::cache::About;
 use super::command::SetupFailure;
 use super::{Provided, SOURCE, Usage};
@@ -38,6 +38,18 @@ impl SandboxContext {
         create_dir_with_mode(&context.files.join("tree"), 0o755)?;
         context.sandbox.hand_over(&context.files.join("tree"))?;
         Ok(context)
+    }
+
+    /// Keeps what the failed build in `files` has downloaded, for the next proof. Without a key, it serves no session.
+    fn keep_downloads(&self, about: &About, files: &Path) -> io::Result<()> {
+        let fits =
+            |usage: &Usage| usage.secret_in.is_none() && usage.bytes <= self.sandbox.environment_bounds.bytes;
+        let Some(usage) = read_left_file(files, DOWNLOADS_FILE).filter(fits) else { return Ok(()) };
+        force_remove_dir(&store_dir(files))?;
+        let refusal = Some("its setup failed; only its downloads remain for the next `init`".into());
+        let kept =
+            About { key: String::new(), refusal, files: usage.files, bytes: usage.bytes, ..about.clone() };
+        self.cache().keep(&kept, &self.pin_file())
     }
 
     /// Adds what the build has left in Docker and in the container's own files, and decides whether all that can be kept.
@@ -79,13 +91,15 @@ impl Warden<'_> {
         let warden = self.at(&context);
         let mut mounts = warden.prepare_mounts()?;
         mounts.push(Mount::read_only(workspace_dir::path(&self.context.files), SOURCE));
-        mounts.extend(self.context.earlier_downloads(&about.key));
-        about.shares_downloads = self.context.run.0 == self.context.sessions_run.0;
+        mounts.extend(self.context.earlier_downloads(&about));
+
         let order = Order {
             commands: context.creation_commands(file),
             timeout: recipe.timeout(),
             secrets: recipe.settings.secrets.clone(),
             has_docker: context.sandbox.docker.is_some(),
+            settings: recipe.settings.clone(),
+            keeps_downloads: about.proof_key.is_some(),
         };
         context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
 
@@ -95,7 +109,10 @@ impl Warden<'_> {
             Ok(started) => started,
             Err(why) => return Ok(Err(why)),
         };
-        let limit = order.timeout.saturating_mul(order.commands.len() as u32).saturating_add(BUILD_MARGIN);
+        let limit = order
+            .timeout
+            .saturating_mul((order.commands.len() + recipe.settings.tools.len()) as u32)
+            .saturating_add(BUILD_MARGIN);
         let (exit, refused_hosts) = self.egress.with_refused_targets(|| {
             let defaults = warden.begin(&started, file, &mut StartLog::default());
             let env = environment::for_build(context.build_variables(), defaults, &context.sandbox);
@@ -112,20 +129,26 @@ impl Warden<'_> {
         started.finish();
         workspace_dir::take_apart(&context.files, &context.project)?;
         force_remove_dir(&context.run.0)?;
+        about.project.clone_from(&context.project);
+        about.person.clone_from(&recipe.person);
+        about.created_ms = stratavore_settings::clock::unix_ms();
+        if result.is_err() && order.keeps_downloads {
+            self.context.keep_downloads(&about, &context.files)?;
+        }
         if about.refusal.is_some() {
+            about.proof_key = None;
             force_remove_dir(&store_dir(&context.files))?;
             result = force_remove_dir(&context.files).map(|()| Ok(Contents::default()))?;
         }
         Ok(result.map(|contents| About {
-            project: context.project.clone(),
-            person: recipe.person.clone(),
+            is_provisional: contents.is_provisional,
             inputs: recipe.inputs.clone(),
             image: file.image.clone(),
             setup: format!("{:.200}", order.commands.join("; ")),
             files: contents.files,
             bytes: contents.bytes,
             build_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
-            created_ms: stratavore_settings::clock::unix_ms(),
+
             layers: contents
                 .layers
                 .into_iter()

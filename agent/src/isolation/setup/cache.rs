@@ -25,6 +25,8 @@ use crate::machine::disk::Disk;
 
 const ABOUT_FILE: &str = "about.json";
 const CLEARED_FILE: &str = "cleared";
+/// After this, the download that a provisional environment lacks is tried again.
+const PROVISIONAL_AGE: Duration = Duration::from_mins(30);
 
 /// The host's settings for environments.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -58,6 +60,10 @@ pub(crate) struct About {
     pub(crate) refusal: Option<String>,
     /// It was not built for a trial, whose files a model has just written.
     pub(super) shares_downloads: bool,
+    /// Set if it was built for a proof of `init`: a hash of the project, the person, the system and the secrets.
+    pub(super) proof_key: Option<String>,
+    /// It has another language version, because a download failed.
+    pub(super) is_provisional: bool,
 }
 
 impl About {
@@ -114,7 +120,8 @@ impl Cache {
         let file = self.dir_of(id).join(ABOUT_FILE);
         let (about, found): (About, _) =
             (serde_json::from_slice(&fs::read(&file).ok()?).ok()?, file.metadata().ok()?);
-        let is_old = Duration::from_millis(unix_ms().saturating_sub(about.created_ms)) > self.bounds.age;
+        let age = Duration::from_millis(unix_ms().saturating_sub(about.created_ms));
+        let is_old = age > self.bounds.age || (about.is_provisional && age > PROVISIONAL_AGE);
         Some(Entry {
             sessions: found.nlink().saturating_sub(1),
             used_ms: found.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis().try_into().ok()?,
@@ -151,6 +158,13 @@ impl Cache {
         found
     }
 
+    /// What the same person's other proofs have left, if `new` is built for a proof. The newest comes first.
+    pub(super) fn earlier_proofs(&self, new: &About) -> impl Iterator<Item = About> {
+        let usable = self.list().into_iter().filter(|entry| !entry.is_retired).map(|entry| entry.about);
+        usable
+            .filter(|about| new.proof_key.is_some() && about.proof_key == new.proof_key && about.id != new.id)
+    }
+
     /// Keeps an environment for as long as `pin` exists. Returns false if it has just been removed.
     pub(super) fn take(&self, id: &str, pin: &Path) -> io::Result<bool> {
         let _lock = self.lock()?;
@@ -183,6 +197,10 @@ impl Cache {
             &self.dir_of(&about.id).join(ABOUT_FILE),
             &serde_json::to_vec(about)?,
         )?;
+        // This one has taken over their downloads.
+        self.earlier_proofs(about)
+            .filter(|old| old.refusal.is_some())
+            .try_for_each(|old| self.clear(&old.id))?;
         self.pin(&about.id, pin)
     }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::TranscriptEntry;
 use stratavore_adapter::retry::{Next, Retries, RetryPolicy, Service};
+use stratavore_checkpoint::Settings;
 
 use super::{download_error, kill_descendants, own_pid};
 use crate::isolation::say;
@@ -56,6 +57,16 @@ pub(crate) enum Output<'a> {
     },
 }
 
+/// Names a command of the setup, as the beginning of a sentence.
+pub(crate) fn describe(command: &str, settings: &Settings) -> String {
+    let line = command.trim().replace('\n', "; ");
+    let more = if line.chars().count() > 80 { "…" } else { "" };
+    match settings.step_name(command) {
+        Some(step) => format!("{step} (`{line:.80}{more}`)"),
+        None => format!("the setup `{line:.80}{more}`"),
+    }
+}
+
 /// The error completes a sentence about the command.
 pub(crate) fn run_command(command: &str, timeout: Duration, output: Output<'_>) -> Result<(), SetupFailure> {
     let Err(mut failure) = run_once(command, timeout, output, None) else { return Ok(()) };
@@ -89,6 +100,15 @@ fn run_once(
     pip_log: Option<&Path>,
 ) -> Result<(), SetupFailure> {
     say(&format!("setting up: {}", command.trim().replace('\n', "; ")));
+    run_unannounced(command, timeout, output, pip_log)
+}
+
+pub(super) fn run_unannounced(
+    command: &str,
+    timeout: Duration,
+    output: Output<'_>,
+    pip_log: Option<&Path>,
+) -> Result<(), SetupFailure> {
     let tail = Arc::new(Mutex::new(Vec::new()));
     let (draining, drained) = mpsc::channel::<()>();
     let spawn = || {

@@ -1,4 +1,5 @@
-//! Lets a build start with the packages that an earlier build with the same key has downloaded (rule X7).
+//! Lets a build start with the packages that an earlier build with the same key has downloaded (rule X7). A proof of
+//! `init` also gets those of the last proof, whatever its setup was.
 
 use std::fs;
 use std::io;
@@ -6,6 +7,7 @@ use std::path::Path;
 
 use stratavore_settings::remove::force_remove_dir;
 
+use super::cache::About;
 use super::delivery::Copier;
 use crate::isolation::bubblewrap::Mount;
 use crate::isolation::sandbox::HOME;
@@ -15,7 +17,8 @@ use crate::isolation::{SandboxContext, say};
 const EARLIER: &str = "/run/earlier-environment";
 const UV: &str = ".cache/uv";
 /// Below the home. Maven's and Yarn 1's caches are left out, because they also keep packages that were built from the tree.
-const CACHES: [&str; 10] = [
+const CACHES: [&str; 11] = [
+    super::variables::STORE,
     ".npm/_cacache",
     ".local/share/pnpm/store",
     ".yarn/berry/cache",
@@ -30,12 +33,13 @@ const CACHES: [&str; 10] = [
 
 impl SandboxContext {
     /// Finds such an environment, and keeps it until the new one takes its place.
-    pub(super) fn earlier_downloads(&self, key: &str) -> Option<Mount> {
+    pub(super) fn earlier_downloads(&self, new: &About) -> Option<Mount> {
         let cache = self.cache();
         let earlier = cache
-            .candidates(key, &self.recipe.person)
+            .candidates(&new.key, &self.recipe.person)
             .into_iter()
-            .find(|about| about.shares_downloads && about.refusal.is_none())?;
+            .find(|about| about.shares_downloads && about.refusal.is_none())
+            .or_else(|| cache.earlier_proofs(new).next())?;
         cache
             .take(&earlier.id, &self.pin_file())
             .ok()?
@@ -60,4 +64,19 @@ pub(super) fn copy() -> io::Result<()> {
     let buckets = Path::new(HOME).join(UV).read_dir().into_iter().flatten().flatten();
     let local = buckets.flat_map(|bucket| ["path", "editable"].map(|kind| bucket.path().join(kind)));
     local.filter(|dir| dir.is_dir()).try_for_each(|dir| force_remove_dir(&dir))
+}
+
+/// Removes everything but the caches from this directory of the home. Runs inside the sandbox of a failed build.
+pub(super) fn remove_others(dir: &Path) -> io::Result<()> {
+    for entry in Path::new(HOME).join(dir).read_dir()? {
+        let entry = entry?;
+        let name = dir.join(entry.file_name());
+        match CACHES.iter().map(Path::new).find(|cache| cache.starts_with(&name)) {
+            _ if !entry.file_type()?.is_dir() => fs::remove_file(entry.path())?,
+            Some(cache) if cache == name => {}
+            Some(_) => remove_others(&name)?,
+            None => force_remove_dir(&entry.path())?,
+        }
+    }
+    Ok(())
 }

@@ -13,9 +13,13 @@ mod download_error;
 mod downloads;
 mod fitness;
 mod git_settings;
+pub(crate) mod packages;
 mod provide;
 pub(crate) mod reads;
+pub(crate) mod registries;
 mod spare;
+pub(crate) mod tools;
+pub(crate) mod variables;
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -61,6 +65,8 @@ pub(crate) struct Recipe {
     /// Only the task of a coding agent retries its setup.
     #[serde(default)]
     pub(crate) retry: stratavore_adapter::retry::RetryPolicy,
+    /// The session is a proof of `init`, so no model has worked in its tree.
+    pub(crate) is_proof: bool,
 }
 
 impl Recipe {

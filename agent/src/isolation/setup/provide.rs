@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::LAYER_MARKER;
+use stratavore_checkpoint::{LAYER_MARKER, Settings};
 use stratavore_journal::names;
 use stratavore_settings::remove::force_remove_dir;
 
@@ -93,7 +93,21 @@ impl SandboxContext {
         let start = sidecars.map(|sidecars| {
             compose_command(&sidecars.services(), "up --wait --wait-timeout 300 --quiet-pull") + " || true"
         });
-        start.iter().chain(&file.commands).chain(&self.recipe.settings.setup).cloned().chain(pull).collect()
+        let settings = &self.recipe.settings;
+        let packages =
+            super::packages::install_command(&settings.packages).filter(|_| self.sandbox.runtime.is_some());
+        start
+            .iter()
+            .chain(&packages)
+            .chain(&file.commands)
+            .chain(settings.setup_commands())
+            .cloned()
+            .chain(pull)
+            .collect()
+    }
+
+    fn needs_environment(&self, file: &DevContainer) -> bool {
+        self.recipe.settings.has_setup() || !self.creation_commands(file).is_empty()
     }
 
     /// The variables of the launch that a build gets.
@@ -136,7 +150,7 @@ impl Warden<'_> {
         let is_new = context.attachment().is_none()
             && context.recipe.is_due
             && context.runner_dir.is_some()
-            && !commands.is_empty();
+            && context.needs_environment(file);
         if is_new {
             let attempt = || log.time(Phase::Environment, |log| self.find_or_build(file, log));
             match with_retries(context.recipe.retry, &context.run.0, Error::setup_failure, attempt) {
@@ -262,7 +276,7 @@ impl Warden<'_> {
 
     /// Builds the environment of the tree ahead of any session.
     pub(crate) fn warm(&self, file: &DevContainer) -> Result<(), Error> {
-        if self.context.creation_commands(file).is_empty() {
+        if !self.context.needs_environment(file) {
             return Ok(());
         }
         self.find_or_build(file, &mut StartLog::default())?
@@ -298,7 +312,26 @@ impl Warden<'_> {
             variables,
             reach,
         );
-        Ok(names::with_content_hash("", &serde_json::to_vec(&all)?))
+        let mut json = serde_json::to_vec(&all)?;
+        // The environments of earlier releases keep their keys.
+        if recipe.settings.sets_variables() {
+            let Settings { tools, env, registries, ca_file, .. } = &recipe.settings;
+            json.extend(serde_json::to_vec(&(tools, env, registries, ca_file))?);
+        }
+        Ok(names::with_content_hash("", &json))
+    }
+
+    /// See [`About::proof_key`].
+    fn proof_key(&self, file: &DevContainer) -> String {
+        let SandboxContext { sandbox, project, recipe, .. } = self.context;
+        let all = serde_json::json!([
+            project,
+            recipe.person,
+            file.image,
+            sandbox.bubblewrap.uid,
+            self.context.build_variables()
+        ]);
+        names::with_content_hash("", all.to_string().as_bytes())
     }
 
     /// Sessions that want the same key wait for one build, and share its failure too.
@@ -342,7 +375,10 @@ impl Warden<'_> {
         let note = self.context.run.0.join(super::BUILD_DIR_FILE);
         let built = cache.begin().and_then(|(id, _lock)| {
             fs::write(&note, serde_json::to_vec(&cache.dir_of(&id))?)?;
-            let built = self.build(About { id, key, ..About::default() }, file)?;
+            let shares_downloads = self.context.run.0 == self.context.sessions_run.0;
+            let proof_key = (shares_downloads && self.context.recipe.is_proof).then(|| self.proof_key(file));
+            let built =
+                self.build(About { id, key, shares_downloads, proof_key, ..About::default() }, file)?;
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
         });
         fs::remove_file(note).ok();

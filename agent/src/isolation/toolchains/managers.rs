@@ -42,7 +42,7 @@ pub(super) const SETTINGS: [&str; 10] = [
     ".git/config",
 ];
 /// Managers that are single files, which their installers put beside the person's other programs.
-pub(super) const PROGRAMS: [&str; 5] = ["asdf", "fnm", "mise", "uv", "uvx"];
+pub(super) const PROGRAMS: [&str; 6] = ["asdf", "fnm", "micromamba", "mise", "uv", "uvx"];
 
 pub(super) static MANAGERS: [Manager; 11] = [
     Manager {

@@ -124,6 +124,18 @@ impl Toolchains {
         this
     }
 
+    /// A container gets only the installers for `workspace.tools`.
+    pub(super) fn for_container(host: &Host) -> Self {
+        let mount = |name: &str| {
+            let file = host.find_program(name)?.canonicalize().ok()?;
+            Some(Mount::read_only(file, Path::new(MOUNT_DIR).join("bin").join(name)))
+        };
+        Self {
+            mounts: super::setup::tools::INSTALLERS.into_iter().filter_map(mount).collect(),
+            ..Self::default()
+        }
+    }
+
     fn add_to_local_bin(&mut self, name: &str, target: PathBuf) {
         self.skeleton.0.entry(Path::new(LOCAL_BIN).join(name)).or_insert(Entry::Link(target));
     }

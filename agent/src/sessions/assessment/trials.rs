@@ -368,7 +368,7 @@ impl Executor<'_> {
         result.map_err(|error| error.to_string())
     }
 
-    /// The checks get the setup of their own tree, as a new session would, but no further secrets. A guarded task (rule G5) and a reviewer
+    /// The checks get the setup of their own tree, as a new session would, but no other variables or secrets. A guarded task (rule G5) and a reviewer
     /// keep the one that the run began with.
     fn recipe_for(&self, tree: &Path, purpose: Purpose) -> Recipe {
         let mut recipe = Recipe {
@@ -379,11 +379,12 @@ impl Executor<'_> {
         if purpose == Purpose::Checks
             && !self.plan.start.is_guarded
             && self.plan.work.terms.settings_commit.is_none()
-            && let Ok(Settings { setup, refresh, inputs, .. }) = self.owner.settings(tree.into(), None)
+            && let Ok(Settings { setup, steps, tools, refresh, inputs, .. }) =
+                self.owner.settings(tree.into(), None)
         {
-            recipe.settings = Settings { setup, refresh, inputs, ..recipe.settings };
+            recipe.settings = Settings { setup, steps, tools, refresh, inputs, ..recipe.settings };
         }
-        if recipe.settings.setup.is_some() || !recipe.inputs.is_empty() {
+        if recipe.settings.has_setup() || !recipe.inputs.is_empty() {
             // Without the hash, the environment fits no other tree.
             recipe.inputs = self
                 .owner

@@ -389,7 +389,7 @@ impl Preparation<'_> {
         let read = move || {
             let mut problem =
                 owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
-            let has_setup = recipe.settings.setup.is_some()
+            let has_setup = recipe.settings.has_setup()
                 || is_container
                 || (has_docker && recipe.settings.services.is_some());
             if has_setup && is_sandboxed {
@@ -409,6 +409,8 @@ impl Preparation<'_> {
         }
         self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
         self.plan.recipe = recipe;
+        self.plan.recipe.is_proof = self.plan.start.kind == stratavore_adapter::Kind::Command
+            && self.plan.start.command.last().is_some_and(|word| word == stratavore_proto::PROOF_MARK);
         let has_task = self.plan.start.mode == Mode::Task || self.plan.work.task_if_checked;
         if has_task && self.plan.start.kind != stratavore_adapter::Kind::Command {
             self.plan.recipe.retry = self.plan.start.retry;

@@ -101,7 +101,7 @@ impl Farm {
         farm.project("web");
         farm.cli(&words("quotas set web max-runners 20")).ok();
         farm.cli(&words(
-            "projects set web --disallow @npm,@pypi,@cargo,@apt,@go,@maven,@rubygems,@nuget,@composer,@hex",
+            "projects set web --disallow @npm,@pypi,@cargo,@apt,@go,@maven,@rubygems,@nuget,@composer,@hex,@conda",
         ))
         .ok();
         Some(Self { farm, podman, _store: store })

@@ -1,0 +1,208 @@
+//! Installs a language version with micromamba, mise, uv or rustup.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use stratavore_adapter::shell::quote;
+use stratavore_settings::project::{Tool, Version};
+use stratavore_settings::remove::force_remove_dir;
+
+use super::find::search_path;
+use crate::isolation::setup::command::{Output, SetupFailure, run_unannounced};
+use crate::isolation::setup::download_error;
+use crate::isolation::setup::variables::Places;
+use crate::isolation::toolchains::MOUNT_DIR;
+use crate::isolation::{is_executable, say};
+
+/// The installers that are single files, which a container gets from its host.
+pub(in crate::isolation) const INSTALLERS: [&str; 3] = ["micromamba", "mise", "uv"];
+/// In an installation that was not interrupted.
+const COMPLETE: &str = ".complete";
+const WEEK_SECONDS: u64 = 7 * 24 * 60 * 60;
+
+#[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
+pub(super) enum InstallError {
+    #[error("the host has no installer for it; install micromamba or mise there")]
+    NoInstaller,
+    #[error("the installer has no matching version")]
+    NoMatch,
+    #[error("{installer} could not download it ({line})")]
+    Download { installer: String, line: String },
+    #[error("{installer} could not install it ({line})")]
+    Failed { installer: String, line: String },
+    #[error("it cannot be stored ({0})")]
+    Storage(String),
+}
+
+impl From<io::Error> for InstallError {
+    fn from(error: io::Error) -> Self {
+        Self::Storage(error.to_string())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Installer {
+    Micromamba,
+    Uv,
+    Rustup,
+    Mise,
+}
+
+impl Installer {
+    /// In the order in which they are tried. micromamba is first, because it needs only one destination.
+    const fn all_for(tool: Tool) -> &'static [Self] {
+        match tool {
+            Tool::Python => &[Self::Micromamba, Self::Uv, Self::Mise],
+            Tool::Rust => &[Self::Rustup, Self::Micromamba],
+            Tool::Node | Tool::Go | Tool::Java | Tool::Ruby => &[Self::Micromamba, Self::Mise],
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Micromamba => "micromamba",
+            Self::Uv => "uv",
+            Self::Rustup => "rustup",
+            Self::Mise => "mise",
+        }
+    }
+
+    /// A command that gets the installer itself from its makers' package, and the package manager that this needs.
+    const fn bootstrap(self) -> Option<(&'static str, &'static str)> {
+        match self {
+            Self::Uv => Some(("pip3", r#"pip3 install -q --target "$temp" uv"#)),
+            Self::Mise => Some((
+                "npm",
+                r#"package=@jdxcode/mise-linux-$(node -p process.arch)
+                npm install --silent --no-audit --ignore-scripts --cache "$temp/npm" --prefix "$temp" "$package"
+                PATH=$temp/node_modules/$package/bin:$PATH"#,
+            )),
+            Self::Micromamba | Self::Rustup => None,
+        }
+    }
+
+    /// Installs into `$dir`, and keeps its caches in `$temp`.
+    fn command(self, tool: Tool, version: Option<&Version>) -> String {
+        let or = |any: &str| version.map_or_else(|| any.to_owned(), ToString::to_string);
+        match self {
+            Self::Micromamba => {
+                let package = match tool {
+                    Tool::Node => "nodejs",
+                    // Unlike `go`, it does not need conda's own C compiler.
+                    Tool::Go => "go-nocgo",
+                    Tool::Java => "openjdk",
+                    Tool::Python | Tool::Ruby | Tool::Rust => tool.key(),
+                };
+                let options = r#"-y -q --override-channels -c conda-forge -r "$temp/mamba" -p "$dir""#;
+                format!("MAMBA_REGISTER_ENVS=false micromamba create {options} '{package}={}'", or("*"))
+            }
+            Self::Uv => {
+                format!("UV_PYTHON_INSTALL_DIR=$dir UV_PYTHON_INSTALL_BIN=0 uv python install {}", or("3"))
+            }
+            Self::Rustup => format!(
+                "RUSTUP_HOME=$dir rustup toolchain install --no-self-update --profile minimal -c clippy,rustfmt {}",
+                or("stable")
+            ),
+            Self::Mise => format!(
+                "MISE_DATA_DIR=$dir MISE_USE_VERSIONS_HOST=0 MISE_YES=1 mise install {}@{}",
+                tool.key(),
+                or("latest")
+            ),
+        }
+    }
+
+    fn error(self, failure: &SetupFailure) -> InstallError {
+        let installer = self.name().into();
+        if let Some((_, line)) = download_error::find(&failure.output) {
+            return InstallError::Download { installer, line: format!("{line:.200}") };
+        }
+        let line = failure.output.lines().find(|line| line.to_lowercase().contains("error"));
+        let line = line.or_else(|| failure.output.lines().last()).unwrap_or(&failure.what);
+        InstallError::Failed {
+            installer,
+            line: format!("{:.200}", Vec::from_iter(line.split_whitespace()).join(" ")),
+        }
+    }
+}
+
+fn has_program(name: &str) -> bool {
+    search_path()
+        .into_iter()
+        .chain([Path::new(MOUNT_DIR).join("bin")])
+        .any(|dir| is_executable(&dir.join(name)))
+}
+
+/// The installers to try, each with the command that gets it. None is downloaded if the host has one.
+fn installers(tool: Tool) -> Vec<(Installer, &'static str)> {
+    let all = Installer::all_for(tool).iter().copied();
+    let present = Vec::from_iter(
+        all.clone().filter(|installer| has_program(installer.name())).map(|installer| (installer, ":")),
+    );
+    let obtainable = all.filter_map(|installer| {
+        let (manager, command) = installer.bootstrap()?;
+        has_program(manager).then_some((installer, command))
+    });
+    if present.is_empty() { obtainable.take(1).collect() } else { present }
+}
+
+/// The versions that were installed for sessions. Outside sandboxes, the sessions of one account share it.
+#[derive(Debug)]
+pub(super) struct Store {
+    dir: PathBuf,
+    temp: PathBuf,
+    timeout: Duration,
+    secrets: Vec<String>,
+}
+
+impl Store {
+    pub(super) fn new(places: &Places, timeout: Duration, secrets: &[String]) -> Self {
+        Self { dir: places.store.clone(), temp: places.own.join("temp"), timeout, secrets: secrets.into() }
+    }
+
+    pub(super) fn installations(&self) -> impl Iterator<Item = PathBuf> {
+        let dirs = self.dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+        dirs.filter(|dir| dir.join(COMPLETE).exists())
+    }
+
+    /// The error is that of the first installer.
+    pub(super) fn install(&self, tool: Tool, version: Option<&Version>) -> Result<(), InstallError> {
+        fs::create_dir_all(&self.dir)?;
+        fs::create_dir_all(&self.temp)?;
+
+        let lock = File::open(&self.dir)?;
+        lock.lock()?;
+        let label = version.map_or_else(|| "latest".into(), ToString::to_string);
+        // A series gets new releases, while other sessions may still use the earlier installation.
+        let week = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / WEEK_SECONDS;
+        let dir = self.dir.join(format!("{}-{label}-{week}", tool.key()));
+        if dir.join(COMPLETE).exists() {
+            return Ok(());
+        }
+        let mut first_error = None;
+        for (installer, bootstrap) in installers(tool) {
+            say(&format!("installing {tool} {label} with {}", installer.name()));
+            force_remove_dir(&dir).ok();
+            let script = format!(
+                "set -e; dir={}; temp={}; cd /\nexport XDG_CACHE_HOME=\"$temp\" PATH=\"$PATH:{MOUNT_DIR}/bin:$temp/bin\"\n{bootstrap}\n{}",
+                quote(&dir.to_string_lossy()),
+                quote(&self.temp.to_string_lossy()),
+                installer.command(tool, version)
+            );
+            match run_unannounced(&script, self.timeout, Output::Captured { secrets: &self.secrets }, None) {
+                Ok(()) => return Ok(fs::write(dir.join(COMPLETE), "")?),
+                Err(failure) => first_error = first_error.or_else(|| Some(installer.error(&failure))),
+            }
+        }
+        force_remove_dir(&dir).ok();
+        Err(first_error.unwrap_or(InstallError::NoInstaller))
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        force_remove_dir(&self.temp).ok();
+    }
+}
