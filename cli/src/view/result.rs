@@ -27,6 +27,8 @@ pub(crate) struct ResultJson {
     checks: Vec<RunCheckJson>,
     tests: Vec<TestsJson>,
     skipped_checks: Vec<String>,
+    unchecked_files: Vec<String>,
+    more_unchecked_files: u32,
     evidence: Option<EvidenceJson>,
     second_opinion: Option<OpinionJson>,
     accepted: Option<AcceptedJson>,
@@ -69,6 +71,8 @@ impl From<&TaskResult> for ResultJson {
                 .collect(),
             tests: result.checks.iter().flat_map(|checks| checks.tests.clone()).map(Into::into).collect(),
             skipped_checks: result.checks.iter().flat_map(|checks| checks.skipped.clone()).collect(),
+            unchecked_files: result.checks.iter().flat_map(|checks| checks.unchecked.clone()).collect(),
+            more_unchecked_files: result.checks.as_ref().map_or(0, |checks| checks.more_unchecked()),
             evidence: assessment::of(result).and_then(|found| found.evidence.as_ref()).map(Into::into),
             second_opinion: assessment::of(result).and_then(|found| found.opinion.as_ref()).map(Into::into),
             accepted: non_empty(&result.accepted_by).map(|by| AcceptedJson {

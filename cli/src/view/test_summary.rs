@@ -32,7 +32,7 @@ pub(crate) fn lines(result: &TaskResult) -> Vec<(&'static str, String)> {
     skipped.chain(tests).collect()
 }
 
-/// The lines, and what to do about a base that fails.
+/// The lines, the unchecked files, and what to do about a base that fails.
 pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
     let is_base_red = !result.succeeded
         && result
@@ -46,5 +46,9 @@ pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
             "`stratavore init --record-failures` lets new tasks leave the base's failing tests alone".into(),
         )
     });
-    lines(result).into_iter().chain(advice).collect()
+    let unchecked = result.checks.iter().filter(|checks| !checks.unchecked.is_empty()).map(|checks| {
+        let more = checks.more_unchecked.map(|count| format!(" and {count} more")).unwrap_or_default();
+        ("unchecked", format!("no check covers the changes to {}{more}", checks.unchecked.join(", ")))
+    });
+    lines(result).into_iter().chain(unchecked).chain(advice).collect()
 }

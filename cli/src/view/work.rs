@@ -27,6 +27,8 @@ struct ChecksJson {
     results: Vec<CheckJson>,
     tests: Vec<TestsJson>,
     skipped: Vec<String>,
+    unchecked: Vec<String>,
+    more_unchecked: Option<u32>,
 }
 
 #[derive(Debug, Serialize)]
@@ -50,15 +52,19 @@ impl From<&Session> for WorkJson {
     fn from(session: &Session) -> Self {
         Self {
             pull: session.pull.as_ref().map(PullJson::from),
-            checks: checks(session).cloned().map(|CheckReport { state, round, results, tests, skipped }| {
-                ChecksJson {
-                    tests: tests.into_iter().map(TestsJson::from).collect(),
-                    skipped,
-                    state,
-                    round,
-                    results: results.into_iter().map(CheckJson::from).collect(),
-                }
-            }),
+            checks: checks(session).cloned().map(
+                |CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked }| {
+                    ChecksJson {
+                        tests: tests.into_iter().map(TestsJson::from).collect(),
+                        skipped,
+                        unchecked,
+                        more_unchecked,
+                        state,
+                        round,
+                        results: results.into_iter().map(CheckJson::from).collect(),
+                    }
+                },
+            ),
             overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
             profile: non_empty(&crate::session::session_launch_settings(session).profile),
             after: session.after.clone(),

@@ -69,6 +69,10 @@ pub struct CheckReport {
     pub tests: Vec<TestSummary>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_unchecked: Option<u32>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -141,6 +145,8 @@ impl CheckReport {
     pub(super) fn reset_fields_of_version_9(&mut self) {
         self.tests.clear();
         self.skipped.clear();
+        self.unchecked.clear();
+        self.more_unchecked = None;
         for result in &mut self.results {
             result.name = None;
             result.is_explained = false;
@@ -154,6 +160,7 @@ impl CheckReport {
             .iter_mut()
             .flat_map(|result| result.name.iter_mut().chain([&mut result.command, &mut result.failure]));
         self.skipped.truncate(COMMANDS_MAX);
+        self.unchecked.truncate(COMMANDS_MAX);
         self.tests.truncate(COMMANDS_MAX);
         for tests in &mut self.tests {
             super::assessment::shorten(&mut tests.text, SUMMARY_BYTES_MAX);
@@ -165,7 +172,9 @@ impl CheckReport {
         }
         let of_tests =
             self.tests.iter_mut().flat_map(|tests| tests.doubt.iter_mut().chain([&mut tests.check]));
-        for text in texts.chain(of_tests).chain(&mut self.skipped).chain([&mut self.state]) {
+        for text in
+            texts.chain(of_tests).chain(&mut self.skipped).chain(&mut self.unchecked).chain([&mut self.state])
+        {
             text.truncate(text.floor_char_boundary(super::SHORT_TEXT_BYTES_MAX));
         }
     }

@@ -121,7 +121,7 @@ pub(crate) fn overlaps_to_proto(session: &SessionRecord, state: &State) -> Vec<v
 }
 
 pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
-    let v1::CheckReport { state, round, results, tests, skipped } = report;
+    let v1::CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked } = report;
     let result = |v1::CheckResult { command, failure, fails_on_base, name, is_explained }| CheckResult {
         command,
         failure,
@@ -144,11 +144,13 @@ pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
         results: results.into_iter().map(result).collect(),
         tests: tests.into_iter().map(summary).collect(),
         skipped,
+        unchecked,
+        more_unchecked,
     }
 }
 
 pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
-    let CheckReport { state, round, results, tests, skipped } = report;
+    let CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked } = report;
     let result = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
         command,
         failure,
@@ -171,5 +173,7 @@ pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
         results: results.into_iter().map(result).collect(),
         tests: tests.into_iter().map(summary).collect(),
         skipped,
+        unchecked,
+        more_unchecked,
     }
 }

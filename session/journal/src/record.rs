@@ -163,6 +163,10 @@ pub struct Verdict {
     /// As in `CheckReport`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub skipped: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unchecked: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub more_unchecked: Option<u32>,
 }
 
 mod as_word {

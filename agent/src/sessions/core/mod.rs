@@ -22,6 +22,7 @@ mod run;
 pub mod task_report;
 #[cfg(test)]
 mod tests;
+pub(super) mod unchecked;
 pub mod verdict;
 
 pub use events::{Action, Event, Job, Look, Process, Settings};

@@ -140,6 +140,8 @@ pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckRepo
             results: verdict.results.iter().cloned().map(to_proto).collect(),
             tests: verdict.tests.iter().map(summary_to_proto).collect(),
             skipped: verdict.skipped.clone(),
+            unchecked: verdict.unchecked.clone(),
+            more_unchecked: verdict.more_unchecked,
         })
 }
 

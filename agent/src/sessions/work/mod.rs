@@ -53,6 +53,8 @@ use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COM
 use super::journal::{SECRET_BYTES_MIN, redact};
 use crate::isolation::say;
 
+const UNCHECKED_NAMES_MAX: usize = 10;
+
 /// In the folder of the private home that each run begins without.
 pub const VERDICT_FILE: &str = "run/verdict.json";
 pub const TESTS_FILE: &str = "run/tests.json";
@@ -82,6 +84,7 @@ pub struct Steward<'a> {
     left_running: BTreeSet<String>,
     rewritten: Vec<String>,
     skipped: Vec<String>,
+    unchecked: Vec<String>,
     pub(super) setup_failure: Vec<String>,
     strays: Strays,
     /// They are started again before each round of checks.
@@ -108,6 +111,7 @@ impl<'a> Steward<'a> {
             merge_problem: None,
             base_runs: BTreeMap::new(),
             skipped: Vec::new(),
+            unchecked: Vec::new(),
             program_mark: (work.is_task && start.kind != Kind::Command)
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),
@@ -325,6 +329,7 @@ impl<'a> Steward<'a> {
     /// Also returns the reviewer's message, if there is one.
     fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         self.skipped.clear();
+        self.unchecked.clear();
         let conflicts = self.conflicts();
         if !conflicts.is_empty() {
             let failure = format!("has left conflicts in {}", names(&conflicts));
@@ -385,6 +390,9 @@ impl<'a> Steward<'a> {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
             skipped: self.skipped.clone(),
+            unchecked: self.unchecked.iter().take(UNCHECKED_NAMES_MAX).cloned().collect(),
+            more_unchecked: (self.unchecked.len() > UNCHECKED_NAMES_MAX)
+                .then(|| (self.unchecked.len() - UNCHECKED_NAMES_MAX) as u32),
             setup_failure: self.setup_failure.clone(),
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()

@@ -17,6 +17,7 @@ use super::{Steward, base_trial, strays};
 use crate::isolation::say;
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope, judge, same};
 use crate::sessions::core::evidence::FreshRun;
+use crate::sessions::core::unchecked;
 use crate::sessions::core::verdict::Finding;
 
 /// What the runs of one round share.
@@ -55,6 +56,11 @@ impl Steward<'_> {
         let skipped = self.work.planned_checks().zip(&scopes).filter(|(_, scope)| **scope == Scope::Skip);
         self.skipped =
             skipped.map(|((check, _), _)| check.name.clone().unwrap_or_else(|| check.command())).collect();
+        let checks = Vec::from_iter(self.work.planned_checks().map(|(check, _)| check.clone()));
+        let exists = |path: &Path| self.start.tree.join(path).exists();
+        let listed = &self.work.terms.checks.unchecked;
+        self.unchecked =
+            changed.iter().flat_map(|changed| unchecked::files(changed, &checks, listed, exists)).collect();
         RunOrder { scopes, changed, ..RunOrder::default() }
     }
 

@@ -221,7 +221,12 @@ pub(crate) fn checks(session: &Session) -> String {
             super::assessment::fitted(&tests.text, TESTS_BYTES_MAX / report.tests.len(), sentences)
         )
     });
-    let lines = Vec::from_iter(report.results.iter().map(line).chain(skipped).chain(tests));
+    let unchecked = (!report.unchecked.is_empty()).then(|| {
+        let names = Vec::from_iter(report.unchecked.iter().map(|path| code(path))).join(", ");
+        let more = report.more_unchecked.map(|count| format!(" and {count} more")).unwrap_or_default();
+        format!("- No check covers the changes to {names}{more}")
+    });
+    let lines = Vec::from_iter(report.results.iter().map(line).chain(skipped).chain(tests).chain(unchecked));
     let checks = if lines.is_empty() {
         "No checks were run.".into()
     } else {

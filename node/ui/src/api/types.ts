@@ -192,11 +192,13 @@ export interface ChangedFile {
 }
 
 export interface CheckReport {
+  more_unchecked?: number;
   results: CheckResult[];
   round: number;
   skipped: string[];
   state: string;
   tests: TestSummary[];
+  unchecked: string[];
 }
 
 export interface CheckResult {

@@ -30,7 +30,7 @@ export function KnownFailures({ checks }: { checks?: CheckReport }) {
 }
 
 export function TestSummaries({ checks }: { checks?: CheckReport }) {
-  const { tests = [], skipped = [] } = checks ?? {};
+  const { tests = [], skipped = [], unchecked = [], more_unchecked } = checks ?? {};
   return (
     <>
       {tests.map(({ check, text }) => (
@@ -48,6 +48,12 @@ export function TestSummaries({ checks }: { checks?: CheckReport }) {
           <code>{revealed(check)}</code> was skipped, because none of its paths changed.
         </p>
       ))}
+      {unchecked.length > 0 && (
+        <p>
+          No check covers the changes to <code>{revealed(unchecked.join(", "))}</code>
+          {more_unchecked ? ` and ${more_unchecked} more` : ""}.
+        </p>
+      )}
     </>
   );
 }
