@@ -430,6 +430,8 @@ fn only_the_history_module_uses_the_postgres_and_rabbitmq_drivers() {
         let outside: Vec<_> = files_with(driver)
             .into_iter()
             .filter(|file| !file.starts_with("node/src/history/") && !file.starts_with("chaos/"))
+            // It names the program `sqlx`, which CI jobs run.
+            .filter(|file| file != "cli/proposal/src/effects/programs.rs")
             .collect();
         assert!(outside.is_empty(), "{driver} outside of node/src/history: {outside:?}");
     }

@@ -1,18 +1,21 @@
 //! Finds a repository's devcontainer, and the services that its tests may need.
 
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use crate::ci::Job;
-use crate::tree::{Tree, entries, literal, texts};
-use crate::{Destinations, destinations};
+use crate::pattern::{file_name, mentions, option_values};
+use crate::tree::{Dir, Tree, entries, items, merge, resolve_path, text_of, texts};
+use crate::{Destinations, destinations, services};
 
 const DOCKER: &str = "@docker";
-/// Where the services of a workflow are written.
-const NEW_COMPOSE_FILE: &str = "compose.stratavore.yaml";
+/// Words in the names of services and images that support an application, beside the well-known servers.
+const SUPPORTING: &str = "db database cache queue broker mailhog mailpit mailcatcher maildev smtp *ldap \
+    kafka zookeeper nats localstack solr";
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Services {
     pub file: String,
+    /// Further files, which are merged into the first.
+    pub overrides: Vec<String>,
     /// The file's content, if it has yet to be written.
     pub new_content: Option<String>,
     /// Empty if all of the file's services are wanted.
@@ -37,7 +40,7 @@ pub(crate) fn devcontainer(tree: &Tree<'_>) -> Option<Devcontainer> {
         .into_iter()
         .chain(nested)
         .find(|file| top.uses(file))?;
-    let settings = Some(top.data(file)).filter(Value::is_object)?;
+    let settings = Some(top.data(file)).filter(|settings| settings.is_object())?;
     let mut destinations = Destinations::new();
     for (feature, _) in entries(&settings["features"]) {
         let entry = if feature.contains("/docker-") { DOCKER } else { "@github" };
@@ -57,36 +60,98 @@ pub(crate) fn devcontainer(tree: &Tree<'_>) -> Option<Devcontainer> {
 }
 
 /// An engine, and the registries of these services' images.
-fn needs_of<'a>(services: impl Iterator<Item = &'a Value>, file: &str) -> Destinations {
+pub(crate) fn needs_of<'a>(services: impl Iterator<Item = &'a Value>, file: &str) -> Destinations {
     let registries = services.filter_map(|service| destinations::of_image(service["image"].as_str()?));
     registries.chain([DOCKER.into()]).map(|entry| (entry, file.into())).collect()
 }
 
-/// A service that is built here is the product itself, and one without a published port is out of the tests' reach.
+/// The file with the override that Compose would add to it.
+fn with_override(top: Dir<'_>, file: String) -> Vec<String> {
+    let stem = file.rsplit_once('.').map_or(file.as_str(), |(stem, _)| stem);
+    let found = ["yaml", "yml"]
+        .map(|ending| format!("{stem}.override.{ending}"))
+        .into_iter()
+        .find(|name| top.has(name));
+    [file].into_iter().chain(found).collect()
+}
+
+fn merged_services(top: Dir<'_>, files: &[String]) -> Value {
+    let mut all = Value::Null;
+    files.iter().filter(|file| top.uses(file)).for_each(|file| merge(&mut all, &top.data(file)["services"]));
+    all
+}
+
+/// Anything else is taken for the product itself, whose published image is not the code under test.
+fn is_supporting(name: &str, service: &Value) -> bool {
+    let image = text_of(&service["image"]);
+    let image = file_name(&image).split(':').next().unwrap_or_default();
+    let is_known = services::engine(image).is_some() || mentions(&format!("{name} {image}"), SUPPORTING);
+    is_known
+        && !image.is_empty()
+        && service["build"].is_null()
+        && !mentions(image, "express exporter commander backup adminer")
+}
+
+fn select(files: &[String], all: &Value, wanted: &[(&String, &Value)]) -> Option<Services> {
+    let (file, overrides) = files.split_first().filter(|_| !wanted.is_empty())?;
+    let is_all = wanted.len() == entries(all).count();
+    Some(Services {
+        file: file.clone(),
+        overrides: overrides.into(),
+        only: wanted.iter().filter(|_| !is_all).map(|(name, _)| (*name).clone()).collect(),
+        destinations: needs_of(wanted.iter().map(|(_, service)| *service), file),
+        new_content: None,
+    })
+}
+
+/// The services of CI's `docker compose up`, unless it starts the product too.
+pub(crate) fn of_compose_command(dir: Dir<'_>, words: &[String]) -> Option<Services> {
+    let top = dir.tree.top();
+    let mut files = Vec::from_iter(
+        option_values(words, "-f --file")
+            .filter_map(|file| resolve_path(dir.path, file))
+            .filter(|file| top.has(file)),
+    );
+    if files.is_empty() {
+        let names = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
+        files = with_override(
+            top,
+            [dir, top].iter().flat_map(|dir| names.map(|name| dir.join(name))).find(|file| top.has(file))?,
+        );
+    }
+    let all = merged_services(top, &files);
+    let mut wanted = Vec::from_iter(entries(&all).filter(|(name, _)| words.contains(name)));
+    if wanted.is_empty() {
+        wanted.extend(entries(&all).filter(|(_, service)| service["profiles"].is_null()));
+    }
+    let is_ready = wanted.iter().all(|(_, service)| service["build"].is_null())
+        && (mentions(&files[0], "test tests ci")
+            || wanted.iter().any(|(name, service)| is_supporting(name, service)));
+    select(&files, &all, &wanted).filter(|_| is_ready)
+}
+
+/// For tests that CI does not describe. A service without a published port is out of their reach.
 pub(crate) fn of_compose_file(tree: &Tree<'_>) -> Option<Services> {
     let top = tree.top();
     let of_file = |file: String| {
-        let content = top.data(&file);
-        let is_wanted = |(_, service): &(&String, &Value)| {
-            service["image"].is_string()
-                && service["ports"].is_array()
-                && service["build"].is_null()
+        let dir = file.rsplit_once('/').map_or("", |(dir, _)| dir);
+        let files = with_override(top, file.clone());
+        let all = merged_services(top, &files);
+        let is_wanted = |(name, service): &(&String, &Value)| {
+            (is_supporting(name, service)
+                || mentions(&file, "stratavore test tests ci") && service["build"].is_null())
+                && !items(&service["ports"]).is_empty()
                 && service["profiles"].is_null()
+                && texts(&service["env_file"])
+                    .all(|name| resolve_path(dir, name).is_some_and(|path| top.has(&path)))
         };
-        let wanted = Vec::from_iter(entries(&content["services"]).filter(is_wanted));
-        if wanted.is_empty() {
+        let found = select(&files, &all, &Vec::from_iter(entries(&all).filter(is_wanted)));
+        if found.is_none() {
             tree.note(format!(
-                "{file} is not used, since no service in it has a ready image and a published port"
+                "{file} is not used, since it has no ready database or similar service with a published port"
             ));
-            return None;
         }
-        let is_all = wanted.len() == entries(&content["services"]).count();
-        Some(Services {
-            only: wanted.iter().filter(|_| !is_all).map(|(name, _)| (*name).clone()).collect(),
-            destinations: needs_of(wanted.iter().map(|(_, service)| *service), &file),
-            new_content: None,
-            file,
-        })
+        found
     };
     let purposes = [".stratavore", ".test", "-test", ".ci", "", ".dev"].into_iter();
     let stems =
@@ -94,44 +159,4 @@ pub(crate) fn of_compose_file(tree: &Tree<'_>) -> Option<Services> {
     let names = stems.flat_map(|stem| ["yaml", "yml"].map(|ending| format!("{stem}.{ending}")));
     let paths = names.flat_map(|name| ["", "tests/", "test/"].map(|dir| format!("{dir}{name}")));
     paths.filter(|file| top.uses(file)).find_map(of_file)
-}
-
-/// Writes the services of a workflow's job as a Compose file.
-pub(crate) fn of_job(tree: &Tree<'_>, job: &Job) -> Option<Services> {
-    let mut services = Map::new();
-    for (name, described) in &job.services {
-        match to_compose(described) {
-            Some(service) => drop(services.insert(name.clone(), service)),
-            None => tree.note(format!(
-                "the service {name} of {} is left out, since it needs variables of CI or publishes no port",
-                job.file
-            )),
-        }
-    }
-    if services.is_empty() || tree.top().has(NEW_COMPOSE_FILE) {
-        return None;
-    }
-    Some(Services {
-        file: NEW_COMPOSE_FILE.into(),
-        only: Vec::new(),
-        destinations: needs_of(services.values(), &job.file),
-        new_content: Some(serde_saphyr::to_string(&json!({"services": services})).ok()?),
-    })
-}
-
-fn to_compose(service: &Value) -> Option<Value> {
-    let publish = |port: &Value| {
-        let port = literal(port)?;
-        Some(if port.contains(':') { port } else { format!("{}:{port}", port.trim_end_matches("/tcp")) })
-    };
-    let ports: Vec<String> = service["ports"].as_array()?.iter().map(publish).collect::<Option<_>>()?;
-    let mut converted = json!({"image": literal(&service["image"])?, "ports": ports});
-    for (name, value) in entries(&service["env"]) {
-        converted["environment"][name] = literal(value)?.into();
-    }
-    let options = service["options"].as_str().unwrap_or_default().replace("--health-cmd=", "--health-cmd ");
-    if let Some(test) = shlex::split(&options)?.iter().skip_while(|word| *word != "--health-cmd").nth(1) {
-        converted["healthcheck"] = json!({"test": test.replace('$', "$$"), "interval": "1s", "retries": 120});
-    }
-    Some(converted)
 }

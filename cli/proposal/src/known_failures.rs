@@ -51,8 +51,12 @@ fn extend(section: &[String], names: &[String]) -> Option<Vec<String>> {
     let is_item = |line: &&String| line.trim_start().starts_with('-');
     let value = value_of(&section[0], "checks")?;
     let mut lines = section.to_vec();
+    // Deeper lines belong to commands.
+    let is_key = |(_, line): &(usize, &String)| {
+        next_content(0).is_some_and(|first| indentation(first) == indentation(line))
+    };
     if let Some((at, value)) =
-        section.iter().enumerate().find_map(|(at, line)| Some((at, value_of(line, KEY)?)))
+        section.iter().enumerate().filter(is_key).find_map(|(at, line)| Some((at, value_of(line, KEY)?)))
     {
         if has_content(value) {
             lines[at] = section[at].replacen('[', &format!("[{}, ", names.join(", ")), 1);

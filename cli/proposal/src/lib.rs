@@ -1,89 +1,154 @@
-//! Derives a [`Proposal`] from the files of a repository, for `stratavore init`. Nothing here runs a program or asks a model, so a
+//! Derives a [`Proposal`] from the files of a repository, for `stratavore init`. It translates the CI jobs that gate a pull
+//! request, and uses manifests for the packages that those do not test. Nothing here runs a program or asks a model, so a
 //! proposal is a guess until it has passed in a sandbox.
 
 mod ci;
+mod commands;
 mod containers;
 mod destinations;
+mod effects;
+mod fallback;
+mod installers;
 mod known_failures;
+mod omission;
+mod packages;
+mod pattern;
 mod render;
+mod revise;
+mod script;
+mod services;
+mod shell;
 mod stacks;
 #[cfg(test)]
 mod tests;
+mod translate;
 mod tree;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use stratavore_settings::project::Tool;
+
 pub use self::containers::{Devcontainer, Services};
 pub use self::known_failures::with_known_failures;
-use self::stacks::Stack;
-use self::tree::{Dir, Tree};
+pub use self::omission::{Omission, Reason};
+pub use self::packages::{Language, Package};
+pub use self::script::Script;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
+use self::tree::{Tree, is_within};
+pub use self::versions::Pin;
 
 /// `.stratavore.yaml` takes 16.
 const CHECKS_MAX: usize = 16;
-const PACKAGES_MAX: usize = 4;
+/// No text grows beyond this when its variables are expanded.
+const TEXT_BYTES_MAX: usize = 16 << 10;
 
 /// Entries for a project's list of destinations, each with the file that needs it.
 pub type Destinations = BTreeMap<String, String>;
+pub type Variables = BTreeMap<String, String>;
+
+/// Which keys the file may use.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Form {
+    #[default]
+    Current,
+    /// Only those that hosts of release 0.4.0 accept.
+    Release040,
+}
 
 /// What a repository seems to need in `.stratavore.yaml` and of its project.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Proposal {
-    /// The lines of `workspace.setup`.
-    pub setup: Vec<String>,
+    pub form: Form,
+    pub tools: BTreeMap<Tool, Pin>,
+    /// System packages, by their Debian names.
+    pub packages: BTreeSet<String>,
+    pub browsers: BTreeSet<String>,
+    pub setup: Vec<Step>,
+    /// The steps that need the services.
+    pub refresh: Vec<Step>,
     pub checks: Vec<Check>,
     /// The checks that were given up, because they fail on the unchanged repository.
     pub failing: Vec<String>,
     pub services: Option<Services>,
     pub devcontainer: Option<Devcontainer>,
+    /// Lines of YAML for the end of the `workspace` section, without that section's indentation.
+    pub extra_workspace_lines: Vec<String>,
+    /// The repository's own packages.
+    pub layout: Vec<Package>,
     pub destinations: Destinations,
     /// The files from which it was derived.
     pub sources: BTreeSet<String>,
-    /// What was found and could not be used.
+    /// Problems with those files.
     pub notes: BTreeSet<String>,
+    pub omitted: Vec<Omission>,
+}
+
+/// The CI job or the manifest that a command comes from.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Origin {
+    pub name: String,
+    pub needs_services: bool,
+    /// Whether its commands expect a writable Python environment on `PATH`.
+    pub needs_virtualenv: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    pub script: Script,
+    pub needed_by: BTreeSet<Origin>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
-    pub command: String,
+    pub script: Script,
     pub role: Role,
+    pub purpose: Purpose,
+    pub paths: Vec<String>,
+    pub covers: BTreeSet<Package>,
+    pub origin: Origin,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It runs the tests. `simpler` takes its place if it fails.
+    /// It runs a package's main tests. `simpler` takes its place if it fails.
     Test { simpler: Option<String> },
-    /// A lint or a build, which often fails only because a tool has another version here.
+    /// A lint, a build or further tests, which often fail only because something differs from CI here.
     Optional,
 }
 
-impl Check {
-    fn test(command: impl Into<String>) -> Self {
-        Self { command: command.into(), role: Role::Test { simpler: None } }
-    }
+/// From the most important to the least.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Purpose {
+    Test,
+    Build,
+    Lint,
+    BrowserTest,
+}
 
-    /// `preferred` if there is one, and otherwise or after its failure `usual`.
-    fn test_or(preferred: Option<String>, usual: impl Into<String>) -> Self {
-        let usual = usual.into();
-        match preferred.filter(|command| *command != usual) {
-            Some(command) => Self { command, role: Role::Test { simpler: Some(usual) } },
-            None => Self::test(usual),
+impl Check {
+    fn new(run: impl Into<String>, purpose: Purpose) -> Self {
+        let role = if purpose == Purpose::Test { Role::Test { simpler: None } } else { Role::Optional };
+        Self {
+            script: Script::new("", run),
+            role,
+            purpose,
+            paths: Vec::new(),
+            covers: BTreeSet::new(),
+            origin: Origin::default(),
         }
     }
 
-    fn optional(command: impl Into<String>) -> Self {
-        Self { command: command.into(), role: Role::Optional }
+    fn test(run: impl Into<String>) -> Self {
+        Self::new(run, Purpose::Test)
     }
 
-    fn is_test(&self) -> bool {
+    fn is_required(&self) -> bool {
         self.role != Role::Optional
     }
 
-    fn prefix(&mut self, prefix: &str) {
-        self.command.insert_str(0, prefix);
-        if let Role::Test { simpler: Some(simpler) } = &mut self.role {
-            simpler.insert_str(0, prefix);
-        }
+    fn tests(&self, package: &Package) -> bool {
+        self.purpose == Purpose::Test && self.covers.contains(package)
     }
 }
 
@@ -92,110 +157,47 @@ impl Proposal {
     #[must_use]
     pub fn of(paths: &BTreeSet<String>, read: ReadFile<'_>) -> Self {
         let tree = Tree::new(paths, read);
-        let jobs = ci::jobs(&tree);
-        let mut proposal = Self::default();
-        for (dir, stack) in packages(&tree, &jobs) {
-            proposal.add(dir, stack);
-        }
-        if !proposal.has_tests() {
-            proposal.checks.extend(stacks::test_script(tree.top()));
-        }
+        let mut proposal = Self { layout: packages::find(&tree), ..Self::default() };
+        let pins = versions::of_files(&tree, &proposal.layout);
+        let jobs = ci::jobs(&tree, &pins);
+        tree.renew_budget();
+        let mut installed = translate::add_jobs(&mut proposal, &tree, &jobs);
+        tree.renew_budget();
+        fallback::add_untested(&mut proposal, &tree, &mut installed);
+        proposal.tools = versions::choose(&tree, &proposal, &installed.languages, pins, &jobs);
         proposal.devcontainer = containers::devcontainer(&tree);
-        let with_services = jobs.iter().find(|job| !job.services.is_empty());
-        proposal.services = containers::of_compose_file(&tree);
-        if let Some(job) = with_services.filter(|_| proposal.services.is_none()) {
-            proposal.services = containers::of_job(&tree, job);
-            let tests = proposal.checks.iter_mut().filter(|check| check.is_test());
-            tests.for_each(|check| check.prefix(&job.exports()));
-        }
-        for check in proposal.checks.split_off(proposal.checks.len().min(CHECKS_MAX)) {
-            tree.note(format!(
-                "`{}` is left out, since a file has at most {CHECKS_MAX} checks",
-                check.command
-            ));
-        }
-        ci::note_system_packages(&tree, &jobs);
-        (proposal.sources, proposal.notes) = tree.into_findings();
+        (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
+        proposal.fit_into_file();
         proposal
-    }
-
-    fn add(&mut self, dir: Dir<'_>, mut stack: Stack) {
-        if !dir.path.is_empty() {
-            let prefix = format!("cd {} && ", quote(&format!("./{}", dir.path)));
-            stack.setup.iter_mut().for_each(|line| *line = format!("({prefix}{line})"));
-            stack.checks.iter_mut().for_each(|check| check.prefix(&prefix));
-        }
-        self.setup = unique([std::mem::take(&mut self.setup), stack.tools, stack.setup].concat());
-        self.checks.extend(stack.checks);
-        self.destinations.insert(stack.registry.into(), dir.join(stack.manifest));
-        self.destinations.extend(destinations::named_in(dir));
     }
 
     #[must_use]
     pub fn has_tests(&self) -> bool {
-        self.checks.iter().any(Check::is_test)
+        self.checks.iter().any(|check| matches!(check.purpose, Purpose::Test | Purpose::BrowserTest))
     }
 
-    /// The proposal to try after these checks have failed. There is none if that would give up tests, or the last check.
+    /// The directories of the packages that no check covers.
     #[must_use]
-    pub fn without(&self, failed: &[String]) -> Option<Self> {
-        let mut next = Self { checks: Vec::new(), ..self.clone() };
-        for check in &self.checks {
-            if !failed.contains(&check.command) {
-                next.checks.push(check.clone());
-                continue;
-            }
-            if let Role::Test { simpler } = &check.role {
-                next.checks.push(Check::test(simpler.as_ref()?));
-            }
-            next.failing.push(check.command.clone());
-        }
-        (next != *self && !next.checks.is_empty()).then_some(next)
+    pub fn unchecked(&self) -> Vec<String> {
+        let covered = Vec::from_iter(self.checks.iter().flat_map(|check| &check.covers));
+        let dirs = self.layout.iter().map(|package| &package.dir);
+        let all =
+            unique(dirs.filter(|dir| {
+                !dir.is_empty() && !covered.iter().any(|package| is_within(&package.dir, dir))
+            }));
+        all.iter()
+            .filter(|dir| !all.iter().any(|outer| outer != *dir && is_within(dir, outer)))
+            .map(|dir| (*dir).clone())
+            .collect()
     }
 }
 
-/// The stacks at the top. Only if they have no tests, those of the directories below count too.
-fn packages<'a>(tree: &'a Tree<'a>, jobs: &[ci::Job]) -> Vec<(Dir<'a>, Stack)> {
-    let of =
-        |dir: Dir<'a>| stacks::detect(dir, &ci::commands_in(jobs, dir.path)).map(move |stack| (dir, stack));
-    let has_tests = |(_, stack): &(Dir<'a>, Stack)| stack.checks.iter().any(Check::is_test);
-    let mut all = Vec::from_iter(of(tree.top()));
-    let below = tree.directories_with(&stacks::MANIFESTS);
-    if all.iter().any(has_tests) {
-        let is_other =
-            |dir: &Dir<'_>| stacks::MANIFESTS.iter().any(|name| dir.has(name) && !tree.top().has(name));
-        for dir in below.into_iter().filter(is_other).take(PACKAGES_MAX) {
-            tree.note(format!("{} is a package of its own, and gets no setup and no checks", dir.path));
-        }
-    } else {
-        if below.len() > PACKAGES_MAX {
-            tree.note(format!("only the first {PACKAGES_MAX} of {} packages are set up", below.len()));
-        }
-        all.extend(below.into_iter().take(PACKAGES_MAX).flat_map(of));
+/// Adds a step unless the list has it, and records who needs it.
+fn add_step(steps: &mut Vec<Step>, script: Script, origin: &Origin) {
+    match steps.iter_mut().find(|step| step.script.is_same_command(&script)) {
+        Some(step) => drop(step.needed_by.insert(origin.clone())),
+        None => steps.push(Step { script, needed_by: [origin.clone()].into() }),
     }
-    // A manifest without tests beside one with tests is mostly for a formatter or the documents.
-    let tested = BTreeSet::from_iter(all.iter().filter(|found| has_tests(found)).map(|(dir, _)| dir.path));
-    all.retain(|found| {
-        let is_kept = has_tests(found) || !tested.contains(found.0.path);
-        if !is_kept {
-            tree.note(format!("{} is not installed, since it has no tests", found.0.join(found.1.manifest)));
-        }
-        is_kept
-    });
-    all
-}
-
-/// One word of a shell command, on one line.
-fn quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.into();
-    }
-    format!("'{}'", word.replace(render::is_unprintable, " ").replace('\'', r"'\''"))
-}
-
-fn join(words: &[impl AsRef<str>]) -> String {
-    Vec::from_iter(words.iter().map(|word| quote(word.as_ref()))).join(" ")
 }
 
 /// Keeps the first of each.

@@ -2,8 +2,11 @@
 
 use serde_json::Value;
 
-use crate::Proposal;
+use crate::commands::one_script;
 use crate::tree::entries;
+use crate::{Form, Proposal, Services};
+
+const OMISSIONS_MAX: usize = 30;
 
 /// Also what YAML takes for the end of a line, or refuses.
 pub(crate) fn is_unprintable(c: char) -> bool {
@@ -18,6 +21,47 @@ pub(crate) fn scalar(text: &str) -> String {
     if is_plain { text.into() } else { Value::from(text.replace(is_unprintable, " ")).to_string() }
 }
 
+/// The start of the first line, which is safe in a comment.
+pub(crate) fn excerpt(text: &str, chars_max: usize) -> String {
+    let start = String::from_iter(text.chars().take_while(|c| *c != '\n').take(chars_max));
+    start.replace(is_unprintable, " ") + if start.len() < text.len() { "..." } else { "" }
+}
+
+fn list<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
+    format!("[{}]", Vec::from_iter(items.into_iter().map(|item| scalar(item))).join(", "))
+}
+
+fn indent(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
+    lines.into_iter().map(|line| format!("  {line}"))
+}
+
+/// Nothing if there are no lines.
+fn section(key: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    let lines = Vec::from_iter([format!("{key}:")].into_iter().chain(indent(lines)));
+    if lines.len() > 1 { lines } else { Vec::new() }
+}
+
+/// `head` is a key with its colon, or the dash of an item.
+fn command(head: &str, text: &str) -> Vec<String> {
+    if text.contains(['\n', '\t']) {
+        return [format!("{head} |")].into_iter().chain(indent(text.lines().map(String::from))).collect();
+    }
+    // Brackets and commas need no quotes outside a list in brackets.
+    let masked = text.replace([',', '[', ']', '{', '}'], "_");
+    vec![format!("{head} {}", if scalar(&masked) == masked { text.into() } else { scalar(text) })]
+}
+
+fn services_line(services: &Services) -> String {
+    let (key, files) = match services.overrides[..] {
+        [] => ("file", scalar(&services.file)),
+        _ => ("files", list([&services.file].into_iter().chain(&services.overrides))),
+    };
+    match services.only[..] {
+        [] => format!("services: {files}"),
+        _ => format!("services: {{{key}: {files}, only: {}}}", list(&services.only)),
+    }
+}
+
 impl Proposal {
     /// The new file: all of the `existing` one, and the proposed sections that it lacks.
     #[must_use]
@@ -27,6 +71,13 @@ impl Proposal {
         for (name, lines) in [("workspace", self.workspace_lines()), ("checks", self.check_lines())] {
             if !lines.is_empty() && !entries(&sections).any(|(key, _)| key.eq_ignore_ascii_case(name)) {
                 added += &format!("{name}:\n  {}\n", lines.join("\n  "));
+            }
+        }
+        if !added.is_empty() && !self.omitted.is_empty() {
+            added += "# Left out:\n";
+            added.extend(self.omitted.iter().take(OMISSIONS_MAX).map(|omission| format!("# - {omission}\n")));
+            if self.omitted.len() > OMISSIONS_MAX {
+                added += &format!("# - and {} more\n", self.omitted.len() - OMISSIONS_MAX);
             }
         }
         if !added.is_empty() && !existing.is_empty() && !existing.ends_with('\n') {
@@ -39,34 +90,69 @@ impl Proposal {
         let mut lines = Vec::from_iter(
             self.devcontainer.iter().map(|found| format!("devcontainer: {}", scalar(&found.file))),
         );
-        match &self.setup[..] {
-            [] => {}
-            [only] => lines.push(format!("setup: {}", scalar(only))),
-            all => lines.extend(
-                ["setup: |".into(), "  set -e".into()]
-                    .into_iter()
-                    .chain(all.iter().map(|line| format!("  {line}"))),
-            ),
+        let tools = self.tools.iter().map(|(tool, pin)| {
+            format!(
+                "{}: {} # {}",
+                tool.key(),
+                scalar(&pin.requirement.to_string()),
+                excerpt(&pin.source, 100)
+            )
+        });
+        let mut needs = section("tools", tools);
+        needs.extend((!self.packages.is_empty()).then(|| format!("packages: {}", list(&self.packages))));
+        if self.form == Form::Release040 && !needs.is_empty() {
+            lines.push("# The host must have these:".into());
+            needs.iter_mut().for_each(|line| line.insert_str(0, "# "));
         }
-        lines.extend(self.services.iter().map(|services| {
-            let file = scalar(&services.file);
-            let only = Vec::from_iter(services.only.iter().map(|name| scalar(name))).join(", ");
-            if only.is_empty() {
-                format!("services: {file}")
-            } else {
-                format!("services: {{file: {file}, only: [{only}]}}")
-            }
-        }));
+        lines.extend(needs);
+        lines.extend(section(
+            "env",
+            self.shared_variables()
+                .iter()
+                .map(|(name, value)| format!("{}: {}", scalar(name), scalar(value))),
+        ));
+        let setup = self.setup_commands();
+        if self.form == Form::Current && setup.len() > 1 {
+            lines.extend(section("setup", setup.iter().flat_map(|step| command("-", step))));
+        } else if let Some(script) = one_script(&setup) {
+            lines.extend(command("setup:", &script));
+        }
+        lines.extend(self.services.as_ref().map(services_line));
+        if let Some(script) = one_script(&self.step_commands(&self.refresh)) {
+            lines.extend(command("refresh:", &script));
+        }
+        lines.extend(self.extra_workspace_lines.iter().cloned());
         lines
     }
 
     fn check_lines(&self) -> Vec<String> {
-        let mut lines =
-            Vec::from_iter(self.checks.iter().map(|check| format!("- {}", scalar(&check.command))));
+        let mut lines = Vec::new();
+        for check in self.written_checks() {
+            if check.dir.is_none() && check.paths.is_empty() {
+                lines.extend(command("-", &check.run));
+                continue;
+            }
+            let first = lines.len();
+            lines.extend(indent(check.dir.map(|dir| format!("dir: {}", scalar(&dir)))));
+            lines.extend(indent(command("run:", &check.run)));
+            lines.extend(indent((!check.paths.is_empty()).then(|| format!("paths: {}", list(&check.paths)))));
+            lines[first].replace_range(..1, "-");
+        }
         if !self.failing.is_empty() {
             lines.push("# These fail in a fresh sandbox without any change:".into());
-            lines.extend(self.failing.iter().map(|command| format!("# - {}", scalar(command))));
+            lines.extend(
+                self.failing
+                    .iter()
+                    .map(|command| format!("# - {}", scalar(&excerpt(&command.replace('\n', "; "), 300)))),
+            );
         }
-        lines
+        let unchecked = self.unchecked();
+        match self.form {
+            _ if unchecked.is_empty() || lines.is_empty() => lines,
+            Form::Current => {
+                [section("commands", lines), vec![format!("unchecked: {}", list(&unchecked))]].concat()
+            }
+            Form::Release040 => [lines, vec![format!("# unchecked: {}", list(&unchecked))]].concat(),
+        }
     }
 }

@@ -1,20 +1,24 @@
 //! Reads a repository's files as text or as data, and notes which were used and which could not be.
 
-use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
+use std::rc::Rc;
 
 use serde_json::Value;
 use stratavore_settings::file;
+
+use crate::render::{excerpt, is_unprintable};
+use crate::script::WORKSPACE;
+use crate::{Omission, Variables, omission, shell};
 
 /// Lock files are the largest that are read.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
 /// Of a file that is parsed.
 const DATA_BYTES_MAX: usize = 1 << 20;
-/// Packages in these are not the repository's product.
-const AUXILIARY: &str = "bench benches benchmark benchmarks demo doc docs e2e example examples fixtures fuzz \
-    node_modules samples scripts site test testdata tests third_party tools vendor website";
+/// Bounds the work on files that include each other many times. Reading one command costs 1.
+const BUDGET: usize = 40_000;
 
 /// Returns a file's content, or enough of it to show that it exceeds [`FILE_BYTES_MAX`].
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u8>>;
@@ -24,6 +28,9 @@ pub(crate) struct Tree<'a> {
     read: ReadFile<'a>,
     sources: RefCell<BTreeSet<String>>,
     notes: RefCell<BTreeSet<String>>,
+    omitted: RefCell<Vec<Omission>>,
+    parsed: RefCell<BTreeMap<String, Rc<Value>>>,
+    budget: Cell<usize>,
 }
 
 #[derive(Clone, Copy)]
@@ -35,33 +42,50 @@ pub(crate) struct Dir<'a> {
 
 impl<'a> Tree<'a> {
     pub(crate) fn new(paths: &'a BTreeSet<String>, read: ReadFile<'a>) -> Self {
-        Self { paths, read, sources: RefCell::default(), notes: RefCell::default() }
+        Self {
+            paths,
+            read,
+            sources: RefCell::default(),
+            notes: RefCell::default(),
+            omitted: RefCell::default(),
+            parsed: RefCell::default(),
+            budget: Cell::new(BUDGET),
+        }
     }
 
     pub(crate) fn top(&'a self) -> Dir<'a> {
         Dir { tree: self, path: "" }
     }
 
-    /// The outermost directories, at most two levels down, that have one of these files.
-    pub(crate) fn directories_with(&'a self, names: &[&str]) -> Vec<Dir<'a>> {
-        let is_auxiliary =
-            |part: &str| part.starts_with('.') || AUXILIARY.split(' ').any(|name| name == part);
-        let found: BTreeSet<&str> = (self.paths.iter().filter_map(|path| path.rsplit_once('/')))
-            .filter(|(dir, name)| names.contains(name) && dir.matches('/').count() < 2)
-            .map(|(dir, _)| dir)
-            .filter(|dir| !dir.split('/').any(is_auxiliary))
-            .collect();
-        let is_outermost = |dir: &&&str| dir.split_once('/').is_none_or(|(outer, _)| !found.contains(outer));
-        found.iter().filter(is_outermost).map(|path| Dir { tree: self, path }).collect()
+    pub(crate) fn dir(&'a self, path: &'a str) -> Dir<'a> {
+        Dir { tree: self, path }
     }
 
     pub(crate) fn note(&self, text: String) {
-        self.notes.borrow_mut().insert(text);
+        self.notes.borrow_mut().insert(excerpt(&text.replace('\n', " "), 400));
     }
 
-    /// The sources and the notes.
-    pub(crate) fn into_findings(self) -> (BTreeSet<String>, BTreeSet<String>) {
-        (self.sources.into_inner(), self.notes.into_inner())
+    pub(crate) fn omit(&self, omission: Omission) {
+        self.omitted.borrow_mut().push(omission);
+    }
+
+    /// Returns whether the work may go on.
+    pub(crate) fn spend(&self, cost: usize) -> bool {
+        self.budget.set(self.budget.get().saturating_sub(cost));
+        if self.budget.get() == 0 {
+            self.note("the CI configuration is too large to translate completely".into());
+        }
+        self.budget.get() > 0
+    }
+
+    /// Each phase has its own budget, so that a huge workflow does not stop the manifests from being read.
+    pub(crate) fn renew_budget(&self) {
+        self.budget.set(BUDGET);
+    }
+
+    /// The sources, the notes and the omissions.
+    pub(crate) fn into_findings(self) -> (BTreeSet<String>, BTreeSet<String>, Vec<Omission>) {
+        (self.sources.into_inner(), self.notes.into_inner(), omission::summarize(self.omitted.into_inner()))
     }
 }
 
@@ -103,7 +127,13 @@ impl<'a> Dir<'a> {
     }
 
     /// Parses JSON, TOML or YAML, as the name says. A file that is missing or invalid is null.
-    pub(crate) fn data(self, name: &str) -> Value {
+    pub(crate) fn data(self, name: &str) -> Rc<Value> {
+        Rc::clone(
+            self.tree.parsed.borrow_mut().entry(self.join(name)).or_insert_with(|| self.parse(name).into()),
+        )
+    }
+
+    fn parse(self, name: &str) -> Value {
         let text = self.text(name);
         if text.trim().is_empty() {
             Value::Null
@@ -153,20 +183,60 @@ pub(crate) fn entries(value: &Value) -> impl Iterator<Item = (&String, &Value)> 
     value.as_object().into_iter().flatten()
 }
 
-/// The texts of a list, or the one text.
-pub(crate) fn texts(value: &Value) -> impl Iterator<Item = &str> {
-    value
-        .as_array()
-        .map_or_else(|| std::slice::from_ref(value), Vec::as_slice)
-        .iter()
-        .filter_map(Value::as_str)
+/// The items of a list, or the one value.
+pub(crate) fn items(value: &Value) -> &[Value] {
+    match value {
+        Value::Null => &[],
+        Value::Array(all) => all,
+        one => std::slice::from_ref(one),
+    }
 }
 
-/// A text or number that needs no variable of CI.
-pub(crate) fn literal(value: &Value) -> Option<String> {
+pub(crate) fn texts(value: &Value) -> impl Iterator<Item = &str> {
+    items(value).iter().filter_map(Value::as_str)
+}
+
+pub(crate) fn text_of(value: &Value) -> String {
     match value {
-        Value::String(text) => (!text.contains('$')).then(|| text.clone()),
-        Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
-        _ => None,
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        _ => value.to_string(),
     }
+}
+
+/// GitLab also allows `NAME: {value: text}`.
+pub(crate) fn variables(value: &Value) -> Variables {
+    let named = entries(value).filter(|(name, _)| shell::is_name(name) && name.len() < 100);
+    named.map(|(name, value)| (name.clone(), text_of(value.get("value").unwrap_or(value)))).collect()
+}
+
+/// Mappings are merged key by key, and any other value is replaced.
+pub(crate) fn merge(base: &mut Value, other: &Value) {
+    if base.is_object() && other.is_object() {
+        entries(other).for_each(|(key, value)| merge(&mut base[key], value));
+    } else if !other.is_null() {
+        *base = other.clone();
+    }
+}
+
+/// The path from the top of the tree. There is none if it leaves the tree or depends on a variable.
+pub(crate) fn resolve_path(dir: &str, path: &str) -> Option<String> {
+    let (dir, path) =
+        path.strip_prefix(WORKSPACE).map_or((dir, path), |rest| ("", rest.trim_start_matches('/')));
+    if path.starts_with(['/', '~']) || path.contains(['$', '`', '*']) || path.contains(is_unprintable) {
+        return None;
+    }
+    let mut parts = Vec::new();
+    for part in dir.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()?),
+            _ => parts.push(part),
+        }
+    }
+    Some(parts.join("/"))
+}
+
+pub(crate) fn is_within(path: &str, dir: &str) -> bool {
+    std::path::Path::new(path).starts_with(dir)
 }

@@ -1,11 +1,10 @@
 //! npm, pnpm, Yarn and Bun.
 
-use serde_json::Value;
-
 use super::{Stack, first_used, unless_installed};
-use crate::ci::Words;
-use crate::tree::{Dir, entries};
-use crate::{Check, quote, unique};
+use crate::effects::{Effects, Kind};
+use crate::shell::quote;
+use crate::tree::Dir;
+use crate::{Check, Language, Purpose, Role, packages};
 
 const MANIFEST: &str = "package.json";
 /// Each manager, with its lock files and its other files.
@@ -15,100 +14,156 @@ const MANAGERS: [(&str, &[&str], &[&str]); 4] = [
     ("npm", &["package-lock.json", "npm-shrinkwrap.json"], &[]),
     ("bun", &["bun.lock", "bun.lockb"], &[]),
 ];
-const TESTS: [&str; 7] = ["test", "test:unit", "unit", "tests-only", "test:node", "test:ci", "test-ci"];
-const LINT_WORDS: [&str; 5] = ["lint", "typecheck", "types", "check", "tsc"];
-const LINTS_MAX: usize = 3;
+const TESTS: [&str; 9] = [
+    "test",
+    "test:unit",
+    "unit",
+    "tests-only",
+    "test:node",
+    "test:ci",
+    "test-ci",
+    "test:sqlite",
+    "test-sqlite",
+];
+const MODERN_YARN: &str = "@yarnpkg/cli-dist";
 
-pub(super) fn detect(dir: Dir<'_>, ci: &[Words]) -> Option<Stack> {
-    let package = dir.data(first_used(dir, &[MANIFEST])?);
-    let pinned = package["packageManager"].as_str().and_then(|text| text.split('+').next()?.split_once('@'));
-    let by_field = MANAGERS.iter().find(|(name, ..)| pinned.is_some_and(|(pinned, _)| pinned == *name));
-    let by_file =
-        || MANAGERS.iter().find(|(_, locks, others)| locks.iter().chain(*others).any(|file| dir.has(file)));
-    let (manager, locks) =
-        by_field.or_else(by_file).map_or(("npm", &[][..]), |(name, locks, _)| (*name, *locks));
-    let version = pinned.map(|(_, version)| version);
-    let is_modern_yarn = dir.has(".yarnrc.yml") || version.is_some_and(|version| !version.starts_with("1."));
-    // Without a lock file, a new one would be part of every task's changes.
-    let install = match (manager, first_used(dir, locks).is_some()) {
-        ("npm", true) => "ci",
-        ("npm", false) => "install --no-package-lock",
-        ("yarn", true) if is_modern_yarn => "install --immutable",
-        ("yarn", false) if is_modern_yarn => "install",
-        ("bun", false) => "install --no-save",
-        (_, true) => "install --frozen-lockfile",
-        (_, false) => "install --no-lockfile",
-    };
-    let from_npm = |name: &str| unless_installed(manager, &format!("npm install -g {}", quote(name)));
-    let tools = match (manager, version) {
-        ("npm", _) => None,
+/// The package manager of a package, or of the workspace around it.
+pub(crate) struct Manager {
+    name: &'static str,
+    /// Its own package on npm.
+    package: &'static str,
+    pinned: Option<String>,
+    /// A version that can read the lock file.
+    compatible: Option<&'static str>,
+    /// Where `install` runs.
+    pub(crate) root: String,
+    pub(crate) install: String,
+}
+
+impl Manager {
+    pub(crate) fn of(dir: Dir<'_>) -> Self {
+        let outer = [0].into_iter().chain(dir.path.match_indices('/').map(|(at, _)| at));
+        let dir = outer
+            .map(|end| dir.tree.dir(&dir.path[..end]))
+            .find(|root| packages::has_member(*root, Language::Node, dir.path))
+            .unwrap_or(dir);
+        let manifest = dir.data(MANIFEST);
+        let pinned =
+            manifest["packageManager"].as_str().and_then(|text| text.split('+').next()?.split_once('@'));
+        let by_field = MANAGERS.iter().find(|(name, ..)| pinned.is_some_and(|(pinned, _)| pinned == *name));
+        let by_file = || {
+            MANAGERS.iter().find(|(_, locks, others)| locks.iter().chain(*others).any(|file| dir.has(file)))
+        };
+        let (name, locks) =
+            by_field.or_else(by_file).map_or(("npm", &[][..]), |(name, locks, _)| (*name, *locks));
+        let pinned = pinned.map(|(_, version)| version.to_owned());
+        let is_modern_yarn = name == "yarn"
+            && pinned.as_ref().map_or_else(|| dir.has(".yarnrc.yml"), |version| !version.starts_with("1."));
+        // Without a lock file, a new one would be part of every task's changes.
+        let install = match (name, first_used(dir, locks).is_some()) {
+            ("npm", true) => "ci",
+            ("npm", false) => "install --no-package-lock",
+            (_, true) if is_modern_yarn => "install --immutable",
+            (_, false) if is_modern_yarn => "install",
+            ("bun", false) => "install --no-save",
+            (_, true) => "install --frozen-lockfile",
+            (_, false) => "install --no-lockfile",
+        };
+        Self {
+            name,
+            package: if is_modern_yarn { MODERN_YARN } else { name },
+            compatible: (name == "pnpm" && pinned.is_none()).then(|| pnpm_for(&dir.text("pnpm-lock.yaml"))),
+            pinned,
+            root: dir.path.into(),
+            install: format!("{name} {install}"),
+        }
+    }
+
+    /// The argument of `npm install -g` for a program. The manifest's version counts before that of CI.
+    pub(crate) fn package_for(&self, program: &str, of_ci: Option<&str>) -> String {
+        let (package, version) = if program == self.name {
+            (self.package, self.pinned.as_deref().or(of_ci).or(self.compatible))
+        } else {
+            (program, of_ci)
+        };
+        version.map_or_else(|| package.into(), |version| format!("{package}@{version}"))
+    }
+
+    pub(super) fn bootstrap(&self, program: &str) -> String {
+        let package = self.package_for(program, None);
+        let install = format!("npm install -g {}", quote(&package));
         // A host's Yarn 1 would refuse the project.
-        ("yarn", Some(version)) if is_modern_yarn => Some(format!(
-            "yarn --version || npm install -g {}",
-            quote(&format!("@yarnpkg/cli-dist@{version}"))
-        )),
-        ("yarn", None) if is_modern_yarn => Some(from_npm("@yarnpkg/cli-dist")),
-        (_, Some(version)) => Some(from_npm(&format!("{manager}@{version}"))),
-        ("pnpm", None) => Some(from_npm(pnpm_for(&dir.text("pnpm-lock.yaml")))),
-        (_, None) => Some(from_npm(manager)),
-    };
-    let stack = Stack::new(MANIFEST, "@npm", format!("{manager} {install}"), checks(manager, &package, ci));
-    Some(Stack { tools: tools.into_iter().collect(), ..stack })
+        if package.starts_with(MODERN_YARN) && self.pinned.is_some() {
+            let place =
+                if self.root.is_empty() { String::new() } else { format!(" --cwd {}", quote(&self.root)) };
+            return format!("yarn{place} --version || {install}");
+        }
+        unless_installed(program, &install)
+    }
 }
 
 /// pnpm refuses the lock files of its earlier versions.
 fn pnpm_for(lock: &str) -> &'static str {
     match lock.lines().next().and_then(|line| line.chars().find(char::is_ascii_digit)) {
-        Some('5') => "pnpm@7",
-        Some('6') => "pnpm@8",
-        _ => "pnpm@10",
+        Some('5') => "7",
+        Some('6') => "8",
+        _ => "10",
     }
 }
 
-fn checks(manager: &str, package: &Value, ci: &[Words]) -> Vec<Check> {
-    // A script that rewrites files or never ends is no check.
-    let script = |name: &str| {
-        let is_unfit = |word: &str| ["--fix", "--write", "--watch", "--watchAll"].contains(&word);
-        package["scripts"][name]
-            .as_str()
-            .filter(|text| !text.contains("no test specified") && !text.split(' ').any(is_unfit))
-    };
-    let command = |name: &str| match name {
-        "test" if script(name).is_some_and(|text| text.contains("react-scripts test")) => {
-            format!("CI=true {manager} run test")
-        }
-        "test" if manager != "bun" => format!("{manager} test"),
-        _ => format!("{manager} run {}", quote(name)),
-    };
-    let in_ci =
-        unique(ci.iter().filter_map(|words| script_name(words)).filter(|name| script(name).is_some()));
-    let mut tests = TESTS.into_iter().filter(|name| script(name).is_some());
-    let main = tests.next().or_else(|| in_ci.iter().copied().find(|name| name.starts_with("test")));
-    let called = Vec::from_iter(
-        ["pretest", "posttest"].into_iter().chain(main).filter_map(script).flat_map(|text| text.split(' ')),
-    );
-    let is_lint = |name: &&str| name.split([':', '-']).any(|word| LINT_WORDS.contains(&word));
-    let usual = entries(&package["scripts"])
-        .map(|(name, _)| name.as_str())
-        .filter(|name| in_ci.is_empty() && ["lint", "typecheck"].contains(name));
-    let lints = in_ci.iter().copied().filter(is_lint).chain(usual).take(LINTS_MAX);
-    // The tests may import what the build makes, so it comes first.
-    let build = (in_ci.contains(&"build") || main.is_none()).then_some("build");
-    let others = build
-        .into_iter()
-        .chain(lints)
-        .filter(|name| script(name).is_some() && !called.contains(name) && Some(*name) != main);
-    let test = match (main.map(command), tests.next()) {
-        (Some(main), Some(simpler)) => Some(Check::test_or(Some(main), command(simpler))),
-        (Some(main), None) => Some(Check::test(main)),
-        (None, _) => None,
-    };
-    others.map(|name| Check::optional(command(name))).chain(test).collect()
+/// The option that makes a watching test runner exit.
+pub(crate) fn option_against_watching(effects: &Effects) -> Option<&'static str> {
+    let options = [
+        ("jest|react-scripts --watchAll !--watchAll=false", "--watchAll=false"),
+        ("jest|mocha --watch !--watch=false, ng test !--watch*|--no-watch", "--watch=false"),
+        ("vitest --watch|watch !--run", "--run"),
+    ];
+    options.into_iter().find(|(patterns, _)| effects.runs(patterns)).map(|(_, option)| option)
 }
 
-fn script_name(words: &[String]) -> Option<&str> {
-    let (program, rest) = words.split_first()?;
-    let name =
-        rest.iter().find(|word| !word.starts_with('-') && !["run", "run-script"].contains(&word.as_str()))?;
-    MANAGERS.iter().any(|(manager, ..)| manager == program).then_some(name)
+pub(super) fn detect(dir: Dir<'_>) -> Option<Stack> {
+    first_used(dir, &[MANIFEST])?;
+    let manager = Manager::of(dir);
+    Some(Stack::new(MANIFEST, manager.install, checks(dir, manager.name)))
+}
+
+/// There is none for a script that rewrites files or never ends.
+fn command(dir: Dir<'_>, manager: &str, name: &str) -> Option<String> {
+    let manifest = dir.data(MANIFEST);
+    let script = manifest["scripts"][name].as_str().filter(|text| !text.contains("no test specified"))?;
+    let effects = Effects::of(dir.tree, &[], dir.path, script);
+    let command = match name {
+        "test" if effects.runs("react-scripts test") => format!("CI=true {manager} run test"),
+        "test" if manager != "bun" => format!("{manager} test"),
+        _ => format!("{manager} run {name}"),
+    };
+    // Project templates come with a test script, but not always with tests.
+    let lacks_tests = !dir.path.is_empty()
+        && effects.runs("jest|vitest|react-scripts|ng !build|lint")
+        && !dir.files().any(|path| crate::pattern::mentions(path, "test tests spec"));
+    match option_against_watching(&effects) {
+        _ if lacks_tests || effects.kind() == Kind::Rewrite => None,
+        Some(option) => Some(format!("{command}{} {option}", if manager == "npm" { " --" } else { "" })),
+        None => {
+            (!script.split(' ').any(|word| ["--fix", "--write", "--watch", "--watchAll"].contains(&word)))
+                .then_some(command)
+        }
+    }
+}
+
+fn checks(dir: Dir<'_>, manager: &str) -> Vec<Check> {
+    let manifest = dir.data(MANIFEST);
+    let mut tests = TESTS.into_iter().filter_map(|name| Some((name, command(dir, manager, name)?)));
+    let main = tests.next();
+    let scripts = ["pretest", "posttest"].into_iter().chain(main.as_ref().map(|(name, _)| *name));
+    let called = Vec::from_iter(
+        scripts.filter_map(|name| manifest["scripts"][name].as_str()).flat_map(|text| text.split(' ')),
+    );
+    let build = main.is_none().then_some(("build", Purpose::Build));
+    let others = build.into_iter().chain([("lint", Purpose::Lint), ("typecheck", Purpose::Lint)]);
+    let others = others
+        .filter(|(name, _)| !called.contains(name))
+        .filter_map(|(name, purpose)| Some(Check::new(command(dir, manager, name)?, purpose)));
+    let role = Role::Test { simpler: tests.next().map(|(_, run)| run) };
+    others.chain(main.map(|(_, run)| Check { role, ..Check::test(run) })).collect()
 }

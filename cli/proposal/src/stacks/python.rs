@@ -3,61 +3,40 @@
 use serde_json::Value;
 
 use super::python_needs::{Needs, test_names};
-use super::{Stack, first_used, unless_installed};
-use crate::ci::{Words, after};
+use super::{Stack, first_used};
+use crate::Check;
+use crate::shell::{join, quote};
 use crate::tree::{Dir, entries};
-use crate::{Check, join, quote};
 
-const LINTS: [&str; 5] = ["ruff check", "ruff format --check", "black --check", "flake8", "mypy"];
 const SETTINGS: [&str; 5] = ["pyproject.toml", "setup.cfg", "tox.ini", "pytest.ini", "Pipfile"];
 /// How many test files are read to learn their framework.
 const SAMPLES: usize = 20;
 
 struct Manager {
-    /// `None` for pip, which comes with Python.
-    program: Option<&'static str>,
     setup: Vec<String>,
     /// What stands before an installed program's name.
     run: String,
-    /// A text in which the name of each installed package occurs.
-    installed: String,
 }
 
-pub(super) fn detect(dir: Dir<'_>, ci: &[Words]) -> Option<Stack> {
+/// `root` is the top of its workspace, or else its own directory.
+pub(super) fn detect(dir: Dir<'_>, root: Dir<'_>) -> Option<Stack> {
     let manifest = first_used(
         dir,
         &["pyproject.toml", "setup.py", "requirements.txt", "requirements-dev.txt", "Pipfile"],
     )?;
     let project = dir.data("pyproject.toml");
     let settings = SETTINGS.map(|name| dir.text(name)).join("\n");
-    let mut needs = Needs::of(dir, &project, ci);
+    let mut needs = Needs::of(dir, &project);
     let declared = needs.as_text(dir, &project);
     let test = test_command(dir, settings.contains("pytest") || declared.contains("pytest"));
     if test.as_ref().is_some_and(|command| command.contains("pytest")) {
         let wanted = ["pytest"].into_iter().chain(settings.contains("--cov").then_some("pytest-cov"));
         needs.packages.extend(wanted.filter(|name| !declared.contains(name)).map(String::from));
     }
-    let manager = own_manager(dir, &project, &needs).unwrap_or_else(|| pip(dir, &project, &needs));
-    let lints = LINTS.into_iter().filter_map(|lint| {
-        let words =
-            ci.iter().map(|words| without_runner(words)).find(|words| after(words, lint).is_some())?;
-        let is_usable = manager.installed.contains(words.first()?) && !words.contains(&"--fix".into());
-        is_usable.then(|| Check::optional(format!("{}{}", manager.run, join(words))))
-    });
-    let checks = lints.chain(test.map(|test| Check::test(format!("{}{test}", manager.run)))).collect();
-    // Debian's pip refuses `--user` otherwise, although that is the session's own home.
-    let install = |program| {
-        unless_installed(program, &format!("PIP_BREAK_SYSTEM_PACKAGES=1 pip3 install --user {program}"))
-    };
-    let tools = manager.program.map(install).into_iter().collect();
-    Some(Stack { manifest, registry: "@pypi", tools, setup: manager.setup, checks })
-}
-
-pub(super) fn without_runner(words: &[String]) -> &[String] {
-    let runners =
-        ["python -m", "python3 -m", "python -Im", "uv run", "poetry run", "pdm run", "pipenv run", "uv"];
-    let rest = runners.into_iter().find_map(|runner| after(words, runner)).unwrap_or(words);
-    &rest[rest.iter().take_while(|word| word.starts_with('-')).count()..]
+    let manager =
+        own_manager(root, &root.data("pyproject.toml"), &needs).unwrap_or_else(|| pip(dir, &project, &needs));
+    let checks = Vec::from_iter(test.map(|test| Check::test(format!("{}{test}", manager.run))));
+    Some(Stack { manifest, setup: manager.setup, checks })
 }
 
 fn options(name: &str, values: &[String]) -> String {
@@ -66,21 +45,21 @@ fn options(name: &str, values: &[String]) -> String {
 
 fn own_manager(dir: Dir<'_>, project: &Value, needs: &Needs) -> Option<Manager> {
     let tool = &project["tool"];
-    let manager = |program, setup: String, run: &str, lock| Manager {
-        program: Some(program),
+    let manager = |program: &str, setup: String, run: &str| Manager {
         setup: vec![setup],
         run: format!("{program} run{run} "),
-        installed: dir.text(lock) + &project["dependency-groups"].to_string(),
     };
     if dir.uses("uv.lock") || tool["uv"].is_object() {
         let frozen = if dir.has("uv.lock") { " --frozen" } else { "" };
         let setup = format!(
-            "uv sync{frozen}{}{}",
+            "uv sync{frozen}{}{}{}",
+            if tool["uv"]["workspace"].is_object() { " --all-packages" } else { "" },
             options("--extra", &needs.extras),
             options("--group", &needs.groups)
         );
-        let mut uv = manager("uv", setup, frozen, "uv.lock");
-        if !uv.installed.contains("pytest") && !needs.loose_arguments().is_empty() {
+        let mut uv = manager("uv", setup, frozen);
+        let installed = dir.text("uv.lock") + &project["dependency-groups"].to_string();
+        if !installed.contains("pytest") && !needs.loose_arguments().is_empty() {
             uv.setup.push(format!("uv pip install {}", join(&needs.loose_arguments())));
         }
         Some(uv)
@@ -89,11 +68,11 @@ fn own_manager(dir: Dir<'_>, project: &Value, needs: &Needs) -> Option<Manager> 
         let groups = test_names(groups.map(|(name, _)| name.as_str()));
         let setup =
             format!("poetry install{}{}", options("--with", &groups), options("--extras", &needs.extras));
-        Some(manager("poetry", setup, "", "poetry.lock"))
+        Some(manager("poetry", setup, ""))
     } else if dir.uses("pdm.lock") {
-        Some(manager("pdm", "pdm sync".into(), "", "pdm.lock"))
+        Some(manager("pdm", "pdm sync".into(), ""))
     } else {
-        dir.uses("Pipfile.lock").then(|| manager("pipenv", "pipenv sync --dev".into(), "", "Pipfile.lock"))
+        dir.uses("Pipfile.lock").then(|| manager("pipenv", "pipenv sync --dev".into(), ""))
     }
 }
 
@@ -117,7 +96,7 @@ fn pip(dir: Dir<'_>, project: &Value, needs: &Needs) -> Manager {
     let has_programs = project["project"]["scripts"].is_object()
         || ["setup.py", "setup.cfg"].iter().any(|name| dir.text(name).contains("console_scripts"));
     let run = if has_programs { ". .venv/bin/activate && " } else { ".venv/bin/" };
-    Manager { program: None, setup, run: run.into(), installed: needs.as_text(dir, project) }
+    Manager { setup, run: run.into() }
 }
 
 /// `unittest` succeeds when it finds no test, so it is chosen only where it is sure to find all.
@@ -125,7 +104,13 @@ fn test_command(dir: Dir<'_>, names_pytest: bool) -> Option<String> {
     let name_of = |path: &str| path.rsplit('/').next().unwrap_or_default().to_owned();
     let is_usual = |path: &&str| name_of(path).starts_with("test_") || path.ends_with("_test.py");
     let is_test = |path: &&str| is_usual(path) || ["test.py", "tests.py"].contains(&name_of(path).as_str());
-    let files = Vec::from_iter(dir.files().filter(|path| path.ends_with(".py")).filter(is_test));
+    let is_own = |path: &&str| {
+        !path
+            .match_indices('/')
+            .any(|(at, _)| !path.starts_with("test") && dir.has(&format!("{}/pyproject.toml", &path[..at])))
+    };
+    let files =
+        Vec::from_iter(dir.files().filter(|path| path.ends_with(".py")).filter(is_test).filter(is_own));
     let folder_of = |path: &str| path.rsplit_once('/').map(|(folder, _)| folder.to_owned());
     let folder = folder_of(files.first()?);
     if dir.has("manage.py") && !names_pytest {

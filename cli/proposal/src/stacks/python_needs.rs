@@ -2,13 +2,8 @@
 
 use serde_json::Value;
 
-use super::python::without_runner;
-use crate::ci::{Words, after};
 use crate::tree::{Dir, entries, texts};
 use crate::unique;
-
-/// What CI installs for itself.
-const CI_TOOLS: &str = "build codecov coveralls flit hatch nox pdm pip pipenv poetry pre setuptools tox twine uv virtualenv wheel";
 
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Needs {
@@ -38,13 +33,9 @@ pub(super) fn test_names<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String
 
 impl Needs {
     /// The first place that says anything counts, since two lists often contradict each other.
-    pub(super) fn of(dir: Dir<'_>, project: &Value, ci: &[Words]) -> Self {
-        let places: [&dyn Fn() -> Self; 4] = [
-            &|| Self::of_tox(dir, project),
-            &|| Self::by_name(dir, project),
-            &|| Self::of_hatch(project),
-            &|| Self::of_ci(dir, ci),
-        ];
+    pub(super) fn of(dir: Dir<'_>, project: &Value) -> Self {
+        let places: [&dyn Fn() -> Self; 3] =
+            [&|| Self::of_tox(dir, project), &|| Self::by_name(dir, project), &|| Self::of_hatch(project)];
         let mut needs =
             places.iter().map(|read| read()).find(|found| *found != Self::default()).unwrap_or_default();
         needs.files.extend(dir.has("requirements.txt").then(|| "requirements.txt".into()));
@@ -116,17 +107,6 @@ impl Needs {
             packages: [list("dependencies"), list("extra-dependencies")].concat(),
             ..Self::default()
         }
-    }
-
-    fn of_ci(dir: Dir<'_>, ci: &[Words]) -> Self {
-        let mut needs = Self::default();
-        let installs = ci.iter().filter_map(|words| after(without_runner(words), "pip install"));
-        installs.flatten().for_each(|word| needs.add(dir, word));
-        let is_for_ci = |package: &str| {
-            CI_TOOLS.split(' ').any(|tool| package.split(|c: char| !c.is_alphanumeric()).next() == Some(tool))
-        };
-        needs.packages.retain(|package| !is_for_ci(package));
-        needs
     }
 
     /// Takes an argument of `pip install`.

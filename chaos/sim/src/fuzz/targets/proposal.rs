@@ -14,6 +14,7 @@ pub(super) const TARGET: Target = Target {
     form: Form::Text(&[
         "\n=== ", "package.json\n", "uv.lock\n", "yarn.lock\n", "a b/", "\n", "\r\n", "  ", ": ", " #", "- ", "&a ", "*a", "\"", "'",
         "\\n", "\\u0000", "\u{85}", "{", "}", "[", "]", "$", " && ", "cd ", "://", "@", "test", "lint", "true", "--features",
+        "${{ ", " }}", "matrix.", "secrets.", "if: ", "uses: ./", "extends: ", "include: ", "export ", "<<", "(", ")", ";",
     ]),
     run,
     examples,
@@ -26,11 +27,11 @@ fn run(input: &[u8]) -> u64 {
     let proposal =
         Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(files[path].into()));
     let written = proposal.render("");
-    let commands = Vec::from_iter(proposal.checks.iter().map(|check| check.command.clone()));
+    let commands = proposal.check_commands();
     assert_eq!(CheckSettings::parse(written.as_bytes()).map(|read| read.commands), Ok(commands), "{written}");
     let setup = Settings::parse(written.as_bytes())
-        .map(|read| read.setup.unwrap_or_default().trim().trim_start_matches("set -e\n").to_owned());
-    assert_eq!(setup.map_err(|error| error.to_string()), Ok(proposal.setup.join("\n")), "{written}");
+        .map(|read| Vec::from_iter(read.setup_commands().iter().map(|step| step.trim().to_owned())));
+    assert_eq!(setup.map_err(|error| error.to_string()), Ok(proposal.setup_commands()), "{written}");
     let counts =
         [proposal.setup.len(), proposal.checks.len(), proposal.destinations.len(), proposal.notes.len()];
     counts.iter().fold(0, |kind, count| kind * 8 + *count as u64)

@@ -1,3 +1,9 @@
+mod bad_input;
+mod revisions;
+mod translation;
+
+use stratavore_settings::project::{CheckSettings, Settings};
+
 use super::*;
 
 const PACKAGE: (&str, &str) = ("package.json", r#"{"scripts": {"test": "jest"}}"#);
@@ -10,7 +16,48 @@ type Files<'a> = &'a [(&'a str, &'a str)];
 
 fn saved_as(files: Files<'_>, save: impl Fn(&str) -> Vec<u8>) -> Proposal {
     let files = BTreeMap::from_iter(files.iter().copied());
-    Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])))
+    let proposal =
+        Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])));
+    for form in [Form::Current, Form::Release040] {
+        assert_is_read_back(&Proposal { form, ..proposal.clone() });
+    }
+    proposal
+}
+
+fn assert_is_read_back(proposal: &Proposal) {
+    let text = proposal.render("");
+    let workspace = Settings::parse(text.as_bytes()).expect(&text);
+    let checks = CheckSettings::parse(text.as_bytes()).expect(&text);
+    assert!(text.len() < 64 << 10);
+    assert_eq!(checks.commands, proposal.check_commands(), "{text}");
+    assert_eq!(workspace.env, proposal.shared_variables(), "{text}");
+    assert!(
+        checks.commands.is_empty() || with_known_failures(&text, &["a".into()].into()).is_some(),
+        "{text}"
+    );
+    match proposal.form {
+        Form::Current => assert!(
+            workspace.setup_commands().iter().map(|step| step.trim()).eq(proposal.setup_commands()),
+            "{text}"
+        ),
+        Form::Release040 => assert!(!workspace.has_new_keys() && !checks.needs_test_reports(), "{text}"),
+    }
+}
+
+/// Looks for each text in the file, its Compose file and the notes, with all white space collapsed. `!` negates.
+#[track_caller]
+fn assert_shows(proposal: &Proposal, expected: &[&str]) {
+    let compose = proposal.services.clone().and_then(|services| services.new_content).unwrap_or_default();
+    let text = format!("{}{compose}notes: {:?}", proposal.render(""), proposal.notes);
+    let flat = Vec::from_iter(text.split_whitespace()).join(" ");
+    for part in expected {
+        assert_eq!(flat.contains(part.trim_start_matches('!')), !part.starts_with('!'), "{part}\n{text}");
+    }
+}
+
+/// A workflow with one job, from the entries of a YAML mapping in braces.
+fn job(entries: &str) -> String {
+    format!("on: pull_request\njobs:\n  test: {{{entries}}}\n")
 }
 
 /// Also checks that the way in which the files are saved changes nothing.
@@ -25,12 +72,10 @@ fn of(files: Files<'_>) -> Proposal {
     clean
 }
 
-fn checks(proposal: &Proposal) -> Vec<&str> {
-    proposal.checks.iter().map(|check| check.command.as_str()).collect()
-}
-
 fn workflow(commands: &[&str]) -> String {
-    let steps = String::from_iter(commands.iter().map(|command| format!("      - run: {command}\n")));
+    let steps = String::from_iter(
+        commands.iter().map(|command| format!("      - run: {}\n", serde_json::json!(command))),
+    );
     format!("on: [push]\njobs:\n  test:\n    steps:\n{steps}")
 }
 
@@ -59,21 +104,20 @@ fn the_lock_file_chooses_the_package_manager() {
         (&[("go.mod", "require a"), ("go.sum", "")], "go mod download", "go test ./..."),
         (
             &[("my app/go.mod", ""), ("docs/package.json", "")],
-            "(cd './my app' && go mod download)",
-            "cd './my app' && go test ./...",
+            "cd 'my app' && go mod download",
+            "cd 'my app' && go test ./...",
         ),
         (&[("package.json", "{}"), ("Makefile", "test: all")], "--no-package-lock", "make test"),
     ];
     for (files, setup, test) in cases {
         let proposal = of(files);
-        assert!(proposal.setup.join("\n").ends_with(setup), "{files:?}: {proposal:?}");
-        assert_eq!(checks(&proposal), [test], "{files:?}");
+        assert!(proposal.setup_commands().join("\n").ends_with(setup), "{files:?}: {proposal:?}");
+        assert_eq!(proposal.check_commands(), [test], "{files:?}");
     }
 }
 
 #[test]
 fn the_needs_of_python_tests_are_found_wherever_they_are_declared() {
-    let ci = workflow(&["python -m pip install -U pip tox pytest mock"]);
     for (file, arguments) in [
         (PROJECT, "-e . pytest"),
         (("pyproject.toml", "[project.optional-dependencies]\ntest = ['pytest']\ndev = []"), "-e '.[test]'"),
@@ -87,9 +131,8 @@ fn the_needs_of_python_tests_are_found_wherever_they_are_declared() {
         (("tox.ini", "[testenv]\ndeps =\n  pytest # new\n  py27: mock\nextras = a, b"), "-e '.[a,b]' pytest"),
         (("requirements/test.txt", "pytest"), "-e . -r requirements/test.txt"),
         (("pytest.ini", "addopts = --cov"), "-e . pytest pytest-cov"),
-        ((WORKFLOW, &ci), "-e . pytest mock"),
     ] {
-        let setup = of(&[PROJECT, PYTEST, file]).setup;
+        let setup = of(&[PROJECT, PYTEST, file]).setup_commands();
         assert_eq!(setup.last().unwrap(), &format!(".venv/bin/pip install {arguments}"), "{file:?}");
     }
 }
@@ -105,73 +148,11 @@ fn unittest_is_chosen_only_where_it_finds_every_test() {
         (&[("tests.py", PYTEST.1)], "pytest tests.py"),
     ];
     for (files, runner) in cases {
-        assert_eq!(checks(&of(&[files, &[PROJECT]].concat())), [format!(".venv/bin/python -m {runner}")]);
-    }
-}
-
-#[test]
-fn ci_adds_its_lints_and_nothing_that_publishes_or_rewrites() {
-    let package = r#"{"scripts": {"test": "jest", "build": "tsc", "lint": "eslint", "lint:fix": "eslint --fix", "release": "np"}}"#;
-    let commands = [
-        "npm run lint:fix",
-        "npm run lint && npm run build",
-        "npm run release",
-        "npm publish",
-        "cargo publish",
-        "cargo fmt",
-        "cargo clippy ${{ matrix.flags }}",
-        "cargo clippy -- -D warnings",
-        "cargo test --all-features",
-    ];
-    let gitlab = format!("test:\n  script:\n    - {}\n", commands.join("\n    - "));
-    for ci in [(WORKFLOW, &*workflow(&commands)), (".gitlab-ci.yml", &gitlab)] {
         assert_eq!(
-            checks(&of(&[("package.json", package), ("Cargo.toml", ""), ci])),
-            [
-                "npm run build",
-                "npm run lint",
-                "npm test",
-                "cargo clippy -- -D warnings",
-                "cargo test --all-features"
-            ]
+            of(&[files, &[PROJECT]].concat()).check_commands(),
+            [format!(".venv/bin/python -m {runner}")]
         );
     }
-    let lint = workflow(&["cargo clippy"]);
-    for other in [
-        lint.replace("[push]", "[release]"),
-        lint.replace("test:", "windows:"),
-        lint.replace("[push]", "{push: {tags: [v1]}}"),
-    ] {
-        assert_eq!(checks(&of(&[("Cargo.toml", ""), (WORKFLOW, &other)])), ["cargo test"], "{other}");
-    }
-}
-
-#[test]
-fn a_failing_lint_is_given_up_and_the_tests_never() {
-    let first =
-        of(&[("Cargo.toml", ""), (WORKFLOW, &workflow(&["cargo clippy", "cargo test --features a"]))]);
-    let second = first.without(&["cargo clippy".into(), "cargo test --features a".into()]).unwrap();
-    assert!(second.render("").ends_with("  - cargo test\n  # These fail in a fresh sandbox without any change:\n  # - cargo clippy\n  # - cargo test --features a\n"));
-    assert_eq!(second.without(&["cargo test".into()]), None);
-    assert_eq!(second.without(&["the services".into()]), None);
-}
-
-#[test]
-fn services_come_from_a_compose_file_or_else_from_ci() {
-    let compose = "services:\n  app: {build: ., image: a, ports: ['80:80']}\n  db: {image: 'quay.io/db', ports: ['1:1']}";
-    let ci = workflow(&["npm test"])
-        + "    env: {DB: 'a b', KEY: '${{ secrets.KEY }}'}\n    services:\n      db:\n        image: postgres:16\n        ports: [5432]\n        options: --health-cmd \"pg_isready -q\"\n";
-    let both = of(&[PACKAGE, ("docker-compose.yml", compose), (WORKFLOW, &ci)]);
-    assert!(both.render("").contains("  services: {file: docker-compose.yml, only: [db]}\n"));
-    assert!(both.services.unwrap().destinations.keys().eq(["@docker", "quay.io"]));
-
-    let from_ci = of(&[PACKAGE, (WORKFLOW, &ci)]);
-    assert_eq!(checks(&from_ci), ["export DB='a b'; npm test"]);
-    let services = from_ci.services.unwrap();
-    assert!(services.destinations.keys().eq(["@docker", "@docker-hub"]));
-    let written: serde_json::Value = serde_saphyr::from_str(&services.new_content.unwrap()).unwrap();
-    assert_eq!(written["services"]["db"]["ports"][0], "5432:5432");
-    assert_eq!(written["services"]["db"]["healthcheck"]["test"], "pg_isready -q");
 }
 
 #[test]

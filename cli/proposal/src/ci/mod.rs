@@ -1,0 +1,125 @@
+//! Reads CI configuration into [`Job`]s, with conditions, matrices, includes and actions resolved.
+
+mod actions;
+mod expression;
+mod github;
+mod gitlab;
+mod gitlab_rules;
+mod matrix;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+use stratavore_settings::project::Tool;
+
+pub(crate) use self::expression::unresolved;
+use crate::pattern::file_name;
+use crate::services::Service;
+use crate::tree::{Tree, texts};
+use crate::versions::{self, Pins};
+use crate::{Omission, Reason, Variables};
+
+const JOBS_MAX: usize = 200;
+/// Of includes, composite actions and reusable workflows.
+const DEPTH_MAX: usize = 8;
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Trigger {
+    #[default]
+    PullRequest,
+    Push,
+    /// The job `copilot-setup-steps`, which prepares a repository for a coding agent.
+    AgentSetup,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Job {
+    pub(crate) file: String,
+    pub(crate) name: String,
+    pub(crate) trigger: Trigger,
+    pub(crate) variables: Variables,
+    /// Each step, or why it cannot be translated.
+    pub(crate) steps: Vec<Result<Step, Reason>>,
+    pub(crate) services: Vec<Service>,
+    pub(crate) tools: Pins,
+    /// The versions of package managers and similar programs.
+    pub(crate) helpers: BTreeMap<String, String>,
+    /// The files whose changes start it. Empty if all do.
+    pub(crate) paths: Vec<String>,
+    /// Where it checks the repository out, if that is a subdirectory.
+    pub(crate) checkout: Option<String>,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Step {
+    pub(crate) name: Option<String>,
+    pub(crate) script: String,
+    pub(crate) dir: String,
+    pub(crate) variables: Variables,
+}
+
+impl Job {
+    pub(crate) fn label(&self) -> String {
+        format!("{}, job {}", file_name(&self.file), self.name)
+    }
+
+    pub(crate) fn omission(&self, reason: Reason) -> Omission {
+        Omission { what: self.label(), reason }
+    }
+
+    fn pin(&mut self, tree: &Tree<'_>, tool: Tool, version: &str) {
+        self.tools.extend(versions::pin(tree, tool, version, &self.file).map(|pin| (tool, pin)));
+    }
+
+    /// Takes the language version from an image such as `python:3.12-slim`.
+    fn use_image(&mut self, tree: &Tree<'_>, image: &str) {
+        let Some((name, tag)) = file_name(image).split_once(':') else { return };
+        let after = |markers: &[&str]| markers.iter().find_map(|marker| Some(tag.split_once(marker)?.1));
+        let (tool, version) = match name {
+            "maven" | "gradle" => (Some(Tool::Java), after(&["jdk-", "jdk", "temurin-", "corretto-"])),
+            "uv" => (Some(Tool::Python), after(&["python"])),
+            "php" | "elixir" => return versions::note_unprovided(tree, name, tag),
+            _ => (versions::tool_named(name), Some(tag)),
+        };
+        let version = version.and_then(|text| text.split(['-', '@']).next());
+        if let Some((tool, version)) = tool.zip(version.filter(|text| text.starts_with(char::is_numeric))) {
+            self.pin(tree, tool, version);
+        }
+    }
+}
+
+/// `pins` are the versions that the repository's files name, which decide between the rows of a matrix.
+pub(crate) fn jobs(tree: &Tree<'_>, pins: &Pins) -> Vec<Job> {
+    let mut all = github::jobs(tree, pins);
+    // A repository with both mostly describes the same checks twice, so GitLab only adds what the workflows lack.
+    let has_workflows = all.iter().any(|job| job.trigger == Trigger::PullRequest);
+    all.extend(
+        gitlab::jobs(tree, pins)
+            .into_iter()
+            .map(|job| if has_workflows { Job { trigger: Trigger::Push, ..job } } else { job }),
+    );
+    if all.len() > JOBS_MAX {
+        tree.note(format!("only the first {JOBS_MAX} CI jobs are translated"));
+        all.truncate(JOBS_MAX);
+    }
+    all
+}
+
+/// A filter as the `paths` of a check. Empty unless all of it can be expressed.
+fn path_filter(filter: &Value) -> Vec<String> {
+    let convert = |pattern: &str| {
+        let path = pattern
+            .trim_start_matches("./")
+            .trim_end_matches("/**/*")
+            .trim_end_matches("/**")
+            .replace("**.", "**/*.");
+        let is_valid = path.chars().all(|c| c.is_ascii_alphanumeric() || "*._-/@".contains(c))
+            && !path.split('/').any(|part| ["", ".", ".."].contains(&part))
+            && path.len() < 80
+            && glob::Pattern::new(&path).is_ok();
+        is_valid.then_some(path)
+    };
+    let paths: Option<Vec<String>> =
+        texts(filter).filter(|path| !path.starts_with(".github/")).map(convert).collect();
+    paths.filter(|paths| paths.len() <= 12).unwrap_or_default()
+}

@@ -1,0 +1,128 @@
+//! Turns the scripts of a proposal into the commands of the file, in either [`Form`].
+
+use std::collections::BTreeSet;
+
+use stratavore_settings::project::{self, Tool, is_settable_variable};
+
+use crate::pattern::is_in;
+use crate::script::WORKSPACE;
+use crate::stacks::PIP_FOR_USER;
+use crate::{Check, Form, Proposal, Script, Step, Variables};
+
+/// They would change what the setup installs, or make the coding agent's own commands fail.
+const NEVER_SHARED: &str = "NODE_ENV NODE_OPTIONS PYTHONWARNINGS";
+
+/// One script that stops at the first failure. No command changes the directory or the variables of the next.
+pub(crate) fn one_script(commands: &[String]) -> Option<String> {
+    let isolate = |command: &String| match command {
+        _ if command.contains('\n') => format!("(\n{command}\n)"),
+        _ if command.contains(" && ") && !command.starts_with("python3 -m venv") => format!("({command})"),
+        _ => command.clone(),
+    };
+    match commands {
+        [] | [_] => commands.first().cloned(),
+        _ => Some(format!("set -e\n{}", Vec::from_iter(commands.iter().map(isolate)).join("\n"))),
+    }
+}
+
+impl Proposal {
+    /// The content of `workspace.env`: the variables that all tests of a language agree on.
+    pub(crate) fn shared_variables(&self) -> Variables {
+        if self.form == Form::Release040 {
+            return Variables::new();
+        }
+        let purpose = self.checks.iter().map(|check| check.purpose).min();
+        let main = Vec::from_iter(self.checks.iter().filter(|check| Some(check.purpose) == purpose));
+        let languages =
+            |check: &Check| BTreeSet::from_iter(check.covers.iter().map(|package| package.language));
+        let mut shared = Variables::new();
+        for check in &main {
+            let peers = Vec::from_iter(main.iter().filter(|other| {
+                other.covers == check.covers || !languages(other).is_disjoint(&languages(check))
+            }));
+            for (name, value) in &check.script.variables {
+                let is_agreed = peers.iter().all(|other| other.script.variables.get(name) == Some(value));
+                if is_agreed
+                    && is_settable_variable(name)
+                    && !is_in(name, NEVER_SHARED)
+                    && !value.contains(crate::render::is_unprintable)
+                {
+                    shared.entry(name.clone()).or_insert_with(|| value.clone());
+                }
+            }
+        }
+        if self.checks.iter().any(|check| check.script.variables.contains_key("CI")) {
+            shared.entry("CI".into()).or_insert_with(|| "true".into());
+        }
+        shared
+    }
+
+    pub(crate) fn needs_virtualenv(&self) -> bool {
+        let origins = self.setup.iter().flat_map(|step| &step.needed_by);
+        origins.chain(self.checks.iter().map(|check| &check.origin)).any(|origin| origin.needs_virtualenv)
+    }
+
+    /// The directory of the virtualenv that the file itself has to create, because the host provides none.
+    pub(crate) fn own_virtualenv(&self) -> Option<&'static str> {
+        let is_taken = self
+            .setup
+            .iter()
+            .any(|step| crate::pattern::mentions(&step.script.run, "uv poetry pdm pipenv venv"));
+        (self.form == Form::Release040 && self.needs_virtualenv()).then_some(if is_taken {
+            ".venv-ci"
+        } else {
+            ".venv"
+        })
+    }
+
+    fn in_virtualenv(&self, script: &Script) -> Script {
+        let Some(dir) = self.own_virtualenv() else { return script.clone() };
+        Script {
+            run: format!("export PATH=\"{WORKSPACE}/{dir}/bin:$PATH\" && {}", script.run),
+            ..script.clone()
+        }
+    }
+
+    pub(crate) fn step_commands(&self, steps: &[Step]) -> Vec<String> {
+        let shared = self.shared_variables();
+        let commands = steps.iter().map(|step| self.in_virtualenv(&step.script).at_top(&shared));
+        let has_virtualenv =
+            self.needs_virtualenv() || self.form == Form::Current && self.tools.contains_key(&Tool::Python);
+        // In a virtualenv, pip refuses `--user`.
+        commands
+            .map(|run| if has_virtualenv { run.replace(PIP_FOR_USER, "pip install") } else { run })
+            .collect()
+    }
+
+    /// The steps of `workspace.setup`.
+    #[must_use]
+    pub fn setup_commands(&self) -> Vec<String> {
+        let create =
+            self.own_virtualenv().map(|dir| format!("python3 -m venv {dir} && echo '*' >{dir}/.gitignore"));
+        create.into_iter().chain(self.step_commands(&self.setup)).collect()
+    }
+
+    pub(crate) fn written_checks(&self) -> Vec<project::Check> {
+        let shared = self.shared_variables();
+        let convert = |check: &Check| {
+            let script = self.in_virtualenv(&check.script);
+            let is_plain_dir = !script.dir.starts_with('-') && crate::shell::quote(&script.dir) == script.dir;
+            match self.form {
+                Form::Release040 => project::Check::plain(&script.at_top(&shared)),
+                Form::Current => project::Check {
+                    run: if is_plain_dir { script.in_dir(&shared) } else { script.at_top(&shared) },
+                    dir: is_plain_dir.then_some(script.dir),
+                    paths: check.paths.clone(),
+                    ..project::Check::default()
+                },
+            }
+        };
+        self.checks.iter().map(convert).collect()
+    }
+
+    /// The command of each check, as a host reads it from the file.
+    #[must_use]
+    pub fn check_commands(&self) -> Vec<String> {
+        self.written_checks().iter().map(project::Check::command).collect()
+    }
+}

@@ -1,0 +1,138 @@
+//! Removes from a proposal what has failed or cannot be provided.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Variables, translate,
+};
+
+/// A project file takes 64 KiB, and `init` adds to the proposal.
+const RENDERED_BYTES_MAX: usize = 40 << 10;
+const STEPS_MAX: usize = 50;
+
+impl Proposal {
+    /// The proposal to try after these checks have failed. There is none if that would give up required tests, or the last check.
+    #[must_use]
+    pub fn without(&self, failed: &[String]) -> Option<Self> {
+        let mut next = Self { checks: Vec::new(), ..self.clone() };
+        for (check, command) in self.checks.iter().zip(self.check_commands()) {
+            if !failed.contains(&command) {
+                next.checks.push(check.clone());
+                continue;
+            }
+            if let Role::Test { simpler } = &check.role {
+                let mut check = Check { role: Role::Test { simpler: None }, ..check.clone() };
+                check.script.run = simpler.clone()?;
+                if !next.checks.iter().chain(&self.checks).any(|other| other.script == check.script) {
+                    next.checks.push(check);
+                }
+            }
+            next.failing.push(command);
+        }
+        next.drop_unused_steps(&self.origins());
+        (next != *self && !next.checks.is_empty()).then_some(next)
+    }
+
+    /// The proposal to try after a step of the setup has failed, counting from 1. There is none if required tests need the step.
+    #[must_use]
+    pub fn without_setup_step(&self, number: usize) -> Option<Self> {
+        let step = self.setup.get(number.checked_sub(1 + usize::from(self.own_virtualenv().is_some()))?)?;
+        if self.checks.iter().any(|check| check.is_required() && step.needed_by.contains(&check.origin)) {
+            return None;
+        }
+        let mut next = self.clone();
+        next.leave_out(&step.needed_by, &Reason::SetupFailed);
+        (!next.checks.is_empty()).then_some(next)
+    }
+
+    /// Drops the services, and the jobs that need them unless those have a package's only tests.
+    pub fn leave_out_services(&mut self, why: &str) {
+        let Some(services) = self.services.take() else { return };
+        let reason = Reason::NoServices(why.into());
+        self.omitted
+            .push(Omission { what: format!("the services of {}", services.file), reason: reason.clone() });
+        let others = Vec::from_iter(
+            self.checks.iter().filter(|check| !check.origin.needs_services && check.purpose == Purpose::Test),
+        );
+        let is_replaceable = |check: &Check| {
+            check.purpose != Purpose::Test
+                || !others.is_empty()
+                    && check.covers.iter().all(|package| others.iter().any(|other| other.tests(package)))
+        };
+        let mut dropped = self.origins();
+        dropped.retain(|origin| {
+            origin.needs_services
+                && self.checks.iter().filter(|check| check.origin == *origin).all(is_replaceable)
+        });
+        self.leave_out(&dropped, &reason);
+    }
+
+    fn origins(&self) -> BTreeSet<Origin> {
+        self.checks.iter().map(|check| check.origin.clone()).collect()
+    }
+
+    fn leave_out(&mut self, origins: &BTreeSet<Origin>, reason: &Reason) {
+        self.checks.retain(|check| !origins.contains(&check.origin));
+        self.omitted.extend(
+            origins.iter().map(|origin| Omission { what: origin.name.clone(), reason: reason.clone() }),
+        );
+        self.drop_unused_steps(origins);
+        // If the main tests have gone, others take their place.
+        if !self.checks.iter().any(Check::is_required)
+            && let Some(check) = self.checks.iter_mut().find(|check| check.purpose == Purpose::Test)
+        {
+            check.role = Role::Test { simpler: None };
+        }
+    }
+
+    /// Drops what is only needed by those of the `former` origins that have no check left.
+    fn drop_unused_steps(&mut self, former: &BTreeSet<Origin>) {
+        let remaining = self.origins();
+        let gone = former - &remaining;
+        for steps in [&mut self.setup, &mut self.refresh] {
+            steps.iter_mut().for_each(|step| step.needed_by = &step.needed_by - &gone);
+            steps.retain(|step| !step.needed_by.is_empty());
+        }
+        if gone.iter().any(|origin| origin.needs_services)
+            && !remaining.iter().any(|origin| origin.needs_services)
+        {
+            self.services = None;
+        }
+        if !gone.is_empty() {
+            translate::browsers::drop_if_unused(self);
+        }
+    }
+
+    /// Drops the least important checks until the file is within its limits.
+    pub(crate) fn fit_into_file(&mut self) {
+        while self.checks.len() > CHECKS_MAX {
+            self.drop_check(Reason::TooManyChecks);
+        }
+        let is_too_large = |proposal: &Self| {
+            proposal.setup.len() > STEPS_MAX
+                || [Form::Current, Form::Release040]
+                    .into_iter()
+                    .any(|form| Self { form, ..proposal.clone() }.render("").len() > RENDERED_BYTES_MAX)
+        };
+        while is_too_large(self) {
+            self.notes.insert("the commands are too large for one file, so some are left out".into());
+            if self.checks.is_empty() {
+                *self = Self { notes: std::mem::take(&mut self.notes), ..Self::default() };
+            }
+            self.drop_check(Reason::TooLarge);
+        }
+    }
+
+    fn drop_check(&mut self, reason: Reason) {
+        let rank = |check: &Check| {
+            let is_needed = check.purpose == Purpose::Build
+                && self.checks.iter().any(|other| other.is_required() && other.origin == check.origin);
+            (!check.is_required(), !is_needed, check.purpose)
+        };
+        let Some(at) = (0..self.checks.len()).max_by_key(|at| rank(&self.checks[*at])) else { return };
+        let mut check = self.checks.remove(at);
+        check.script.variables.clear();
+        self.omitted.push(Omission::of_command(&check.script.at_top(&Variables::new()), reason));
+        self.drop_unused_steps(&[check.origin].into());
+    }
+}

@@ -1,0 +1,191 @@
+//! Turns the services of CI jobs into a Compose file.
+
+use serde_json::{Map, Value, json};
+
+use crate::ci::unresolved;
+use crate::containers::{Services, needs_of};
+use crate::pattern::{file_name, is_in, mentions, option_values, skip_options};
+use crate::tree::{Tree, items, text_of, variables};
+use crate::{Omission, Reason, Variables, shell};
+
+const FILE: &str = "compose.stratavore.yaml";
+
+/// Each well-known server: the words in its images' names, its port and its health check.
+const ENGINES: [(&str, u16, Option<&str>); 12] = [
+    ("postgres postgres* postgis pg pgsql psql pgvector timescaledb", 5432, Some("pg_isready -h 127.0.0.1")),
+    ("mysql mysql* percona", 3306, Some("mysqladmin ping -h 127.0.0.1")),
+    ("mariadb", 3306, Some("mariadb-admin ping -h 127.0.0.1")),
+    ("redis valkey", 6379, None),
+    ("mongo mongodb", 27017, None),
+    ("memcached", 11211, None),
+    ("rabbitmq", 5672, None),
+    ("elasticsearch opensearch", 9200, None),
+    ("minio", 9000, None),
+    ("clickhouse", 8123, None),
+    ("meilisearch", 7700, None),
+    ("mssql", 1433, None),
+];
+
+/// The well-known server that a text names.
+pub(crate) fn engine(text: &str) -> Option<&'static str> {
+    ENGINES.iter().find(|(words, ..)| mentions(text, words))?.0.split(' ').next()
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Service {
+    /// Also its host name in CI.
+    name: String,
+    pub(crate) image: String,
+    ports: Vec<String>,
+    variables: Variables,
+    health_check: Option<String>,
+    command: Vec<String>,
+}
+
+impl Service {
+    /// An empty image is how a workflow turns a service off.
+    pub(crate) fn of_workflow(name: &str, service: &Value) -> Option<Self> {
+        let options = shlex::split(&text_of(&service["options"])).unwrap_or_default();
+        let mut found = Self::of_options(&options);
+        found.name = name.into();
+        found.image =
+            service.get("image").unwrap_or(service).as_str().filter(|image| !image.is_empty())?.into();
+        found.ports.extend(items(&service["ports"]).iter().map(text_of));
+        found.variables.extend(variables(&service["env"]));
+        Some(found)
+    }
+
+    pub(crate) fn of_gitlab(image: &str, service: &Value, of_job: &Variables) -> Self {
+        // A variable in front of the name is GitLab's proxy for Docker Hub.
+        let image =
+            image.split_once('/').filter(|(first, _)| first.starts_with('$')).map_or(image, |(_, rest)| rest);
+        let name =
+            service["alias"].as_str().unwrap_or(image).split([':', ',', ' ']).next().unwrap_or_default();
+        let mut all = of_job.clone();
+        all.retain(|name, _| engine(name).is_some() && !name.ends_with("_HOST"));
+        all.extend(variables(&service["variables"]));
+        let command = items(&service["command"]).iter().map(text_of).collect();
+        Self { name: name.replace('/', "-"), image: image.into(), variables: all, command, ..Self::default() }
+    }
+
+    /// From the arguments of a `docker run` that starts a well-known server.
+    pub(crate) fn of_docker_run(arguments: &[String]) -> Option<Self> {
+        let with_value = "-p --publish -e --env --name -v --network --health-cmd --health-interval --health-timeout --health-retries";
+        let (image, command) = skip_options(arguments, with_value).split_first()?;
+        Some(Self {
+            name: engine(file_name(image))?.into(),
+            image: image.clone(),
+            command: command.into(),
+            ..Self::of_options(arguments)
+        })
+    }
+
+    /// A server that is preinstalled on GitHub's runners, from the command that starts it.
+    pub(crate) fn of_runner(command: &str) -> Option<Self> {
+        let name = engine(command)?;
+        let env = match name {
+            "postgres" => json!({"POSTGRES_HOST_AUTH_METHOD": "trust"}),
+            "mysql" | "mariadb" => json!({"MYSQL_ROOT_PASSWORD": "root"}),
+            _ => Value::Null,
+        };
+        Self::of_workflow(name, &json!({"image": name, "env": env}))
+    }
+
+    fn of_options(options: &[String]) -> Self {
+        Self {
+            ports: option_values(options, "-p --publish").map(String::from).collect(),
+            variables: option_values(options, "-e --env")
+                .filter_map(shell::assignment)
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect(),
+            health_check: option_values(options, "--health-cmd").next().map(String::from),
+            ..Self::default()
+        }
+    }
+
+    /// Replaces its host name in an address or a command with `localhost`.
+    pub(crate) fn localize(&self, text: &str) -> String {
+        let mut result = String::new();
+        let mut end = 0;
+        for (at, name) in text.match_indices(&self.name).filter(|(_, name)| !name.is_empty()) {
+            let before = &text[..at];
+            let after = &text[at + name.len()..];
+            let is_login = after.split(['/', ' ']).next().is_some_and(|rest| rest.contains('@'));
+            let is_host =
+                ["@", "://", "-h ", "--host ", "host=", "HOST="].iter().any(|mark| before.ends_with(mark));
+            if is_host && !is_login && !after.starts_with(|c: char| c.is_alphanumeric() || ".-_".contains(c))
+            {
+                result.extend([&text[end..at], "localhost"]);
+                end = at + name.len();
+            }
+        }
+        result + &text[end..]
+    }
+
+    pub(crate) fn localize_variable(&self, name: &str, value: &str) -> String {
+        match value
+            .strip_prefix(&self.name)
+            .filter(|rest| rest.is_empty() || is_in(rest, ":*") && !rest.contains('/'))
+        {
+            // MySQL's clients take `localhost` to mean a socket file.
+            Some(port) if mentions(name, "*host hostname server addr*") => format!("127.0.0.1{port}"),
+            _ => self.localize(value),
+        }
+    }
+
+    fn published_ports(&self) -> Vec<String> {
+        let usual = ENGINES.iter().find(|(words, ..)| self.ports.is_empty() && mentions(&self.image, words));
+        let publish = |port: String| {
+            if port.contains(':') { port } else { format!("{}:{port}", port.trim_end_matches("/tcp")) }
+        };
+        self.ports.iter().cloned().chain(usual.map(|(_, port, _)| port.to_string())).map(publish).collect()
+    }
+
+    /// Whether the two cannot run side by side.
+    pub(crate) fn collides_with(&self, other: &Self) -> bool {
+        self.name == other.name
+            || self.published_ports().iter().any(|port| other.published_ports().contains(port))
+    }
+
+    pub(crate) fn can_replace(&self, other: &Self) -> bool {
+        engine(&self.image) == engine(&other.image) && self.variables == other.variables
+    }
+
+    fn to_compose(&self) -> Result<Value, Reason> {
+        let ports = self.published_ports();
+        if ports.is_empty() || self.image.contains('$') {
+            return Err(Reason::UnknownService);
+        }
+        let mut service = json!({"image": self.image, "ports": ports});
+        for (name, value) in &self.variables {
+            service["environment"][name] = value.replace('$', "$$").into();
+        }
+        if !self.command.is_empty() {
+            service["command"] = json!(self.command);
+        }
+        let usual = || ENGINES.iter().find(|(words, ..)| mentions(&self.image, words))?.2;
+        if let Some(test) = self.health_check.as_deref().or_else(usual) {
+            service["healthcheck"] =
+                json!({"test": test.replace('$', "$$"), "interval": "1s", "retries": 120});
+        }
+        unresolved(&service.to_string()).map_or(Ok(service), Err)
+    }
+}
+
+/// `source` is the CI file that names them.
+pub(crate) fn compose_file(tree: &Tree<'_>, all: &[Service], source: &str) -> Option<Services> {
+    let mut services = Map::new();
+    for service in all {
+        match service.to_compose() {
+            Ok(converted) => drop(services.insert(service.name.clone(), converted)),
+            Err(reason) => tree.omit(Omission { what: format!("the service {}", service.name), reason }),
+        }
+    }
+    let content = serde_saphyr::to_string(&json!({"services": services})).ok()?;
+    (!services.is_empty()).then(|| Services {
+        file: FILE.into(),
+        destinations: needs_of(services.values(), source),
+        new_content: (!tree.top().uses(FILE)).then_some(content),
+        ..Services::default()
+    })
+}

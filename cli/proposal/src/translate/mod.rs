@@ -1,0 +1,220 @@
+//! Chooses among the CI jobs, and merges them into one setup and one list of checks.
+
+mod branches;
+pub(crate) mod browsers;
+mod classify;
+mod plan;
+mod reader;
+mod rewrite;
+mod setup;
+mod state;
+
+use std::collections::BTreeSet;
+
+pub(crate) use self::plan::coverage;
+use self::plan::{Action, Plan};
+pub(crate) use self::setup::Installed;
+use crate::ci::{Job, Trigger};
+use crate::effects::{Effect, Kind};
+use crate::pattern::mentions;
+use crate::services::{self, Service};
+use crate::tree::Tree;
+use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, stacks};
+
+/// Words in the names of jobs that repeat the tests in an unusual environment.
+const VARIANTS: &str = "msrv min minimal minimum oldest lowest nightly beta future next compat* upgrade \
+    pypy coverage cov codecov sonar* release benchmark* perf* load*";
+const SUITES: &str = "integ* e2e smoke acceptance functional browser";
+/// How many jobs may test the same packages, because every check runs after every turn.
+const TEST_JOBS_MAX: usize = 3;
+
+pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -> Installed {
+    let layout = proposal.layout.clone();
+    let mut plans = Vec::new();
+    for (position, job) in jobs.iter().enumerate() {
+        match reader::read(tree, &layout, job) {
+            Ok(plan) => plans.push((position, plan)),
+            Err(reason) => tree.omit(job.omission(reason)),
+        }
+    }
+    plans.sort_by_cached_key(|(_, plan)| priority(plan));
+    let mut installed = Installed::default();
+    let mut taken: Vec<Plan<'_>> = Vec::new();
+    let mut checks = Vec::new();
+    let mut services: Vec<Service> = Vec::new();
+    for (position, mut plan) in plans {
+        if is_redundant(&plan, &taken) {
+            if !taken.iter().any(|other| other.job.label() == plan.job.label()) {
+                tree.omit(plan.job.omission(Reason::Redundant));
+            }
+            continue;
+        }
+        tree.top().uses(&plan.job.file);
+        plan.omitted.drain(..).for_each(|omission| tree.omit(omission));
+        installed.add(proposal, tree, &plan);
+        for service in &plan.services {
+            if !services.iter().any(|other| other.collides_with(service)) {
+                services.push(service.clone());
+            }
+        }
+        checks.extend(
+            plan.actions.iter().filter_map(|action| Some((position, check(tree, &plan, action, &taken)?))),
+        );
+        taken.push(plan);
+    }
+    let of_jobs = taken
+        .iter()
+        .find(|plan| !plan.services.is_empty())
+        .and_then(|plan| services::compose_file(tree, &services, &plan.job.file));
+    proposal.services = of_jobs.or_else(|| taken.into_iter().find_map(|plan| plan.compose));
+    proposal.checks = merge_checks(checks);
+    installed
+}
+
+/// The lowest comes first, and decides where jobs disagree.
+fn priority(plan: &Plan<'_>) -> impl Ord + use<> {
+    let tests = || plan.effects().filter(|effect| effect.kind == Kind::Test);
+    let label = plan.job.label();
+    let drawbacks = [
+        mentions(&label, VARIANTS) || mentions(&label, SUITES),
+        plan.lost_tests.is_some(),
+        plan.has(Kind::BrowserTest) || plan.has(Kind::BrowserInstall),
+        plan.needs_services(),
+        plan.services.iter().all(|service| services::engine(&service.image) != Some("postgres")),
+        tests().all(Effect::is_guess),
+        !plan.has(Kind::Lint) && !plan.has(Kind::Test),
+        !plan.job.paths.is_empty(),
+        plan.tools.is_empty(),
+    ];
+    // Variants add arguments to the main command.
+    let length = tests().map(|effect| effect.words.concat().len()).min();
+    (!plan.has(Kind::Test), plan.job.trigger, drawbacks, length)
+}
+
+/// Whether the `taken` jobs already do this kind of work on all of the action's packages.
+fn is_covered(action: &Action, taken: &[Plan<'_>]) -> bool {
+    let peers = Vec::from_iter(
+        taken
+            .iter()
+            .flat_map(|plan| &plan.actions)
+            .filter(|other| other.kind == action.kind && (other.kind != Kind::Build || !other.is_guess())),
+    );
+    !peers.is_empty()
+        && action.covers.iter().all(|package| peers.iter().any(|other| other.covers.contains(package)))
+}
+
+/// Whether tests of packages that already have some are likely to be other tests, and to work here.
+fn is_further_suite(plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) -> bool {
+    let peers = taken.iter().filter(|other| is_covered(action, std::slice::from_ref(other)));
+    let lacks_step = plan.omitted.iter().any(|omission| {
+        matches!(omission.reason, Reason::Docker | Reason::Root | Reason::Network | Reason::Secret)
+    });
+    peers.count() < TEST_JOBS_MAX
+        && !action.is_guess()
+        && plan.lost_tests.is_none()
+        && !lacks_step
+        && !mentions(&plan.job.label(), VARIANTS)
+}
+
+fn is_redundant(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
+    if plan.job.trigger == Trigger::AgentSetup {
+        return false;
+    }
+    let earlier = || taken.iter().flat_map(|plan| &plan.actions);
+    let is_tested =
+        |package: &Package| earlier().any(|other| other.kind == Kind::Test && other.covers.contains(package));
+    let collides = taken
+        .iter()
+        .flat_map(|other| &other.services)
+        .any(|other| plan.services.iter().any(|own| own.collides_with(other) && !other.can_replace(own)));
+    let is_variant = collides
+        || mentions(&plan.job.name, VARIANTS)
+        || taken.iter().any(|other| other.job.trigger < plan.job.trigger);
+    let adds_nothing = |action: &Action| match action.kind {
+        _ if earlier().any(|other| other.repeats(action)) => true,
+        // Tests compile the code anyway, except in Node.js.
+        Kind::Build => {
+            is_covered(action, taken)
+                || !taken.is_empty()
+                    && action
+                        .covers
+                        .iter()
+                        .all(|package| package.language != Language::Node && is_tested(package))
+        }
+        Kind::Test => {
+            is_covered(action, taken)
+                && !taken.iter().any(|other| other.job.label() == plan.job.label())
+                && (is_variant || !is_further_suite(plan, action, taken))
+        }
+        Kind::BrowserTest => collides || is_covered(action, taken),
+        _ => {
+            is_variant
+                && (is_covered(action, taken)
+                    || action.kind == Kind::Lint && mentions(&plan.job.name, VARIANTS))
+        }
+    };
+    let main =
+        plan.actions.iter().filter(|action| action.purpose().is_some() && action.kind != Kind::Unknown);
+    let has_tests = plan.has(Kind::Test) || plan.has(Kind::BrowserTest);
+    main.filter(|action| !has_tests || action.kind >= Kind::Test).all(adds_nothing)
+}
+
+fn check(tree: &Tree<'_>, plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) -> Option<Check> {
+    let purpose = action.purpose()?;
+    let first_row =
+        taken.iter().position(|other| other.job.label() == plan.job.label()).unwrap_or(taken.len());
+    let is_slow =
+        |action: &Action| mentions(&action.script.run, SUITES) || mentions(&action.script.dir, SUITES);
+    let has_quick_tests = plan.actions.iter().any(|other| other.kind == Kind::Test && !is_slow(other));
+    let is_extra = is_slow(action) && has_quick_tests
+        || action.is_guess()
+            && plan.actions.iter().any(|other| {
+                other.kind == Kind::Test && !other.is_guess() && other.covers.is_superset(&action.covers)
+            });
+    let is_required = purpose == Purpose::Test && !is_extra && !is_covered(action, &taken[..first_row]);
+    Some(Check {
+        script: action.script.clone(),
+        role: if is_required { Role::Test { simpler: simpler(tree, action) } } else { Role::Optional },
+        purpose,
+        paths: plan.job.paths.clone(),
+        covers: action.covers.clone(),
+        origin: plan.origin(),
+    })
+}
+
+/// The manifest's command for the same tests.
+fn simpler(tree: &Tree<'_>, action: &Action) -> Option<String> {
+    let package = action.covers.first().filter(|package| package.dir == action.script.dir)?;
+    let roots = BTreeSet::from_iter(action.covers.iter().map(|package| (package.language, package.root())));
+    let script =
+        crate::Script::new(&package.dir, stacks::test_command(tree, package).filter(|_| roots.len() == 1)?);
+    let is_installed = !action.effects.runs("tox|nox|hatch");
+    (is_installed && !script.is_same_command(&action.script)).then_some(script.run)
+}
+
+/// Restores the order of the jobs in their files. A command that several jobs share runs at its first place.
+fn merge_checks(all: Vec<(usize, Check)>) -> Vec<Check> {
+    let mut merged: Vec<((usize, usize), Check)> = Vec::new();
+    for (index, (position, check)) in all.into_iter().enumerate() {
+        let is_same = |other: &Check| {
+            other.script.is_same_command(&check.script)
+                && (other.origin != check.origin || other.script.variables == check.script.variables)
+        };
+        let Some((place, other)) = merged.iter_mut().find(|(_, other)| is_same(other)) else {
+            merged.push(((position, index), check));
+            continue;
+        };
+        if check.purpose == Purpose::Build {
+            *place = (position, index).min(*place);
+        }
+        if other.paths != check.paths {
+            other.paths.clear();
+        }
+    }
+    merged.sort_by_key(|(place, _)| *place);
+    // A filter that all checks share never skips any.
+    if merged.windows(2).all(|pair| pair[0].1.paths == pair[1].1.paths) {
+        merged.iter_mut().for_each(|(_, check)| check.paths.clear());
+    }
+    merged.into_iter().map(|(_, check)| check).collect()
+}
