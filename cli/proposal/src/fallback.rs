@@ -36,7 +36,13 @@ pub(crate) fn add_untested(proposal: &mut Proposal, tree: &Tree<'_>, installed: 
         if only_forwards(proposal, tree, package, &stack) {
             continue;
         }
-        if !has_tests(&stack) {
+        // A front end can share its directory with the back end.
+        let is_front_end = package.language == Language::Node
+            && !is_covered
+            && package.workspace.is_none()
+            && tested_dirs.contains(package.dir.as_str())
+            && stack.checks.iter().any(|check| check.purpose == Purpose::Build);
+        if !has_tests(&stack) && !is_front_end {
             // A manifest without tests beside one with tests is mostly for a formatter or the documentation.
             if tested_dirs.contains(package.dir.as_str()) && !installed.has(package) && !is_covered {
                 tree.note(format!(

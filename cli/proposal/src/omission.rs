@@ -42,6 +42,8 @@ pub enum Reason {
     NoCheck,
     #[error("other checks cover the same code")]
     Redundant,
+    #[error("would overwrite what another job has set up")]
+    Conflict,
     #[error("is not a shell script")]
     OtherShell,
     #[error("runs outside the repository")]

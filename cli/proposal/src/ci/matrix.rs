@@ -70,8 +70,14 @@ pub(super) fn rows(
     pins: &Pins,
 ) -> Vec<Value> {
     let usage = definition.to_string().replace(' ', "");
+    let is_operand_of_tests = |key: &str| {
+        !mentions(key, "*args flags opt* extra*")
+            && ["test--", "pytest", "jest", "vitest", "mocha"]
+                .iter()
+                .any(|before| usage.contains(&format!("{before}${{{{matrix.{key}}}")))
+    };
     let divides = |key: &str| {
-        mentions(key, PARTS) && !mentions(key, ENVIRONMENTS)
+        (mentions(key, PARTS) || is_operand_of_tests(key)) && !mentions(key, ENVIRONMENTS)
             || ["directory\":\"", "directory\":\"./", "run\":\"", "run", "make", "cd"]
                 .iter()
                 .any(|before| usage.contains(&format!("{before}${{{{matrix.{key}}}")))

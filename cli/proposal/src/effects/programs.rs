@@ -13,7 +13,7 @@ const KINDS: [(Kind, &str); 20] = [
         date|df|du|free|uname|whoami|id|nproc|tree|head|tail|tee|wc|sort|tr|cut|awk|jq|grep|test|[|[[|for|\
         case|cd|pushd|popd|shopt|trap|wait|kill|read|local|return|break|shift|ulimit|lscpu|corepack|rustup|\
         nvm|pyenv|ldd|sccache|ccache|Xvfb|pg_isready|nc|wait-for*|wait-on|husky|deactivate, \
-        find !-exec|-delete, pip*|uv|poetry freeze|list|show|cache|debug|tree|info|ensurepath, \
+        find !-exec|-delete, pip*|uv|poetry freeze|graph|list|show|cache|debug|tree|info|ensurepath, \
         uv python install|pin|find, poetry env, mise install|trust|use, pre-commit|prek install, \
         go env|version, mysqladmin ping, docker|docker-compose ps|logs|down|stop|info|version|images, \
         git config|log|show|branch|rev-parse|describe|ls-files|lfs|submodule, sed !-i*",
@@ -108,7 +108,8 @@ const KINDS: [(Kind, &str); 20] = [
         Kind::Test,
         "pytest|py.test|unittest|nose2|nosetests|trial|stestr|behave|jest|vitest|mocha|_mocha|ava|tap|tape|\
         uvu|jasmine|borp|lab|qunit|cucumber*|rspec|parallel_rspec|parallel_test|phpunit|pest|paratest|ctest|\
-        gotestsum|ginkgo|bats, node|tsx --test, manage.py|*-manage|django-admin|django|setup.py|hatch|go|\
+        gotestsum|ginkgo|bats, node|tsx --test, gulp|grunt test|coverage, \
+        manage.py|*-manage|django-admin|django|setup.py|hatch|go|\
         mix|dotnet|deno|bun|artisan|react-scripts|craco|ng|ember|meson|flutter|dart|swift|zig|sbt|ace|\
         vp test, vue-cli-service test:unit, cargo test|nextest|llvm-cov|tarpaulin, \
         mvn|mvnw test|verify|package|install, mix coveralls*, \

@@ -116,6 +116,13 @@ fn test_command(dir: Dir<'_>, names_pytest: bool) -> Option<String> {
     if dir.has("manage.py") && !names_pytest {
         return Some("python manage.py test".into());
     }
+    if let Some(folder) = dir
+        .files()
+        .filter_map(|path| path.strip_suffix("/manage.py"))
+        .find(|folder| !names_pytest && files.iter().all(|path| crate::tree::is_within(path, folder)))
+    {
+        return Some(format!("python {0}/manage.py test {0}", quote(folder)));
+    }
     let is_plain =
         |text: String| text.contains("TestCase") && !text.contains("pytest") && !text.contains("\ndef test");
     let suits_unittest = !names_pytest

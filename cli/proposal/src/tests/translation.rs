@@ -88,6 +88,8 @@ fn commands_are_adapted_or_left_out() {
         (&["curl https://astral.sh/uv/0.9.1/install.sh | sh", "uv run pytest"], "pip install uv==0.9.1"),
         (&["uv pip install --system .", "pytest"], "uv pip install -e . --python"),
         (&["tox"], "checks: - tox -e py"),
+        (&["poetry add --group dev left==1", "pytest"], "- poetry run pip install left==1"),
+        (&["pipenv graph", "gulp coverage"], "checks: - gulp coverage"),
         (&["cargo test --test '*'"], "- cargo test --test '*'"),
         (&["npx playwright install --with-deps firefox", "npx playwright test"], "install firefox || true"),
         (&["docker compose run app npm test"], "- npm test # Left out: # - ci.yml, job test: needs Docker"),
@@ -263,4 +265,45 @@ fn versions_are_read_from_version_files_and_manifests() {
         ];
         assert_shows(&of(&files), &[expected]);
     }
+}
+
+#[test]
+fn a_job_that_would_disturb_or_repeat_the_main_tests_is_left_out() {
+    let package = (
+        "package.json",
+        r#"{"scripts": {"test": "node --import ./setup.js test.js", "test-old-deps": "node old/test.js"}}"#,
+    );
+    for (steps, expected) in [
+        ("{run: cp .env.e2e .env}, {run: npx playwright test}", "job other: would overwrite"),
+        ("{run: deno install}, {run: deno lint}", "job other: would overwrite"),
+        ("{run: npm ci --omit=dev}, {run: npx eslint .}", "!--omit"),
+        ("{run: npx eslint .}, {run: npm run test-old-deps}", "- npx eslint ."),
+        ("{run: npm ci}, {run: cp .env.test .env}, {run: npx eslint .}", "- npx eslint ."),
+    ] {
+        let main = job(
+            "strategy: {matrix: {target: [test, test-old-deps]}}, steps: [{run: npm ci}, {run: cp .env.test .env}, {run: 'npm run ${{ matrix.target }}'}]",
+        );
+        let ci = format!("{main}  other: {{steps: [{steps}]}}");
+        assert_shows(
+            &of(&[package, LOCK, (WORKFLOW, &ci)]),
+            &[expected, "- cp .env.test .env", "!- npm run test-old-deps"],
+        );
+    }
+}
+
+#[test]
+fn manifests_find_a_nested_django_project_and_a_front_end_beside_it() {
+    let files = [
+        ("requirements.txt", "django"),
+        ("src/manage.py", ""),
+        ("src/shop/tests.py", UNITTEST),
+        ("package.json", r#"{"scripts": {"build": "vite build"}}"#),
+    ];
+    assert_shows(&of(&files), &["python src/manage.py test src", "- npm run build"]);
+}
+
+#[test]
+fn a_matrix_over_the_operand_of_the_tests_gives_a_check_for_each() {
+    let ci = job("strategy: {matrix: {a: [one, two]}}, steps: [{run: 'pytest ${{ matrix.a }}'}]");
+    assert_shows(&of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]), &["- pytest one", "- pytest two"]);
 }

@@ -98,6 +98,13 @@ pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effec
             Kind::Network
         }
         Kind::Build | Kind::Unrelated if mentions(text, "docs storybook") => Kind::Unrelated,
+        Kind::Build
+            if plan.needs_services()
+                && mentions(text, "db database")
+                && effects.all.iter().all(Effect::is_guess) =>
+        {
+            Kind::Migrate
+        }
         Kind::Build if mentions(text, "typecheck types check") => Kind::Lint,
         Kind::Lint if effects.has(Kind::Build) && mentions(text, "build") => Kind::Build,
         Kind::Root if effects.runs("sudo apt*") && !effects.has(Kind::Install) => Kind::SystemPackages,

@@ -16,14 +16,14 @@ use self::plan::{Action, Plan};
 pub(crate) use self::setup::Installed;
 use crate::ci::{Job, Trigger};
 use crate::effects::{Effect, Kind};
-use crate::pattern::mentions;
+use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
 use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, stacks};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
-const VARIANTS: &str = "msrv min minimal minimum oldest lowest nightly beta future next compat* upgrade \
-    pypy coverage cov codecov sonar* release benchmark* perf* load*";
+const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
+    pypy typeguard coverage cov codecov sonar* release benchmark* perf* load*";
 const SUITES: &str = "integ* e2e smoke acceptance functional browser";
 /// How many jobs may test the same packages, because every check runs after every turn.
 const TEST_JOBS_MAX: usize = 3;
@@ -43,10 +43,21 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     let mut checks = Vec::new();
     let mut services: Vec<Service> = Vec::new();
     for (position, mut plan) in plans {
+        // The lints of such a job are still worth having.
+        let has_lints = plan.has(Kind::Lint);
+        let repeats = plan
+            .actions
+            .extract_if(.., |action| has_lints && names_variant(action) && is_covered(action, &taken));
+        plan.omitted
+            .extend(repeats.map(|action| crate::Omission::of_command(&action.script.run, Reason::Redundant)));
         if is_redundant(&plan, &taken) {
             if !taken.iter().any(|other| other.job.label() == plan.job.label()) {
                 tree.omit(plan.job.omission(Reason::Redundant));
             }
+            continue;
+        }
+        if taken.iter().any(|other| conflicts(&plan, other)) {
+            tree.omit(plan.job.omission(Reason::Conflict));
             continue;
         }
         tree.top().uses(&plan.job.file);
@@ -88,7 +99,7 @@ fn priority(plan: &Plan<'_>) -> impl Ord + use<> {
     ];
     // Variants add arguments to the main command.
     let length = tests().map(|effect| effect.words.concat().len()).min();
-    (!plan.has(Kind::Test), plan.job.trigger, drawbacks, length)
+    (!plan.has(Kind::Test), plan.job.trigger, drawbacks, plan.actions.iter().any(names_variant), length)
 }
 
 /// Whether the `taken` jobs already do this kind of work on all of the action's packages.
@@ -114,6 +125,42 @@ fn is_further_suite(plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) -> boo
         && plan.lost_tests.is_none()
         && !lacks_step
         && !mentions(&plan.job.label(), VARIANTS)
+}
+
+/// As in `make test-old-deps`.
+fn names_variant(action: &Action) -> bool {
+    action.kind == Kind::Test
+        && action.script.run.split(' ').any(|word| {
+            !word.starts_with('-')
+                && !word.contains('/')
+                && mentions(word, VARIANTS)
+                && (mentions(word, "test tests") || action.script.run.ends_with(" coverage"))
+        })
+}
+
+/// Each CI job has its own copy of the repository, but here they share one. A job with tests of further packages is needed anyway.
+fn conflicts(plan: &Plan<'_>, taken: &Plan<'_>) -> bool {
+    let overwrites = |own: &Effect| {
+        let is_copy = |effect: &Effect| is_command(&effect.words, "cp !-r|-R|-a");
+        let copies = Vec::from_iter(taken.effects().filter(|other| {
+            is_copy(other) && other.dir == own.dir && other.words.last() == own.words.last()
+        }));
+        let managers = Vec::from_iter(
+            taken
+                .programs()
+                .filter(|(program, dir)| is_in(program, "npm pnpm yarn bun deno") && *dir == own.dir),
+        );
+        let is_install = own.kind == Kind::Install
+            && is_command(&own.words, "npm|pnpm|yarn|bun|deno !-g|--global|--no-save");
+        is_copy(own) && !copies.is_empty() && copies.iter().all(|other| other.words != own.words)
+            || is_install
+                && !managers.is_empty()
+                && managers.iter().all(|(program, _)| own.words.first() != Some(program))
+    };
+    plan.actions
+        .iter()
+        .all(|action| action.kind != Kind::Test || is_covered(action, std::slice::from_ref(taken)))
+        && plan.effects().any(overwrites)
 }
 
 fn is_redundant(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
@@ -143,8 +190,9 @@ fn is_redundant(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
         }
         Kind::Test => {
             is_covered(action, taken)
-                && !taken.iter().any(|other| other.job.label() == plan.job.label())
-                && (is_variant || !is_further_suite(plan, action, taken))
+                && (names_variant(action)
+                    || !taken.iter().any(|other| other.job.label() == plan.job.label())
+                        && (is_variant || !is_further_suite(plan, action, taken)))
         }
         Kind::BrowserTest => collides || is_covered(action, taken),
         _ => {

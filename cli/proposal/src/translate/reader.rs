@@ -156,6 +156,7 @@ impl<'a> Reader<'a> {
         } else if effects.kind() == Kind::GitState && effects.runs("git diff|diff-index|status") {
             self.drop_generators();
         }
+        self.plan.system_packages.extend(text.starts_with("xvfb-run ").then(|| "xvfb".into()));
         effects.all.iter().for_each(|effect| self.system_packages(effect));
         let has_tests =
             effects.all.iter().any(|effect| matches!(effect.kind, Kind::Test | Kind::BrowserTest));
@@ -282,8 +283,8 @@ impl<'a> Reader<'a> {
         let is_rerun = |other: &Action| {
             other.kind == Kind::Test
                 && other.covers == action.covers
-                && other.script.variables == action.script.variables
-                && (other.repeats(&action) || text.ends_with(" coverage"))
+                && (other.script.variables == action.script.variables && other.repeats(&action)
+                    || text.ends_with(" coverage"))
         };
         if kind == Kind::Test && self.plan.actions.iter().any(is_rerun) {
             return Err(Reason::Redundant);

@@ -91,6 +91,12 @@ pub(super) fn command(dir: Dir<'_>, text: &str, has_virtualenv: bool) -> String 
         && words.get(1).is_some_and(|path| dir.has(path.trim_start_matches("./")))
     {
         words[0] = "cp".into();
+    } else if is_command(&words, "poetry|uv add !self|source|run") {
+        // `add` would change the manifest and the lock file.
+        remove_options(&mut words, "--group -G");
+        words.retain(|word| !is_in(word, "--dev -D"));
+        let install = if words[0] == "uv" { "pip install" } else { "run pip install" };
+        words.iter_mut().filter(|word| *word == "add").take(1).for_each(|word| *word = install.into());
     } else if is_command(&words, "golangci-lint run") {
         return "go vet ./...".into();
     } else if is_command(&words, "mvn|mvnw|gradle|gradlew test|verify|build|check|package|install") {
@@ -98,7 +104,7 @@ pub(super) fn command(dir: Dir<'_>, text: &str, has_virtualenv: bool) -> String 
     } else if is_command(&words, "pnpm add|install|i -g|--global, yarn global add") {
         words.retain(|word| !is_in(word, "add install i global -*"));
         words.splice(..1, ["npm install -g".into()]);
-    } else if is_command(&words, "npm install|i !run|-g|--global|--prefix|-w|--workspace")
+    } else if is_command(&words, "npm install|i !run|-g|--global|--location*|--prefix|-w|--workspace")
         && words[2..].iter().any(|word| !word.starts_with('-'))
     {
         words.retain(|word| !is_in(word, "-D --save* --no-save"));

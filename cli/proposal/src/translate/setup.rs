@@ -129,6 +129,9 @@ impl Installed {
                     .root;
                     add_step(&mut proposal.setup, self.dependencies(Language::Node, &root, script), &origin);
                 }
+                Kind::Install if let Some(full) = self.full_install_pruned_by(action) => {
+                    add_step(&mut proposal.setup, full, &origin)
+                }
                 Kind::Install if script.run.starts_with(ADD_NODE_PACKAGES) => {
                     add_node_packages(proposal, script, &origin)
                 }
@@ -148,6 +151,14 @@ impl Installed {
             proposal.tools.entry(*tool).or_insert_with(|| pin.clone());
         }
         proposal.packages.extend(plan.system_packages.iter().cloned());
+    }
+
+    /// A later `npm install --omit=dev` would remove what the tests need.
+    fn full_install_pruned_by(&self, action: &Action) -> Option<Script> {
+        let mut effects = action.effects.all.iter().filter(|effect| effect.kind != Kind::Silent);
+        let only = effects.next().filter(|_| effects.next().is_none())?;
+        let full = self.dependencies.get(&(Language::Node, only.dir.clone()))?;
+        is_command(&only.words, "npm|pnpm|yarn|bun --omit*|--prod*|--no-optional").then(|| full.clone())
     }
 
     fn add_helpers(&mut self, proposal: &mut Proposal, tree: &Tree<'_>, plan: &Plan<'_>) {
