@@ -267,7 +267,7 @@ impl Summary {
             copy.outage = None;
             copy.steps = 0;
             copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_9());
-            copy.start.iter_mut().for_each(|start| start.cost_limit = None);
+            copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_9());
             copy.report.iter_mut().for_each(|report| report.setup_failure.clear());
         }
         if let Some(outage) = &mut copy.outage {

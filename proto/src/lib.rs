@@ -72,3 +72,6 @@ pub fn is_placeholder_in_sandbox(name: &str) -> bool {
 
 /// The last word of the command of a session with which `init` tries a project file.
 pub const PROOF_MARK: &str = "stratavore-init";
+
+/// The recorded reason for a connection that only `agent.egress_private` can allow.
+pub const PRIVATE_ADDRESS_REASON: &str = "private address";

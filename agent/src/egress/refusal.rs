@@ -89,7 +89,7 @@ impl Refusal {
             Self::NoList(_) => Some("no list"),
             Self::NoNetwork { .. } => Some("no network"),
             Self::NotListed { why, .. } => Some(why.reason()),
-            Self::PrivateAddress { .. } => Some("private address"),
+            Self::PrivateAddress { .. } => Some(stratavore_proto::PRIVATE_ADDRESS_REASON),
             Self::UnknownRepository { .. } => Some("other repository"),
             Self::NotGit => Some("not git"),
             Self::UnreadablePush | Self::SessionOver => Some("push refused"),

@@ -58,6 +58,10 @@ pub(crate) struct StartLog {
     pub(crate) setup_output: Option<String>,
     /// From a task's `.stratavore.yaml`, in millionths of a dollar.
     pub(crate) cost_limit: Option<u64>,
+    /// The language versions that are as `workspace.tools` wants them.
+    pub(crate) tools: Vec<String>,
+    /// The warnings about what `.stratavore.yaml` asks for and the session lacks.
+    pub(crate) shortfalls: Vec<String>,
     /// The program has been started.
     pub(crate) is_complete: bool,
     #[serde(skip)]
@@ -108,6 +112,12 @@ impl StartLog {
     pub(crate) fn warn(&mut self, text: String) {
         self.warnings.push(text.replace(char::is_control, " "));
         self.note(text);
+    }
+
+    /// `init` and `run` show such a warning too.
+    pub(crate) fn warn_of_shortfall(&mut self, text: String) {
+        self.shortfalls.push(text.clone());
+        self.warn(text);
     }
 
     /// What has failed in the setup, followed by the last lines of its output.

@@ -44,7 +44,7 @@ const WORKTREES_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) enum Program<'a> {
     /// A session's entry point.
     Session {
-        log: StartLog,
+        log: &'a StartLog,
         /// Returns the plan for inside.
         plan: &'a dyn Fn(Steps, StartLog) -> Vec<u8>,
         /// Is called just before the entry point starts.
@@ -64,7 +64,7 @@ pub(crate) fn run(
     // Early, so that `exec` waits for an image instead of finding no sandbox.
     let exec_listener = context.run.with_socket(exec_socket::SOCKET, UnixListener::bind)?;
     let mut log = match &program {
-        Program::Session { log, .. } => log.clone().kept_in(&context.run.0),
+        Program::Session { log, .. } => (*log).clone().kept_in(&context.run.0),
         Program::Command(_) => StartLog::default(),
     };
     let mut kept = warden.images().map(|images| Kept::open(images, &context.session)).transpose()?;

@@ -120,12 +120,9 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
             && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
     });
     name_lost_variables();
-    let marker = SessionDir::setup_marker(&start.dir);
+
     if work.is_task && start.kind != Kind::Command {
-        match ProjectFile::read(&start.tree) {
-            Ok(file) => log.cost_limit = file.cost_per_task,
-            Err(why) => log.note(format!("no cost limit is read from .stratavore.yaml: {why}")),
-        }
+        read_cost_limit(&start.tree, &mut log);
     }
     let has_setup = !steps.commands.is_empty()
         || setup.is_some()
@@ -134,17 +131,10 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let untracked = strays::take_untracked_before_delivery(&start.dir)
         .or_else(|| (work.is_task && has_setup).then(|| strays::untracked(&start.tree)));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
-    let setup = if setup.is_some() && !recipe.settings.steps.is_empty() {
-        &recipe.settings.steps
-    } else {
-        setup.as_slice()
-    };
-    let setup = setup.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
-    let refresh = recipe
-        .settings
-        .refresh
+    let setup = setup_commands(&setup, &recipe)
         .iter()
-        .map(|command| (command, "the `workspace.refresh` command in .stratavore.yaml"));
+        .map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
+    let refresh = recipe.settings.refresh.iter().zip(["the `workspace.refresh` command in .stratavore.yaml"]);
     let secrets = super::work::secret_values(&start);
     let stays = start.mail.is_on || work.follows(&start) || work.purpose != Purpose::Session;
     let output = if stays { Output::Captured { secrets: &secrets } } else { Output::Inherited };
@@ -186,18 +176,31 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     steward.services = running;
     refresh.for_each(|step| set_up(&mut log, step));
     untracked.iter().filter(|_| work.is_task).for_each(|before| steward.note_by_products(before));
-    fs::remove_file(marker).ok();
+    fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
     steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     if work.purpose == Purpose::Checks {
         return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
     }
     steward.setup_failure = log.failure_lines();
     if recipe.is_proof && log.setup_failure.is_some() {
-        start.command = vec!["false".into()];
+        log.complete(&mut start);
+        return Ok(steward.give_up().into());
     }
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
+}
+
+/// `due` is the whole setup as one script, if it has to run.
+fn setup_commands<'a>(due: &'a Option<String>, recipe: &'a Recipe) -> &'a [String] {
+    if due.is_some() && !recipe.settings.steps.is_empty() { &recipe.settings.steps } else { due.as_slice() }
+}
+
+fn read_cost_limit(tree: &Path, log: &mut StartLog) {
+    match ProjectFile::read(tree) {
+        Ok(file) => log.cost_limit = file.cost_per_task,
+        Err(why) => log.note(format!("no cost limit is read from .stratavore.yaml: {why}")),
+    }
 }
 
 fn run_setup_step(

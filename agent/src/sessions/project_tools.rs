@@ -32,14 +32,14 @@ impl RunPlan {
         if !is_container && !self.is_inside_sandbox() {
             packages::warning(&self.recipe.settings.packages)
                 .into_iter()
-                .for_each(|text| self.start_log.warn(text));
+                .for_each(|text| self.start_log.warn_of_shortfall(text));
         }
     }
 
     /// A sandbox usually has its tools from its environment already.
     pub(super) fn provide_tools(&self, log: &mut StartLog) {
         let settings = &self.recipe.settings;
-        registries::missing_secrets(settings).for_each(|text| log.warn(text));
+        registries::missing_secrets(settings).for_each(|text| log.warn_of_shortfall(text));
         if !settings.sets_variables() || (self.recipe.is_proof && log.setup_failure.is_some()) {
             return;
         }
@@ -55,11 +55,11 @@ impl RunPlan {
         };
         match log.time(Phase::Setup, provide) {
             Ok(choices) => {
-                let versions = Vec::from_iter(choices.as_wanted());
-                if !versions.is_empty() {
-                    log.note(format!("using {}", versions.join(", ")));
+                log.tools = choices.as_wanted().collect();
+                if !log.tools.is_empty() {
+                    log.note(format!("using {}", log.tools.join(", ")));
                 }
-                choices.warnings().for_each(|text| log.warn(text));
+                choices.warnings().for_each(|text| log.warn_of_shortfall(text));
             }
             Err(error) if log.setup_failure.is_none() => {
                 let text = format!("the setup cannot be prepared: {error}");

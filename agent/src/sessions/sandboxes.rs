@@ -224,7 +224,7 @@ impl RunPlan {
 /// Runs the session's entry point again, inside.
 pub(super) fn run_session(plan: &RunPlan, sandbox: Sandbox, path: &Path) -> ExitCode {
     let program = Program::Session {
-        log: plan.start_log.clone(),
+        log: &plan.start_log,
         plan: &|steps, log| plan.for_inside(steps, log),
         on_start: &|sandboxes| super::assessment::trials::start(plan, sandboxes),
     };

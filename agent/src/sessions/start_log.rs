@@ -45,6 +45,12 @@ impl StartLog {
             notes: notes.into_iter().map(|note| super::journal::redact(secrets, note)).collect(),
             inputs: plan.recipe.inputs.clone(),
             cost_limit: self.cost_limit,
+            tools: self.tools.clone(),
+            shortfalls: self
+                .shortfalls
+                .iter()
+                .map(|text| super::journal::redact(secrets, text.clone()))
+                .collect(),
         }
     }
 }

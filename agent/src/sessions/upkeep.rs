@@ -158,7 +158,7 @@ impl Sessions {
                 busy.push(session_dir);
                 continue;
             };
-            if let Err(error) = self.upload_missing_runs(&session_dir).await {
+            if let Err(error) = Box::pin(self.upload_missing_runs(&session_dir)).await {
                 warn!(session = session_dir.session, %error, "cannot upload the missing data of a resting session to the store");
             }
         }
@@ -172,7 +172,7 @@ impl Sessions {
             .lock_of(session)
             .try_lock_owned()
             .map_err(|_| Error::Failed("the session is in use".into()))?;
-        self.upload_missing_runs(&session_dir).await
+        Box::pin(self.upload_missing_runs(&session_dir)).await
     }
 
     /// Evicts the resting sessions that are older than the configured number of days. While the disk is full, it evicts newer
@@ -212,7 +212,7 @@ impl Sessions {
                         .await
                         .map(|()| excess = excess.saturating_sub(finished.remove(&session_dir.session)))
                 } else if !is_stored {
-                    self.upload_missing_runs(&session_dir).await
+                    Box::pin(self.upload_missing_runs(&session_dir)).await
                 } else {
                     Ok(())
                 };
@@ -315,7 +315,7 @@ impl Sessions {
     /// Removes a session's files from this host, provided that the store has a copy of them. Files that git ignores are removed
     /// without a copy.
     async fn evict(self: &Arc<Self>, session_dir: &SessionDir) -> Result<(), Error> {
-        self.upload_missing_runs(session_dir).await?;
+        Box::pin(self.upload_missing_runs(session_dir)).await?;
         let plans = session_dir.read_plans();
         if plans.iter().any(|plan| plan.ended_ms == 0) {
             return Ok(());

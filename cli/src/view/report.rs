@@ -177,6 +177,8 @@ impl Report {
                     .map(|note| ("note", note)),
             );
         }
+        let shortfalls = latest_report(&self.session).start.unwrap_or_default().shortfalls;
+        rows.extend(shortfalls.into_iter().map(|text| ("note", text)));
         rows.extend(self.session.pull.iter().map(|pull| match pull.url.as_str() {
             "" => ("pr", format!("there is no pull request: {} {}", pull.state, pull.detail)),
             url if pull.detail.is_empty() => ("pr", format!("{url} ({})", pull.state)),

@@ -97,7 +97,8 @@ impl ProjectRecord {
 impl SandboxRules {
     /// What a new project stores.
     pub(crate) fn of_new_project(state: &State) -> Option<Box<Self>> {
-        let rules = || Box::new(Self { allowed: presets::defaults(VERSION_8), ..Self::default() });
+        let version = if state.is_version_at_least(crate::VERSION_9) { crate::VERSION_9 } else { VERSION_8 };
+        let rules = || Box::new(Self { allowed: presets::defaults(version), ..Self::default() });
         state.is_version_at_least(VERSION_8).then(rules)
     }
 

@@ -31,6 +31,12 @@ pub struct Start {
     /// The limit in the tree's `.stratavore.yaml`, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,
+    /// The language versions that are as `.stratavore.yaml` wants them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tools: Vec<String>,
+    /// The notes about what that file asks for and the session lacks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shortfalls: Vec<String>,
 }
 
 /// One step of a [`Start`].
@@ -41,6 +47,12 @@ pub struct Phase {
 }
 
 impl Start {
+    pub(super) fn reset_fields_of_version_9(&mut self) {
+        self.cost_limit = None;
+        self.tools.clear();
+        self.shortfalls.clear();
+    }
+
     pub(super) fn truncate(&mut self) {
         let cut = |text: &mut String, max: usize| {
             if text.len() > max {
@@ -49,8 +61,10 @@ impl Start {
         };
         self.phases.truncate(PHASES_MAX);
         self.phases.iter_mut().for_each(|phase| cut(&mut phase.name, NAME_BYTES_MAX));
-        self.notes.truncate(NOTES_MAX);
-        self.notes.iter_mut().for_each(|note| cut(note, NOTE_BYTES_MAX));
+        for texts in [&mut self.notes, &mut self.tools, &mut self.shortfalls] {
+            texts.truncate(NOTES_MAX);
+            texts.iter_mut().for_each(|text| cut(text, NOTE_BYTES_MAX));
+        }
         cut(&mut self.waits_for, super::SHORT_TEXT_BYTES_MAX);
         cut(&mut self.inputs, INPUTS_BYTES_MAX);
     }

@@ -33,6 +33,7 @@ pub(super) fn life(lab: &mut Lab) {
         cost_limit: None,
         notes: vec!["ö".repeat(201); 7],
         inputs: "i".into(),
+        ..Start::default()
     };
     for start in [Some(Box::new(start)), None] {
         let notes = vec![SessionNote { session, epoch, summary: Summary { start, ..Summary::default() } }];

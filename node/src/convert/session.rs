@@ -59,15 +59,17 @@ fn outage_to_proto(Outage { service, error, failures, retry_at_ms, deadline_ms }
 }
 
 fn start_from_proto(
-    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit }: v1::SessionStart,
+    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }: v1::SessionStart,
 ) -> Start {
     let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
-    Start { phases, waits_for, notes, inputs, cost_limit }
+    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }
 }
 
-fn start_to_proto(Start { phases, waits_for, notes, inputs, cost_limit }: Start) -> v1::SessionStart {
+fn start_to_proto(
+    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }: Start,
+) -> v1::SessionStart {
     let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
-    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit }
+    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }
 }
 
 /// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its

@@ -115,7 +115,9 @@ message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_c
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });
-message!(model::session::start::Start as SessionStart { phases, waits_for, notes, inputs, cost_limit });
+message!(model::session::start::Start as SessionStart {
+    phases, waits_for, notes, inputs, cost_limit, tools, shortfalls
+});
 message!(model::session::start::Phase as StartPhase { name, ms });
 numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);
 message!(model::session::outage::Outage as Outage { service, error, failures, retry_at_ms, deadline_ms });

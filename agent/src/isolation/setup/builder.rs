@@ -132,7 +132,7 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     Skeleton::load().remove_unchanged(Path::new(HOME))?;
 
     let mut harvest = Harvest {
-        contents: Contents { read, is_provisional: tools.download_error().is_some(), ..Contents::default() },
+        contents: Contents { read, is_provisional: tools.is_provisional(), ..Contents::default() },
         secrets: Secrets::of(&values),
     };
     harvest.keep_changes(&tree, Some(&source), "tree")?;
@@ -152,6 +152,7 @@ fn set_up(order: &Order, tree: &Path, secrets: &[String]) -> Result<tools::Choic
     let places = Places::in_sandbox(tree);
     let tools = registries::configure(&order.settings, &places)
         .and_then(|()| tools::provide(&order.settings.tools, &places, order.timeout, secrets))
+        .and_then(|choices| tools::remove_unused(&places).map(|()| choices))
         .map_err(|error| SetupFailure::new(format!("the setup cannot be prepared: {error}")))?;
     for command in &order.commands {
         run_command(command, order.timeout, Output::Captured { secrets }).map_err(|mut failure| {

@@ -197,6 +197,12 @@ impl<'a> Steward<'a> {
         Ok(notes)
     }
 
+    /// Reports the failed setup, and runs neither the program nor the checks. Returns the exit code.
+    pub(super) fn give_up(self) -> u8 {
+        self.save(&Verdict::default());
+        CHECKS_FAILED
+    }
+
     /// Runs the program, and then whatever follows it. `start` has the notices. Returns the exit code.
     pub fn run(mut self, mut start: Start) -> io::Result<u8> {
         start.program_mark.clone_from(&self.program_mark);

@@ -56,7 +56,7 @@ impl Steward<'_> {
         let skipped = self.work.planned_checks().zip(&scopes).filter(|(_, scope)| **scope == Scope::Skip);
         self.skipped =
             skipped.map(|((check, _), _)| check.name.clone().unwrap_or_else(|| check.command())).collect();
-        let checks = Vec::from_iter(self.work.planned_checks().map(|(check, _)| check.clone()));
+        let checks = Vec::from_iter(self.work.planned_checks().map(|(check, _)| check));
         let exists = |path: &Path| self.start.tree.join(path).exists();
         let listed = &self.work.terms.checks.unchecked;
         self.unchecked =

@@ -1499,6 +1499,8 @@ export interface SessionStart {
   inputs: string;
   notes: string[];
   phases: StartPhase[];
+  shortfalls: string[];
+  tools: string[];
   waits_for: string;
 }
 

@@ -66,6 +66,8 @@ fn session_record() -> SessionRecord {
         notes: vec!["n".into()],
         inputs: "i".into(),
         cost_limit: Some(6),
+        tools: vec!["Go 1.24.1".into()],
+        shortfalls: vec!["no jq".into()],
     }));
     let handed = Some(Handed {
         session: SESSION_ID,

@@ -41,7 +41,7 @@ const fn probe_of(tool: Tool) -> (&'static str, &'static str) {
         // Debian's Python cannot create a virtual environment without the package that has `ensurepip`.
         Tool::Python => (
             "python3",
-            r#""$0" -Ic 'import ensurepip, sys; print(sys.version.split()[0]); print(sys.executable)'"#,
+            r#""$0" -Ic 'import ensurepip, sys; print(sys.version.split()[0]); print(getattr(sys, "_base_executable", sys.executable))'"#,
         ),
         Tool::Go => ("go", r#"export GOTOOLCHAIN=local; "$0" version && echo "$("$0" env GOROOT)/bin/go""#),
         Tool::Java => (

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use stratavore_adapter::failure::Symptom;
 use stratavore_adapter::shell::quote;
 use stratavore_settings::project::{Tool, Version};
 use stratavore_settings::remove::force_remove_dir;
@@ -96,8 +97,12 @@ impl Installer {
                     Tool::Java => "openjdk",
                     Tool::Python | Tool::Ruby | Tool::Rust => tool.key(),
                 };
-                let options = r#"-y -q --override-channels -c conda-forge -r "$temp/mamba" -p "$dir""#;
-                format!("MAMBA_REGISTER_ENVS=false micromamba create {options} '{package}={}'", or("*"))
+                let options = r#"-y --override-channels -c conda-forge -r "$temp/mamba" -p "$dir""#;
+                // `--quiet` would hide its errors too.
+                format!(
+                    "MAMBA_REGISTER_ENVS=false micromamba create {options} '{package}={}' >/dev/null",
+                    or("*")
+                )
             }
             Self::Uv => {
                 format!("UV_PYTHON_INSTALL_DIR=$dir UV_PYTHON_INSTALL_BIN=0 uv python install {}", or("3"))
@@ -116,7 +121,9 @@ impl Installer {
 
     fn error(self, failure: &SetupFailure) -> InstallError {
         let installer = self.name().into();
-        if let Some((_, line)) = download_error::find(&failure.output) {
+        if let Some((symptom, line)) = download_error::find(&failure.output)
+            && symptom != Symptom::Status(404)
+        {
             return InstallError::Download { installer, line: format!("{line:.200}") };
         }
         let line = failure.output.lines().find(|line| line.to_lowercase().contains("error"));

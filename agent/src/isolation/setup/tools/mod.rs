@@ -54,6 +54,17 @@ impl Choices {
         })
     }
 
+    /// Whether the installation is worth another try soon. micromamba reports an outage as a missing version, so another series counts too.
+    pub(super) fn is_provisional(&self) -> bool {
+        let has_other_series = |(tool, choice): (&Tool, &Choice)| {
+            let used = choice.version.as_ref().and_then(|version| version.parse().ok());
+            let [used, wanted] =
+                [used, choice.wanted.to_install(*tool)].map(|version| Some(tool.series(&version?)));
+            matches!(choice.problem, Some(InstallError::Failed { .. })) && used != wanted
+        };
+        self.download_error().is_some() || self.0.iter().any(has_other_series)
+    }
+
     /// An installer's error that a later attempt may not have.
     pub(super) fn download_error(&self) -> Option<&str> {
         self.0.values().find_map(|choice| match &choice.problem {
@@ -66,6 +77,15 @@ impl Choices {
 /// Makes the next [`provide`] start from nothing.
 pub(crate) fn forget(places: &Places) {
     force_remove_dir(&places.own).ok();
+}
+
+/// Removes the downloaded versions that this tree does not use. Only a sandbox has its store to itself.
+pub(super) fn remove_unused(places: &Places) -> io::Result<()> {
+    let all = Tool::ALL.into_iter().flat_map(|tool| links(tool, &places.own)).map(|(_, link)| link);
+    let used = Vec::from_iter(all.chain([places.own.join(Tool::Java.key())]).flat_map(fs::canonicalize));
+    let dirs = places.store.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    dirs.filter(|dir| !used.iter().any(|path| path.starts_with(dir)))
+        .try_for_each(|dir| force_remove_dir(&dir))
 }
 
 /// Does nothing for a tool that the tree already has. `secrets` are hidden in an installer's error.
@@ -135,7 +155,9 @@ fn links(tool: Tool, own: &Path) -> impl Iterator<Item = (&'static str, PathBuf)
         Tool::Go => "go gofmt",
         Tool::Ruby => "ruby gem bundle bundler erb irb rake",
         Tool::Rust => "rustc rustdoc cargo rustfmt cargo-fmt cargo-clippy clippy-driver",
-        Tool::Python | Tool::Java => "",
+        // The virtual environment comes first on `PATH`, but uv skips it and needs the interpreter itself.
+        Tool::Python => "python3",
+        Tool::Java => "",
     };
     names.split_whitespace().map(move |name| (name, own.join("bin").join(name)))
 }
@@ -148,8 +170,12 @@ fn unlink(tool: Tool, own: &Path) {
 
 fn link(tool: Tool, program: &Path, own: &Path) -> io::Result<()> {
     fs::create_dir_all(own.join("bin"))?;
-    for (name, link) in links(tool, own).filter(|(name, _)| program.with_file_name(name).exists()) {
-        symlink(program.with_file_name(name), link)?;
+    for (name, link) in links(tool, own) {
+        // The `python3` beside `python3.13` can be another version.
+        let target = if tool == Tool::Python { program.into() } else { program.with_file_name(name) };
+        if target.exists() {
+            symlink(target, link)?;
+        }
     }
     let home = own.join(tool.key());
     match tool {

@@ -110,7 +110,7 @@ impl Trials {
             .first_group(TestVerdict::AlreadyFailing)
             .filter(|_| self.judged.iter().any(Finding::has_failed))?
             .describe(
-                "test fails on the base too, and is no known failure",
+                "test fails on the base too, and is not a known failure",
                 "tests fail on the base too, and are no known failures",
             );
         Some(Conclusion::unknown(&format!("a fresh sandbox shows no new failures, but {tests}")))
