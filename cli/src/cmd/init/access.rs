@@ -1,7 +1,8 @@
 //! Asks for what a proposal needs of its project: destinations, a Docker engine, and containers. No file of a repository can grant those.
 
-use stratavore_proposal::{Destinations, Proposal};
+use stratavore_proposal::{Destinations, Form, Proposal};
 use stratavore_proto::v1::{self, HostState, SandboxChange, SandboxRules, UpdateProjectRequest};
+use stratavore_settings::project::{Settings, Tool};
 
 use super::files::Draft;
 use super::proof::Prover;
@@ -22,7 +23,7 @@ pub(super) async fn arrange(
     draft: &Draft,
 ) -> Result<()> {
     let app = prover.app;
-    allow(app, prover.project, args.allow.clone()).await?;
+
     let include_removed = false;
     let stale = false;
     let hosts = cluster_reads::fetch_hosts(app, include_removed, stale).await?.hosts;
@@ -65,15 +66,37 @@ pub(super) async fn arrange(
             say(&format!(
                 "note: the services of {files} cannot run, since no host offers Docker; `stratavore doctor` says why"
             ));
-            proposal.services = None;
+            proposal.leave_out_services("no host offers Docker");
         } else if !ask_for(prover, args, &needs).await? {
-            proposal.services = None;
+            proposal.leave_out_services("the project may not use Docker");
         }
+    }
+    if !draft.workspace.packages.is_empty()
+        && prover.level != Isolation::Container
+        && is_offered("isolation:container")
+    {
+        say(&format!(
+            "note: a container would install the system packages by itself; to use one, run `stratavore projects set {} --isolation container --image {}`",
+            prover.project,
+            image_for(&draft.workspace)
+        ));
+    }
+    if !draft.workspace.tools.is_empty() && proposal.form == Form::Current {
+        proposal.destinations.insert("@conda".into(), "installing a language version".into());
     }
     for (entry, source) in &proposal.destinations {
         ask_for(prover, args, &[(entry.clone(), source.clone())].into()).await?;
     }
     Ok(())
+}
+
+/// A Debian image with compilers. Its package manager can fetch an installer for other language versions.
+fn image_for(workspace: &Settings) -> &'static str {
+    if workspace.tools.keys().eq([&Tool::Python]) {
+        "docker.io/library/python:3"
+    } else {
+        "docker.io/library/node:lts"
+    }
 }
 
 fn covers(rules: &SandboxRules, entry: &str) -> bool {
@@ -103,7 +126,7 @@ async fn ask_for(prover: &mut Prover<'_>, args: &InitArgs, needs: &Destinations)
     Ok(false)
 }
 
-async fn allow(app: &App, project: &str, entries: Vec<String>) -> Result<()> {
+pub(super) async fn allow(app: &App, project: &str, entries: Vec<String>) -> Result<()> {
     if entries.is_empty() {
         return Ok(());
     }

@@ -1,6 +1,6 @@
 //! What `init` reads from the repository, and writes to it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -19,6 +19,9 @@ use crate::session::failed_to;
 const COST_LIMIT: &str =
     "quotas:\n  # A task pauses and asks when it has spent this many dollars.\n  max_cost_per_task: 25\n";
 
+/// The contents of files to create beside `.stratavore.yaml`, by name.
+pub(super) type NewFiles = BTreeMap<String, String>;
+
 /// A valid `.stratavore.yaml` that is not written yet.
 #[derive(Debug, Clone)]
 pub(super) struct Draft {
@@ -26,8 +29,7 @@ pub(super) struct Draft {
     pub(super) project: ProjectFile,
     pub(super) workspace: Settings,
     pub(super) checks: CheckSettings,
-    /// The name and content of a new file that it refers to.
-    pub(super) compose_file: Option<(String, String)>,
+    pub(super) new_files: NewFiles,
 }
 
 fn invalid(why: impl ToString) -> Failure {
@@ -63,15 +65,16 @@ pub(super) fn propose(repository: &Repository) -> Result<Proposal> {
 }
 
 impl Draft {
-    pub(super) fn of(proposal: &Proposal, existing: &str) -> Result<Self> {
-        Self::parse(existing.into(), None).map_err(invalid)?;
-        let compose_file =
-            proposal.services.clone().and_then(|services| Some((services.file, services.new_content?)));
+    pub(super) fn of(proposal: &Proposal, existing: &str, mut new_files: NewFiles) -> Result<Self> {
+        Self::parse(existing.into(), NewFiles::new()).map_err(invalid)?;
+        new_files.extend(
+            proposal.services.clone().and_then(|services| Some((services.file, services.new_content?))),
+        );
         let mut text = proposal.render(existing);
         if existing.is_empty() && !text.is_empty() {
             text += COST_LIMIT;
         }
-        Self::parse(text, compose_file).map_err(|why| {
+        Self::parse(text, new_files).map_err(|why| {
             Failure::usage(format!("cannot add to {NAME}"))
                 .cause(why)
                 .advise("begin each of its sections at the start of a line, without braces")
@@ -79,22 +82,15 @@ impl Draft {
     }
 
     /// Reads it as a node and a host will. The error says what they would refuse.
-    pub(super) fn parse(
-        text: String,
-        compose_file: Option<(String, String)>,
-    ) -> std::result::Result<Self, String> {
+    pub(super) fn parse(text: String, mut new_files: NewFiles) -> std::result::Result<Self, String> {
         let workspace = Settings::parse(text.as_bytes()).map_err(|error| error.to_string())?;
         let mut project = ProjectFile::parse(&text)?;
         project.warnings.clear();
-        let is_named =
-            |name: &String| workspace.services.iter().any(|services| services.files.contains(name));
-        Ok(Self {
-            project,
-            checks: CheckSettings::parse(text.as_bytes())?,
-            compose_file: compose_file.filter(|(name, _)| is_named(name)),
-            workspace,
-            text,
-        })
+        new_files.retain(|name, _| {
+            workspace.ca_file.as_ref() == Some(name)
+                || workspace.services.iter().any(|services| services.files.contains(name))
+        });
+        Ok(Self { project, checks: CheckSettings::parse(text.as_bytes())?, new_files, workspace, text })
     }
 
     /// Gives a repaired file the default cost limit, if the `original` had that or was empty. A model often writes the file anew.
@@ -104,8 +100,7 @@ impl Draft {
         {
             return self;
         }
-        Self::parse(format!("{}\n{COST_LIMIT}", self.text.trim_end()), self.compose_file.clone())
-            .unwrap_or(self)
+        Self::parse(format!("{}\n{COST_LIMIT}", self.text.trim_end()), self.new_files.clone()).unwrap_or(self)
     }
 
     /// Whether there is nothing to prove.
@@ -116,7 +111,7 @@ impl Draft {
             && [setup, refresh, devcontainer].iter().all(|key| key.is_none())
     }
 
-    /// A file is never half written, and the Compose file replaces none.
+    /// A file is never half written, and a new file replaces none.
     pub(super) fn write_into(&self, dir: &Path) -> io::Result<()> {
         let prepare = |name: &str, content: &str| {
             let permissions = dir
@@ -126,7 +121,7 @@ impl Draft {
             let mut new = tempfile::Builder::new().permissions(permissions).tempfile_in(dir)?;
             new.write_all(content.as_bytes()).map(|()| new)
         };
-        if let Some((name, content)) = &self.compose_file {
+        for (name, content) in &self.new_files {
             prepare(name, content)?.persist_noclobber(dir.join(name))?;
         }
         prepare(NAME, &self.text)?.persist(dir.join(NAME))?;
@@ -140,10 +135,10 @@ impl Draft {
                 .cause("it was edited during the proof")
                 .advise("stratavore init"));
         }
-        if self.text == existing && self.compose_file.is_none() {
+        if self.text == existing && self.new_files.is_empty() {
             return Ok(Vec::new());
         }
         self.write_into(&repository.root).map_err(failed_to(format!("write {NAME}")))?;
-        Ok([NAME.into()].into_iter().chain(self.compose_file.iter().map(|(name, _)| name.clone())).collect())
+        Ok([NAME.into()].into_iter().chain(self.new_files.keys().cloned()).collect())
     }
 }

@@ -80,7 +80,7 @@ impl KnownFailures {
             return Ok(draft);
         }
         let text = stratavore_proposal::with_known_failures(&draft.text, &self.names);
-        text.and_then(|text| Draft::parse(text, draft.compose_file).ok()).ok_or_else(|| {
+        text.and_then(|text| Draft::parse(text, draft.new_files).ok()).ok_or_else(|| {
             Failure::usage(format!("cannot add the known failures to {NAME}"))
                 .cause("its `checks` section has an unusual layout")
                 .advise("list those names under `checks.known_failures` yourself")

@@ -2,20 +2,25 @@
 
 mod access;
 mod files;
+mod kept_draft;
 mod known_failures;
+mod mirrors;
 mod proof;
 mod repair;
+mod user_registries;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use self::known_failures::KnownFailures;
+use crate::session::failed_to;
 use clap::Args;
 use serde::Serialize;
-use stratavore_proposal::Proposal;
-use stratavore_settings::project::NAME;
+use stratavore_proposal::{Form, Proposal};
+use stratavore_settings::project::{self, NAME, Settings};
 
-use self::files::Draft;
+use self::files::{Draft, NewFiles};
+use self::kept_draft::KeptDraft;
 use self::proof::{Proof, Prover};
 use super::shared::preflight;
 use super::shared::repository::Repository;
@@ -27,7 +32,7 @@ use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
 use crate::term::prompt::{Usually, can_ask, offer};
 use crate::view::json::{self, Object};
-use crate::{complete, view};
+use crate::{cluster_reads, complete, view};
 
 const PROOF_FAILED: &str = "the proof has failed";
 
@@ -37,9 +42,9 @@ pub(crate) struct InitArgs {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Only print the proposed file. This needs no cluster.
-    #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures"])]
+    #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures", "resume", "store_tokens"])]
     dry_run: bool,
-    /// Agree to change an existing file, to use the devcontainer, and to allow the destinations that the repository's files name.
+    /// Agree to change an existing file, to use the devcontainer and your package mirrors, and to allow the destinations that the repository's files name.
     #[arg(short = 'y', long)]
     yes: bool,
     /// Let the project's sandboxes reach this destination too.
@@ -51,6 +56,15 @@ pub(crate) struct InitArgs {
     /// Record the tests that fail without any change as known failures, without asking.
     #[arg(long)]
     record_failures: bool,
+    /// Store the tokens for your package mirrors as your secrets, without asking.
+    #[arg(long)]
+    store_tokens: bool,
+    /// Continue with the draft that a failed run has kept, including your edits to it.
+    #[arg(long)]
+    resume: bool,
+    /// Print the JSON Schema of .stratavore.yaml, for an editor.
+    #[arg(long)]
+    schema: bool,
     /// The project; by default this repository's, which is created if it is missing.
     #[arg(long, value_name = "PROJECT", add = complete::projects())]
     project: Option<String>,
@@ -79,22 +93,80 @@ fn show(text: &str) {
     view::print_message(&format!("\n  {}\n", text.trim_end().replace('\n', "\n  ")));
 }
 
+/// What a draft is made of.
+struct Parts {
+    proposal: Proposal,
+    /// The existing file or the resumed draft. The proposal only adds the sections that it lacks.
+    base: String,
+    new_files: NewFiles,
+}
+
+impl Parts {
+    fn read(repository: &Repository, args: &InitArgs, existing: &str) -> Result<Self> {
+        let mut parts =
+            Self { proposal: files::propose(repository)?, base: existing.into(), new_files: NewFiles::new() };
+        if args.resume {
+            Draft { text: parts.base, new_files: parts.new_files, .. } = KeptDraft::of(repository)?.load()?;
+            return Ok(parts);
+        }
+        let Proposal { sources, notes, .. } = &parts.proposal;
+        if !sources.is_empty() {
+            say(&format!("read {}", Vec::from_iter(sources.iter().map(String::as_str)).join(", ")));
+        }
+        let first = parts.draft()?;
+        // The notes are about the proposal, of which a complete file takes nothing.
+        if first.text != existing || first.is_empty() {
+            notes.iter().for_each(|note| say(&format!("note: {note}")));
+        }
+        Ok(parts)
+    }
+
+    fn draft(&self) -> Result<Draft> {
+        Draft::of(&self.proposal, &self.base, self.new_files.clone())
+    }
+
+    /// Fits the proposal to the cluster, and asks for what it needs.
+    async fn arrange(
+        &mut self,
+        prover: &mut Prover<'_>,
+        args: &InitArgs,
+        repository: &Repository,
+    ) -> Result<()> {
+        let app = prover.app;
+        if cluster_reads::fetch_cluster_version(app).await? < 9 {
+            let current = self.draft()?.text;
+            self.proposal.form = Form::Release040;
+            if self.draft()?.text != current {
+                say(
+                    "note: below cluster version 9, the file has only the keys of release 0.4.0, and sessions use the host's language versions",
+                );
+            }
+        }
+
+        let (new_files, mirrors) =
+            mirrors::offer_all(app, args, &repository.root, &mut self.proposal, &self.base).await?;
+        self.new_files.extend(new_files);
+        access::allow(app, prover.project, [args.allow.clone(), mirrors].concat()).await?;
+        let draft = self.draft()?;
+        Box::pin(access::arrange(prover, args, &mut self.proposal, &draft)).await
+    }
+}
+
 pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
+    if args.schema {
+        view::print(&format!("{:#}\n", project::schema()))?;
+        return OK;
+    }
     let repository = Repository::around(&args.dir)?;
     let existing = files::read_existing(&repository)?;
     // It warns of a misspelt key, which would otherwise only look like a missing section.
     launch::project_name_of(&repository.root).ok();
-    let mut proposal = files::propose(&repository)?;
-    if !proposal.sources.is_empty() {
-        say(&format!("read {}", Vec::from_iter(proposal.sources.iter().map(String::as_str)).join(", ")));
-    }
-    let first = Draft::of(&proposal, &existing)?;
-    // The notes are about the proposal, of which a complete file takes nothing.
-    if first.text != existing || first.is_empty() {
-        proposal.notes.iter().for_each(|note| say(&format!("note: {note}")));
-    }
+    let mut parts = Parts::read(&repository, &args, &existing)?;
+    let first = parts.draft()?;
     if args.dry_run {
-        return print_proposal(app, &proposal, &first);
+        let found = mirrors::find(&repository.root, &parts.proposal);
+        mirrors::note_unused(&found, &first.workspace, "`stratavore init` offers to add it");
+        return print_proposal(app, &parts.proposal, &first);
     }
     if !existing.trim().is_empty() && first.text != existing && !args.yes && !can_ask(app) {
         return Err(declined().cause("it exists, and nobody can be asked whether to add to it"));
@@ -108,34 +180,31 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     let min_runners = 1;
     Box::pin(new::create_project_if_missing(app, &project, &repository.root, min_runners, None)).await?;
     let usual_level = prover.level;
-    Box::pin(access::arrange(&mut prover, &args, &mut proposal, &first)).await?;
+    Box::pin(parts.arrange(&mut prover, &args, &repository)).await?;
     let (mut draft, mut proof) =
-        Box::pin(prove_and_adapt(&mut prover, &args, proposal, &existing, usual_level)).await?;
-    let mut is_by_model = false;
+        Box::pin(prove_and_adapt(&mut prover, &args, &mut parts, usual_level)).await?;
+    let kept = KeptDraft::of(&repository)?;
+    let is_by_model = proof.failure.is_some();
     if let Some(failure) = proof.failure.clone() {
         proof.show_output();
         if args.repair || can_ask(app) {
             say(&failure);
         }
+        let advice = |prover: &Prover<'_>, draft: &Draft, proof: &Proof| -> Result<String> {
+            let kept = Some(&kept).filter(|_| draft.text != existing);
+            kept.iter().try_for_each(|kept| kept.save(draft)).map_err(failed_to("keep the draft"))?;
+            Ok(next_step(prover, &args, proof, kept))
+        };
+        let next = advice(&prover, &draft, &proof)?;
         if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
         {
             let what = if draft.is_empty() { "there is nothing to prove" } else { PROOF_FAILED };
-            let record = if proof.failed_tests.is_empty() || args.record_failures {
-                ""
-            } else {
-                "to accept the failing tests, run `stratavore init --record-failures`; or "
-            };
-            return Err(unproven(
-                what,
-                failure,
-                format!("{record}{}; or add --repair", next_step(&prover, &existing)),
-            ));
+            return Err(unproven(what, failure, format!("{next}; or add --repair")));
         }
         (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
         if let Some(failure) = proof.failure.take() {
-            return Err(unproven(PROOF_FAILED, failure, next_step(&prover, &existing)));
+            return Err(unproven(PROOF_FAILED, failure, advice(&prover, &draft, &proof)?));
         }
-        is_by_model = true;
     }
     prover.delete_proofs().await;
     // The person has already agreed to the known failures.
@@ -148,11 +217,15 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         return Err(declined());
     }
     let written = draft.save(&repository, &existing)?;
+    if args.resume || is_by_model {
+        kept.remove();
+    }
     if prover.level != usual_level {
         access::require_container(app, &project).await?;
     }
     proof.warn_of_changes();
-    print_ready(app, &draft, ReadyJson { project: Some(&project), content: &draft.text, written })
+    warn_of_gaps(&parts.proposal, &draft);
+    print_ready(app, ReadyJson { project: Some(&project), content: &draft.text, written })
 }
 
 fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitCode> {
@@ -162,7 +235,7 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
     if !entries.is_empty() {
         say(&format!("its sandboxes need {}", entries.join(", ")));
     }
-    if let Some((name, content)) = &draft.compose_file {
+    for (name, content) in &draft.new_files {
         say(&format!("{name} would be:"));
         show(content);
     }
@@ -173,16 +246,30 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
             ReadyJson { project: None, content: &draft.text, written: Vec::new() },
         ))?,
     }
+    if !draft.is_empty() {
+        warn_of_gaps(proposal, draft);
+    }
     say(if draft.is_empty() { proof::NOTHING_FOUND } else { "dry run: nothing was proved or written" });
     OK
 }
 
-fn print_ready(app: &App, draft: &Draft, ready: ReadyJson<'_>) -> Result<ExitCode> {
-    if draft.checks.commands.is_empty() {
+fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
+    let proposed =
+        Draft::of(proposal, "", NewFiles::new()).map(|own| own.checks.commands).unwrap_or_default();
+    if draft.checks.commands.is_empty() || (proposed == draft.checks.commands && !proposal.has_tests()) {
         say(&format!(
-            "warning: no tests were found, so nothing will test a task's work; add `checks: COMMAND` to {NAME}"
+            "warning: no tests were found, so nothing will test a task's work; add their command under `checks` in {NAME}"
         ));
     }
+    if !draft.checks.unchecked.is_empty() {
+        say(&format!(
+            "warning: no check covers {}, so a task can break that and still succeed",
+            draft.checks.unchecked.join(", ")
+        ));
+    }
+}
+
+fn print_ready(app: &App, ready: ReadyJson<'_>) -> Result<ExitCode> {
     let sentence = match &ready.written[..] {
         [] => format!("{NAME} works as it is"),
         names => format!("wrote {}", names.join(" and ")),
@@ -197,13 +284,13 @@ fn print_ready(app: &App, draft: &Draft, ready: ReadyJson<'_>) -> Result<ExitCod
 async fn prove_and_adapt(
     prover: &mut Prover<'_>,
     args: &InitArgs,
-    mut proposal: Proposal,
-    existing: &str,
+    parts: &mut Parts,
     usual_level: Isolation,
 ) -> Result<(Draft, Proof)> {
     let mut known = KnownFailures::default();
     loop {
-        let draft = known.add_to(Draft::of(&proposal, existing)?)?;
+        let draft = known.add_to(parts.draft()?)?;
+        let Parts { proposal, base: existing, .. } = &mut *parts;
         let allowed = prover.allowed_count();
         let proof = Box::pin(prover.prove(&draft)).await?;
         let Some(failure) = &proof.failure else { return Ok((draft, proof)) };
@@ -215,11 +302,19 @@ async fn prove_and_adapt(
             say("trying again with the known failures");
         } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
             say("a check that fails without any change cannot judge a task, so it is left out");
-            proposal = smaller;
+            *proposal = smaller;
+        } else if let Some(smaller) = proof
+            .failed_step
+            .filter(|_| Settings::parse(existing.as_bytes()).is_ok_and(|own| own.setup.is_none()))
+            .and_then(|step| proposal.without_setup_step(step))
+            .filter(differs)
+        {
+            say(&format!("{failure}; the tests do not need it, so it is left out"));
+            *proposal = smaller;
         } else if prover.level != usual_level && differs(&in_sandbox) && !proposal.checks.is_empty() {
             say(&format!("in the devcontainer, {failure}; trying a sandbox instead"));
             prover.level = usual_level;
-            proposal = in_sandbox;
+            *proposal = in_sandbox;
         } else {
             return Ok((draft, proof));
         }
@@ -236,13 +331,33 @@ fn unproven(what: &str, cause: String, next: String) -> Failure {
     Failure::new(Exit::Generic, format!("{what}, so nothing was written")).cause(cause).advise(next)
 }
 
-fn next_step(prover: &Prover<'_>, existing: &str) -> String {
-    let refused = prover.refused().join(",");
-    if !refused.is_empty() {
-        format!("if it needs what was refused, run `stratavore init --allow {refused}`")
-    } else if existing.trim().is_empty() {
-        format!("run `stratavore init --dry-run >{NAME}`, correct that file, and run `stratavore init` again")
-    } else {
-        format!("correct {NAME}, and run `stratavore init` again")
+/// `kept` is `None` if the repository's own file was tried.
+fn next_step(prover: &Prover<'_>, args: &InitArgs, proof: &Proof, kept: Option<&KeptDraft>) -> String {
+    let mut words = vec!["stratavore", "init"];
+    words.extend(args.dir.to_str().filter(|dir| *dir != "."));
+    words.extend(args.project.iter().flat_map(|name| ["--project", name]));
+    words.extend(args.yes.then_some("--yes"));
+    let anew = shlex::try_join(words).unwrap_or_default();
+    let resume = if kept.is_some() { format!("{anew} --resume") } else { anew.clone() };
+    // Unless the user has edited the draft, a new proposal can still leave out checks that fail.
+    let again = if args.resume { &resume } else { &anew };
+    let mut steps = Vec::new();
+    if !proof.private_hosts.is_empty() {
+        steps.push(format!(
+            "{} has a private address, so add it to `agent.egress_private` on each host, and run `{again}`",
+            proof.private_hosts.join(", ")
+        ));
     }
+    if !proof.failed_tests.is_empty() && !args.record_failures {
+        steps.push(format!("to accept the failing tests, run `{again} --record-failures`"));
+    }
+    if !prover.refused().is_empty() {
+        steps.push(format!(
+            "if it needs what was refused, run `{again} --allow {}`",
+            prover.refused().join(",")
+        ));
+    }
+    let file = kept.map_or_else(|| NAME.into(), |kept| format!("the draft in {}", kept.shown()));
+    steps.push(format!("edit {file}, and run `{resume}`"));
+    steps.join("; or ")
 }

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use stratavore_adapter::Kind;
-use stratavore_proto::SETUP_FAILURE_NOTE;
 use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session};
+use stratavore_proto::{PRIVATE_ADDRESS_REASON, PROOF_MARK, SETUP_FAILURE_NOTE};
 
 use super::files::Draft;
 use super::{say, show};
@@ -22,8 +22,7 @@ use crate::session::{self, failed_to};
 use crate::{cluster_reads, view};
 
 pub(super) const NOTHING_FOUND: &str = "no known manifest, lock file or test script was found";
-/// The last word of a proof's command, which tells it from a person's session of a similar name.
-const MARK: &str = "stratavore-init";
+
 const LINES_READ: u64 = 600;
 const LINES_SHOWN: usize = 25;
 const NAMES_SHOWN: usize = 5;
@@ -43,6 +42,10 @@ pub(super) struct Proof {
     pub(super) failure: Option<String>,
     /// Empty if the setup has failed too.
     pub(super) failed_checks: Vec<String>,
+    /// The step of the setup that failed, counted from 1.
+    pub(super) failed_step: Option<usize>,
+    /// The destinations that were refused for their private address.
+    pub(super) private_hosts: Vec<String>,
     /// Those that could be recorded as known failures.
     pub(super) failed_tests: BTreeSet<String>,
     /// After a failure, the session's name and its output up to there.
@@ -69,7 +72,10 @@ impl<'a> Prover<'a> {
         let mut ended = session::list(app, request).await.unwrap_or_default().0;
         ended.retain(|old| {
             !old.live
-                && old.spec.as_ref().is_some_and(|spec| spec.command.last().is_some_and(|word| word == MARK))
+                && old
+                    .spec
+                    .as_ref()
+                    .is_some_and(|spec| spec.command.last().is_some_and(|word| word == PROOF_MARK))
         });
         Ok(Self { app, project, level, repository, questions, ended })
     }
@@ -129,7 +135,7 @@ impl<'a> Prover<'a> {
         self.delete_proofs().await;
         let mut launch = self.launch_args("proof");
         launch.session.agent = Some(Kind::Command);
-        launch.command = ["sh", "-c", script, MARK].map(String::from).into();
+        launch.command = ["sh", "-c", script, PROOF_MARK].map(String::from).into();
         let session = Box::pin(self.run(launch, draft)).await?;
         self.ended.push(session.clone());
         Ok(session)
@@ -144,6 +150,11 @@ impl<'a> Prover<'a> {
         show(&draft.text);
         let session = self.run_script("true", draft).await?;
         let mut proof = judge(&session, draft);
+        let start = session::latest_report(&session).start.unwrap_or_default();
+        if !start.tools.is_empty() {
+            say(&format!("using {}", start.tools.join(", ")));
+        }
+        start.shortfalls.iter().for_each(|text| say(&format!("warning: {text}")));
         if proof.failure.is_none() || !proof.failed_checks.is_empty() {
             session.result.iter().flat_map(view::report::check_lines).for_each(|line| say(&line));
             session
@@ -162,6 +173,11 @@ impl<'a> Prover<'a> {
             let mut output = read.unwrap_or_else(|failure| failure.render_one_line());
             // What fails after the setup has failed only hides the cause.
             output.truncate(setup_failure(&session).and_then(|why| output.rfind(&why)).unwrap_or(usize::MAX));
+            let traffic = Box::pin(crate::cmd::sessions::network::traffic(self.app, &session))
+                .await
+                .unwrap_or_default();
+            let private = traffic.into_iter().filter(|(_, traffic)| traffic.reason == PRIVATE_ADDRESS_REASON);
+            proof.private_hosts = private.map(|(target, _)| target).collect();
             proof.output = Some((session.name, output.trim_end_matches("stratavore: ").into()));
         } else if session::latest_report(&session).files_changed == 0 {
             proof.changes = Some(Vec::new());
@@ -202,7 +218,10 @@ fn setup_failure(session: &Session) -> Option<String> {
 /// Stricter than the task's result: the setup must have succeeded too, and every check must have run.
 pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
     if let Some(why) = setup_failure(session) {
-        return Proof::failed(why);
+        let is_named =
+            |step: &String| draft.workspace.step_name(step).is_some_and(|name| why.starts_with(&name));
+        let failed_step = draft.workspace.steps.iter().position(is_named).map(|at| at + 1);
+        return Proof { failed_step, ..Proof::failed(why) };
     }
     let Some(result) = &session.result else { return Proof::failed("its host has reported no result") };
     let results = Vec::from_iter(result.checks.iter().flat_map(|checks| &checks.results));

@@ -19,7 +19,7 @@ const REMOVE_SOURCES: &str =
     "git ls-files -z -- . ':!.stratavore.yaml' ':!*.gitignore' ':!*compose*' | xargs -0 rm -rf --";
 const TASK: &str = "Repair .stratavore.yaml at the top of this repository, or write it if it is empty.
 
-`workspace.setup` is a shell script that installs what a fresh checkout needs. It may write to the home directory and to files \
+`workspace.setup` is a shell script, or a list of them, that installs what a fresh checkout needs. It may write to the home directory and to files \
 that git ignores. `workspace.services` names a Compose file. `checks` is a list of shell commands that run the project's real \
 tests, and pass on the unchanged sources. Each command has a shell of its own.
 
@@ -48,7 +48,7 @@ pub(super) async fn repair(
                 format!("{0} has not changed the file, and `stratavore logs {0}` says why", session.name);
             return Ok((draft, Proof::failed(why)));
         };
-        proof = match Draft::parse(text, original.compose_file.clone())
+        proof = match Draft::parse(text, original.new_files.clone())
             .and_then(|new| within_bounds(new.with_cost_limit_of(&original), &original))
         {
             Ok(new) => {
@@ -115,7 +115,16 @@ fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> 
         // A new limit lifts nothing.
         project.cost_per_task.take_if(|_| old.text.is_empty());
         project.needs_test_reports = false;
-        (project, workspace.carry, workspace.secrets, checks.protect, checks.tests, checks.known_failures)
+        (
+            project,
+            workspace.registries,
+            workspace.ca_file,
+            workspace.carry,
+            workspace.secrets,
+            checks.protect,
+            checks.tests,
+            checks.known_failures,
+        )
     };
     if others(&new) != others(old) {
         Err("it changes more than the setup, the services and the checks".into())

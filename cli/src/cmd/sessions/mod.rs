@@ -8,7 +8,7 @@ mod export;
 mod import;
 mod like;
 mod messages;
-mod network;
+pub(super) mod network;
 mod overlaps;
 
 use std::io::IsTerminal;

@@ -6,6 +6,7 @@ use clap::Args;
 use serde::Serialize;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Record, Traffic};
+use stratavore_proto::v1::Session;
 
 use crate::app::App;
 use crate::args::{Output, isolation};
@@ -32,8 +33,8 @@ struct HostJson<'a> {
     reason: &'a str,
 }
 
-pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {
-    let session = session::get(app, &args.session).await?;
+/// By destination, over all of the session's runs.
+pub(in crate::cmd) async fn traffic(app: &App, session: &Session) -> Result<BTreeMap<String, Traffic>> {
     let store = Store::new(app, "read the session");
     // Whole journals, because what a cut-off host has reached counts too.
     let mut records =
@@ -47,6 +48,12 @@ pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {
     }
     let mut hosts = BTreeMap::<String, Traffic>::new();
     by_run.into_iter().for_each(|((host, _), traffic)| hosts.entry(host).or_default().add(traffic));
+    Ok(hosts)
+}
+
+pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {
+    let session = session::get(app, &args.session).await?;
+    let hosts = traffic(app, &session).await?;
     let items = hosts.iter().map(|(host, traffic)| HostJson {
         host,
         connections: traffic.connections,
