@@ -2,6 +2,7 @@
 # Publishes the package `tiny`, which doubles a number, as the files of a registry. Then it becomes the nginx that serves them as listed.test.
 # Usage: registry.sh apt|crates|gems|go|images|maven|npm|pypi DIR ADDRESS SERVER_FILES
 # SERVER_FILES is from chaos/tools/stacks.sh. DIR/access.log has a line "STATUS PATH" for each request.
+# While DIR/private exists, a request needs the token `mirror-token-1234`, or that as the password of `me`.
 set -euo pipefail
 umask 022
 kind=$1
@@ -155,6 +156,11 @@ http {
   $(printf '%s_temp_path temp; ' client_body fastcgi proxy scgi uwsgi)
   # Bundler takes an ETag for the file's MD5.
   etag off;
+  map \$http_authorization \$stranger {
+    default 1;
+    "~mirror-token-1234" 0;
+    "~$(printf me:mirror-token-1234 | base64)" 0;
+  }
   server {
     listen $address:80;
     listen $address:443 ssl;
@@ -163,6 +169,9 @@ http {
     root site;
     location /v2/ { proxy_pass http://$address:5000; proxy_buffering off; }
     if (\$host != listed.test) { return 421; }
+    set \$refused 0;
+    if (-f "$dir/private") { set \$refused \$stranger; }
+    if (\$refused) { return 401; }
   }
 }
 END

@@ -148,6 +148,7 @@ manual:
   gate:
     - "programs/manual::lists::"
     - "programs/manual::output::"
+    - "programs/manual::project_file::"
     - "programs/manual::tables::"
     - "programs/manual::text::"
     - "programs/manual::tutorial::the_first"
@@ -218,6 +219,8 @@ sandbox:
     - "programs/sandbox::test_reports::g8_"
     - "programs/sandbox::second_opinion::a_change_that"
     - "programs/sandbox::disk::the_"
+    - "programs/sandbox::languages::x7_"
+    - "programs/sandbox::init::an_application"
   rest:
     - "programs/isolation"
     - "programs/sandbox::"
@@ -298,6 +301,7 @@ stacks:
     - "programs/stacks::the_manual_"
   rest:
     - "programs/stacks::"
+    - "programs/sandbox::languages::real_"
 
 tooling:
   gate:

@@ -33,7 +33,7 @@ attempt ./stacks.sh docker
 for extra in "${@:2}"; do
   case $extra in
     embedder) attempt ./venv.sh embedder ;;
-    stacks) attempt ./stacks.sh languages ;;
+    stacks) attempt ./stacks.sh languages; attempt ./languages.sh ;;
     reports) attempt ./reports.sh ;;
   esac
 done

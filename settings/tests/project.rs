@@ -169,3 +169,40 @@ fn a_check_runs_for_its_paths_and_for_any_file_that_no_check_claims() {
         assert!(error.contains(cause), "{error}");
     }
 }
+
+#[test]
+fn the_keys_for_applications_keep_their_text_or_name_the_mistake() {
+    let text = "workspace:\r\n  Tools: {Python: 3.10}\r\n  env: {a_b: 007, A_B: no, EMPTY: }\r\n  packages: jq, g++\r\n";
+    let settings = Settings::parse(text.as_bytes()).unwrap();
+    assert_eq!(
+        serde_json::json!([settings.tools, settings.env, settings.packages]),
+        serde_json::json!([{"python": "3.10"}, {"a_b": "007", "A_B": "no", "EMPTY": ""}, ["jq", "g++"]])
+    );
+    for key in [
+        "tools: {go: 1}",
+        "env: {A: b}",
+        "setup: [a]",
+        "packages: jq",
+        "ca_file: a",
+        "registries: [{type: npm, url: 'http://a'}]",
+    ] {
+        assert!(read(format!("workspace:\n  {key}")).unwrap().needs_test_reports, "{key}");
+    }
+    for (key, cause) in [
+        ("tools: {nodejs: 22}", "only node, python"),
+        ("tools: {node: lts}", "write a version"),
+        ("tools: [node]", "is a section"),
+        ("env: {ANTHROPIC_BASE_URL: a}", "reserved"),
+        ("env: {https_proxy: a}", "reserved"),
+        ("env: {A: {B: c}}", "`NAME: value`"),
+        ("packages: ['jq;ls']", "not a package name"),
+        ("ca_file: /etc/a", "inside the tree"),
+        ("registries: {npm: 'http://a'}", "write a registry as"),
+        ("registries: [{type: npm, url: 'http://me:hunter2@a'}]", "must not contain a login"),
+        ("registries: [{type: npm, url: 'http://a', secret: GIT_TOKEN}]", "name of a secret"),
+        ("registries: [{type: npm, url: \"http://a/\\nb=c\"}]", "plain HTTP"),
+    ] {
+        let why = Settings::parse(format!("workspace:\n  {key}").as_bytes()).unwrap_err().why;
+        assert!(why.starts_with("line 2") && why.contains(cause) && !why.contains("hunter2"), "{key}: {why}");
+    }
+}

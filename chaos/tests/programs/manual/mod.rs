@@ -4,6 +4,7 @@
 mod lists;
 mod operator;
 mod output;
+mod project_file;
 mod reader;
 mod reference;
 mod tables;

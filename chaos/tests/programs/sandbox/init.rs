@@ -80,3 +80,62 @@ fn a_repair_counts_only_if_the_file_alone_makes_real_checks_pass() {
     let accepted = sessions.iter().filter(|session| session["result"]["outcome"] == "accepted");
     assert_eq!(accepted.count(), 1, "{sessions:#?}");
 }
+
+const APPLICATION: &str = r#"mkdir -p .github/workflows web mobile; printf '.env\n__pycache__\n' >.gitignore; echo 1 | tee .env.example >web/value
+printf 'import os, unittest\nclass T(unittest.TestCase):\n  def test_it(self): assert os.path.exists(".env") and os.environ["MODE"] == "ci"\n' >test_a.py
+echo '{"scripts": {"test": "node --test"}}' >web/package.json; echo '{"dependencies": {"left": "1"}}' >mobile/package.json; touch mobile/app.js
+echo update-notifier=false >web/.npmrc
+echo "require('node:test')('value', () => require('assert').equal(require('fs').readFileSync('value'), '1\\\\n'))" >web/a.test.js
+cat >.github/workflows/deploy.yml <<'END'
+on: pull_request
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    env: {MODE: ci}
+    steps:
+      - run: mkdir -p data
+      - run: cp .env.exampel .env
+      - run: python -m unittest
+      - {run: npm test, working-directory: web}
+      - run: npm publish
+END
+git add .; git commit -qm application"#;
+
+#[test]
+fn an_application_is_checked_as_in_ci_after_its_draft_was_corrected() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(APPLICATION);
+    farm.cli(&words("init --project web --yes"))
+        .exits(1)
+        .says(&["(`cp .env.exampel .env`) has failed", "stratavore init --project web --yes --resume"]);
+    assert_eq!(
+        farm.laptop("git status --short; sed -i s/exampel/example/ .git/stratavore-draft/.stratavore.yaml"),
+        ""
+    );
+    farm.cli(&words("init --project web --yes --resume")).ok().says(&["no check covers mobile"]);
+    farm.cli(&words("init --resume")).says(&["no draft"]);
+    farm.laptop("git add .; git commit -qm ready");
+
+    let run = |task| farm.cli(&["run", "--project", "web", task]);
+    let broken = run("run: echo 2 >web/value");
+    assert!(broken.code != Some(0) && broken.stdout.contains("1 failed"), "{broken}");
+    let unchecked = run("run: echo 2 >mobile/app.js").ok();
+    assert!(unchecked.stdout.contains("no check covers the changes to mobile/app.js"), "{unchecked}");
+}
+
+#[test]
+fn the_advice_follows_the_proxys_reason() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("echo 'workspace: {setup: curl -sf http://sneaky.test/}' >.stratavore.yaml");
+    farm.cli(&words("init --project web --allow sneaky.test"))
+        .exits(1)
+        .says(&["next: sneaky.test", "agent.egress_private"]);
+}
+
+#[test]
+fn a_file_without_tests_gets_a_warning() {
+    let Some(farm) = Farm::start(0) else { return };
+    farm.laptop(r#"echo '{"scripts": {"lint": "touch ran"}}' >package.json"#);
+    farm.cli(&words("init --dry-run")).ok().says(&["no tests were found"]);
+    assert!(!farm.work().join("ran").exists());
+}

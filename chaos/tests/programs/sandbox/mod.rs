@@ -16,6 +16,7 @@ mod history;
 mod images;
 mod init;
 mod inside;
+mod languages;
 mod large_trees;
 mod nginx;
 mod pause;

@@ -69,7 +69,80 @@ fn services_of_a_workflow() {
 #[test]
 fn a_devcontainer() {
     let Some(farm) = Farm::start(Toolset::Node, "apt", "apt") else { return };
-    assert_eq!(init(&farm), "workspace:\n  devcontainer: .devcontainer/devcontainer.json\n");
+    assert!(init(&farm).starts_with("workspace:\n  devcontainer: .devcontainer/devcontainer.json\nquotas:"));
     assert!(farm.downloads() > 0);
     assert_eq!(farm.cli(&words("projects web -o json")).items("ProjectList")[0]["isolation"], "container");
+}
+
+/// `script` moves the registry from the project's files to the user's settings.
+fn check_mirror(stack: &Stack, script: &str) {
+    let Some(farm) = Farm::start(stack.toolset, stack.project, stack.registry) else { return };
+    farm.cli(&words("projects set web --disallow listed.test")).ok();
+    let ca = stack.toolset.path("tools/ca.pem");
+    let server = farm.path("registry");
+    farm.laptop(&format!(
+        "ca={}; server={}; token=mirror-token-1234; config=${{XDG_CONFIG_HOME:-~/.config}}; touch $server/private\n{script}\ngit add .; git commit -qm mirror",
+        ca.display(),
+        server.display()
+    ));
+    farm.cli(&words("init --dry-run")).ok().says(&["names the registry"]);
+    farm.cli(&words("init --project web --yes")).exits(1).says(&["--store-tokens"]);
+    assert!(farm.cli(&words("secrets list -o json")).items("SecretList").is_empty());
+    let ran = farm.cli(&words("init --project web --yes --store-tokens")).ok();
+    assert!(farm.downloads() > 0 && !ran.to_string().contains("mirror-token"), "{ran}");
+    farm.laptop("test -s .stratavore-ca.crt; ! grep -r mirror-token .stratavore* .git/stratavore-draft");
+    assert!(!farm.cli(&["environments"]).ok().stdout.contains("a secret"));
+}
+
+const NPMRC: &str = r#"git rm -q --ignore-unmatch .npmrc
+printf "registry=https://listed.test/npm/\n//listed.test/:_authToken=$token\ncafile=$ca\n" >~/.npmrc"#;
+const PIP_CONF: &str = r#"mkdir -p $config/pip
+printf "[global]\nindex-url = https://me:$token@listed.test/pypi/\ncert = $ca\n" >$config/pip/pip.conf"#;
+
+#[test]
+fn mirror_of_npm() {
+    check_mirror(&table::NPM, NPMRC);
+}
+
+#[test]
+fn mirror_of_pnpm() {
+    check_mirror(&table::PNPM, &format!("{NPMRC}; echo 'packages: []' >pnpm-workspace.yaml"));
+}
+
+#[test]
+fn mirror_of_yarn() {
+    check_mirror(&table::YARN, &format!("{NPMRC}; echo 'enableTelemetry: false' >.yarnrc.yml"));
+}
+
+#[test]
+fn mirror_of_pip() {
+    check_mirror(&table::PIP, &format!("{PIP_CONF}; echo tiny >requirements.txt"));
+}
+
+#[test]
+fn mirror_of_uv() {
+    check_mirror(&table::UV, &format!("{PIP_CONF}; sed -i '/tool.uv.index/,$c [tool.uv]' pyproject.toml"));
+}
+
+#[test]
+fn mirror_of_cargo() {
+    let script = r#"git rm -q .cargo/config.toml; sed -i 's/, *registry = "listed"//' Cargo.toml; mkdir -p ~/.cargo
+sed -i 's/^{/{"auth-required": true, /' $server/site/crates/config.json
+echo "source.crates-io.replace-with = 'corp'
+registries.corp = {index = 'sparse+https://listed.test/crates/', token = '$token'}
+http.cainfo = '$ca'" >~/.cargo/config.toml"#;
+    check_mirror(&table::CARGO, script);
+}
+
+#[test]
+fn a_container_installs_the_system_packages_that_a_sandbox_lacks() {
+    let Some(farm) = Farm::start(Toolset::Node, "apt", "apt") else { return };
+    farm.laptop("git rm -rq .devcontainer");
+    farm.write(".stratavore.yaml", "workspace: {packages: [tiny, dpkg]}\nchecks: twice 21 | grep 42\n");
+    farm.cli(&words("init --project web"))
+        .exits(1)
+        .says(&["sudo apt-get install tiny`", "--isolation container"]);
+    farm.cli(&words(&format!("projects set web --isolation container --image {}", Toolset::Node.image())))
+        .ok();
+    init(&farm);
 }
