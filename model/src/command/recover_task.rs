@@ -1,9 +1,10 @@
-//! The replicated command `RecoverTask` queues a task again whose host fell silent between its exit and its last report.
+//! The replicated command `RecoverTask` queues a task again whose host fell silent after its exit, before its work was stored.
 //! The host has reported the exit, so the task cannot run twice at once.
 
 use super::{CommandHandler, CommandResult, Senders, Success};
 use crate::apply::tx::Tx;
 use crate::runner::lifecycle::requeue;
+use crate::session::result::Outcome;
 use crate::session::session_of_runner;
 use crate::{Exit, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, VERSION_9, Want};
 
@@ -41,8 +42,12 @@ impl SessionRecord {
     /// When [`RecoverTask`] is due for this session, if its host stays silent. A pull request has its own recovery.
     #[must_use]
     pub fn recovery_time(&self, state: &State) -> Option<Millis> {
-        let runner = state
-            .runner(self.runner.filter(|_| self.has_succeeded && !self.summary.closed && !self.deleted)?)?;
+        // A host that found the store full has closed the run, and would have stored it later.
+        let is_upload_pending = !self.summary.problem.is_empty()
+            && self.result.as_ref().is_some_and(|result| result.outcome == Outcome::Unstored);
+        let is_unstored = !self.summary.closed || is_upload_pending;
+        let runner =
+            state.runner(self.runner.filter(|_| self.has_succeeded && is_unstored && !self.deleted)?)?;
         let host = state.host(runner.host?).filter(|host| host.state == HostState::Unreachable)?;
         let at = host.since.plus(runner.hold_ms);
         let can_move = runner.spec.is_agent_task()

@@ -421,3 +421,38 @@ fn newer_keys_under_checks_keep_a_task_and_the_projects_later_ones_off_older_hos
     assert!(lab.assign(lab.runner_of("later").id, older).is_err());
     assert!(lab.assign(lab.runner_of("later").id, newer).is_ok());
 }
+
+#[test]
+fn a_task_continues_elsewhere_if_its_silent_host_has_not_stored_it() {
+    for (problem, continues) in [(None, true), (Some("the store is full"), true), (Some(""), false)] {
+        let mut first = task("a", &[]);
+        first.spec.on_disconnect = crate::OnDisconnect::Stop;
+        first.spec.session = Some(Box::new(crate::SessionSpec {
+            agent: "claude".into(),
+            needs: "sessions".into(),
+            mode: Some(crate::session::Mode::Task),
+            ..Default::default()
+        }));
+        let (mut lab, host) = farm(vec![first, task("b", &["a"])]);
+        lab.run_task(host, "a", 0);
+        problem
+            .into_iter()
+            .for_each(|text| lab.store_task_with("a", |summary| summary.problem = text.into()));
+        lab.mark_unreachable(host).unwrap();
+        lab.advance_clock(lab.runner_of("a").hold_ms);
+        let runner = lab.runner_of("a").id;
+        lab.apply_as_system(Command::RecoverTask(crate::command::RecoverTask { runner })).unwrap();
+        assert_eq!(lab.runner_of("a").state == RunnerState::Pending, continues, "{problem:?}");
+        if continues {
+            let other = lab.add_connected_host("other", 9);
+            lab.connect_with_features(other, &FEATURES);
+            lab.run_task(other, "a", 0);
+            lab.store_task("a", 1);
+        }
+        assert_eq!(
+            (outcome(&lab, "a"), handed(&lab, "b")),
+            (Some(Outcome::Succeeded), vec!["a".into()]),
+            "{problem:?}"
+        );
+    }
+}
