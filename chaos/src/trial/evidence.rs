@@ -39,6 +39,7 @@ pub(super) struct Story {
     pub(super) name: String,
     /// Whether it was launched in a sandbox.
     pub(super) is_sandboxed: bool,
+    pub(super) is_task: bool,
     /// In the order of sending, which is that of their numbers.
     pub(super) sent: Vec<Sent>,
     /// Its requests to the model, oldest first.

@@ -25,9 +25,10 @@ const PROMISES: [(Promise, &str); 11] = [
     (Promise::Stands, "no program crashed, and every repair worked"),
 ];
 
-const EXCUSES: [(Excuse, &str); 8] = [
+const EXCUSES: [(Excuse, &str); 9] = [
     (Excuse::RepeatedTurn, "turns repeated after harm to a host"),
     (Excuse::LostFiles, "losses of files that person and model were told of"),
+    (Excuse::LostFilesOfTask, "losses of a task's files that the model was told of, with no notice seen"),
     (Excuse::LostLines, "messages dropped on a full disk, which the model was told of"),
     (Excuse::LostWithAllNodes, "waiting messages lost with all nodes"),
     (Excuse::LostWorkflow, "workflows given up at the restore"),

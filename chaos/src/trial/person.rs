@@ -38,7 +38,12 @@ impl Person {
     }
 
     pub(super) fn empty_story(&self) -> Story {
-        Story { name: self.name.clone(), is_sandboxed: self.is_sandboxed, ..Story::default() }
+        Story {
+            name: self.name.clone(),
+            is_sandboxed: self.is_sandboxed,
+            is_task: self.is_task,
+            ..Story::default()
+        }
     }
 
     pub(super) fn has_launched(&self, world: &World) -> bool {

@@ -36,6 +36,7 @@ pub(super) enum Promise {
 pub(super) enum Excuse {
     RepeatedTurn,
     LostFiles,
+    LostFilesOfTask,
     LostLines,
     LostWithAllNodes,
     LostWorkflow,
@@ -253,13 +254,18 @@ impl<'a> Case<'a> {
         let person_was_told = self.story.told.iter().any(|at| (from..=to + ROW_DELAY).contains(at));
         let wrongs = [
             (was_played(self.evidence, from, to, Kind::stops_sessions), "no fault forced that"),
-            (person_was_told, "the person was not told"),
+            // A task's notice ends when the model has been told and has finished a turn, which can be between two polls.
+            (person_was_told || self.story.is_task, "the person was not told"),
             (model_was_told, "the model was not told"),
         ];
         let wrongs: Vec<&str> =
             wrongs.iter().filter(|(is_right, _)| !is_right).map(|(_, wrong)| *wrong).collect();
         if wrongs.is_empty() {
-            return self.verdict.excused.push(Excuse::LostFiles);
+            return self.verdict.excused.push(if person_was_told {
+                Excuse::LostFiles
+            } else {
+                Excuse::LostFilesOfTask
+            });
         }
         let (from, to) = (from.as_secs(), to.as_secs());
         let how = format!("{} disappeared between {from} s and {to} s; {}", names(&lost), wrongs.join(", "));

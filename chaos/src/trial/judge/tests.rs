@@ -143,6 +143,9 @@ fn files_may_be_lost_only_by_force_and_if_person_and_model_are_told_in_time() {
     assert_holds(&lost(Kind::ReplaceHost, warned, 240), &[Excuse::LostFiles]);
     assert_breaks(&lost(Kind::FillStore, warned, 240), Promise::KeepsFiles, "no fault forced");
     assert_breaks(&lost(Kind::ReplaceHost, warned, 150), Promise::KeepsFiles, "person was not told");
+    let mut task = lost(Kind::ReplaceHost, warned, 150);
+    task.sessions[0].is_task = true;
+    assert_holds(&task, &[Excuse::LostFilesOfTask]);
     assert_breaks(&lost(Kind::ReplaceHost, warned_too_early, 240), Promise::KeepsFiles, "model was not told");
 }
 
