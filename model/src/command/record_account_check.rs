@@ -18,6 +18,8 @@ pub enum AccountCheck {
     Refused(String),
     /// The provider has given no usable answer.
     Unanswered(String),
+    /// The provider wants a new sign-in. It is sent only from cluster version 9 on.
+    Expired(String),
 }
 
 /// It needs no term: a leader that is deposed meanwhile must still store the token, since the provider has voided the old one.
@@ -47,6 +49,10 @@ impl CommandHandler for RecordAccountCheck {
             sign_on.revision += 1;
             sign_on.secret_token = self.secret_token.clone().or_else(|| sign_on.secret_token.take());
         });
+        if matches!(self.check, AccountCheck::Expired(_)) {
+            // A browser then goes to the provider. Command lines, API tokens and sessions have the grace period.
+            remove_keys(tx, &user, |key| key.bearer.is_some());
+        }
         match &self.check {
             AccountCheck::Found(account)
                 if account.issuer != before.account.issuer || account.subject != before.account.subject =>
@@ -59,12 +65,12 @@ impl CommandHandler for RecordAccountCheck {
             // The checks go on, so a mistake in the groups is undone by correcting it.
             AccountCheck::Found(_) => sign_on::suspend(tx, user, "none of their groups has a role"),
             AccountCheck::Refused(reason) => sign_out(tx, &user, reason),
-            AccountCheck::Unanswered(reason)
+            AccountCheck::Unanswered(reason) | AccountCheck::Expired(reason)
                 if user.is_active() && tx.now().since(before.confirmed_at) >= self.grace_ms =>
             {
                 sign_on::suspend(tx, user, &format!("not confirmed for too long: {reason}"));
             }
-            AccountCheck::Unanswered(_) => tx.put(Row::User(user)),
+            AccountCheck::Unanswered(_) | AccountCheck::Expired(_) => tx.put(Row::User(user)),
         }
         Ok(Success::done(Reply::Done))
     }
@@ -72,13 +78,19 @@ impl CommandHandler for RecordAccountCheck {
 
 /// The provider may have ended the sign-in because a machine was stolen, so the next sign-in must not revive any key.
 fn sign_out(tx: &mut Tx<'_>, user: &UserRecord, reason: &str) {
-    let person = Actor::User(user.name.clone());
-    for key in Vec::from_iter(tx.state().keys_of(&person).filter(|key| !key.removed).cloned()) {
-        tx.put(Row::Key(KeyRecord { removed: true, ..key }));
-    }
+    remove_keys(tx, user, |_| true);
     let user = user.with_sign_on(|sign_on| {
         sign_on.secret_token = None;
         sign_on.pending_login = None;
     });
     sign_on::suspend(tx, user, reason);
+}
+
+fn remove_keys(tx: &mut Tx<'_>, user: &UserRecord, is_chosen: fn(&KeyRecord) -> bool) {
+    let person = Actor::User(user.name.clone());
+    for key in
+        Vec::from_iter(tx.state().keys_of(&person).filter(|key| !key.removed && is_chosen(key)).cloned())
+    {
+        tx.put(Row::Key(KeyRecord { removed: true, ..key }));
+    }
 }

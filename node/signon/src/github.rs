@@ -61,6 +61,7 @@ pub(crate) async fn person(http: &Http, site: &str, token: &AccessToken) -> Resu
         login: Some(user.login),
         email: user.email,
         groups: groups.collect(),
+        other_claims: None,
     })
 }
 

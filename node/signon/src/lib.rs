@@ -4,23 +4,41 @@
 mod github;
 mod http;
 mod oidc;
+mod token_error;
 
 pub use openidconnect::ClientSecret;
-use openidconnect::core::{
-    CoreAuthenticationFlow, CoreClient, CoreErrorResponseType, CoreJsonWebKeySet, CoreTokenResponse,
-};
+use openidconnect::core::{self as standard, CoreAuthenticationFlow, CoreJsonWebKeySet, CoreTokenResponse};
 use openidconnect::{
     AccessToken, AuthType, AuthUrl, AuthorizationCode, ClientId, CsrfToken, EndpointNotSet, EndpointSet,
     IssuerUrl, Nonce, OAuth2TokenResponse, PkceCodeChallenge, PkceCodeVerifier, RedirectUrl, RefreshToken,
-    RequestTokenError, Scope, StandardErrorResponse, TokenUrl,
+    Scope, TokenUrl,
 };
 use serde::{Deserialize, Serialize};
 use url::Url;
 
 use crate::http::Http;
+use crate::token_error::{ErrorResponse, token_error};
 
-type Client = CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointSet>;
-type ErrorResponse = StandardErrorResponse<CoreErrorResponseType>;
+/// The library's `CoreClient`, with our own type for errors.
+type Client<Endpoints = EndpointSet> = openidconnect::Client<
+    openidconnect::EmptyAdditionalClaims,
+    standard::CoreAuthDisplay,
+    standard::CoreGenderClaim,
+    standard::CoreJweContentEncryptionAlgorithm,
+    standard::CoreJsonWebKey,
+    standard::CoreAuthPrompt,
+    ErrorResponse,
+    CoreTokenResponse,
+    standard::CoreTokenIntrospectionResponse,
+    standard::CoreRevocableToken,
+    standard::CoreRevocationErrorResponse,
+    Endpoints,
+    EndpointNotSet,
+    EndpointNotSet,
+    EndpointNotSet,
+    Endpoints,
+    EndpointNotSet,
+>;
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// No text has a token.
@@ -29,6 +47,9 @@ pub enum Error {
     /// The provider has said no to this person or code.
     #[error("the provider has refused: {0}")]
     Refused(String),
+    /// The sign-in is too old for the provider's policy. That says nothing about the account.
+    #[error("the sign-in has expired, and a new one is needed: {0}")]
+    Expired(String),
     #[error("the provider does not answer: {0}")]
     Unavailable(String),
     /// It fails a check, or says that the cluster is not set up correctly.
@@ -80,6 +101,8 @@ pub struct Person {
     pub login: Option<String>,
     pub email: Option<String>,
     pub groups: Vec<String>,
+    /// The names of the claims that came, if the one for groups is not among them.
+    pub other_claims: Option<std::collections::BTreeSet<String>>,
 }
 
 /// That with which the provider can be asked about a person again. The cluster stores it as JSON.
@@ -121,7 +144,7 @@ impl Provider {
             Some(discovery) => discovery.endpoints()?,
             None => github::endpoints(&registration.issuer),
         };
-        let mut client = CoreClient::new(
+        let mut client = Client::<EndpointNotSet>::new(
             ClientId::new(registration.client_id.clone()),
             issuer,
             CoreJsonWebKeySet::default(),
@@ -211,39 +234,6 @@ impl Provider {
     }
 }
 
-/// A wrong secret of the cluster must sign nobody out, so only the errors that concern the person count as a refusal.
-fn token_error(error: RequestTokenError<Error, ErrorResponse>) -> Error {
-    let response = match error {
-        RequestTokenError::Request(error) => return error,
-        RequestTokenError::ServerResponse(response) => response,
-        // GitHub sends its errors with status 200.
-        RequestTokenError::Parse(error, body) => match serde_json::from_slice(&body) {
-            Ok(response) => response,
-            Err(_) => {
-                return Error::Invalid(format!(
-                    "the token endpoint's answer is malformed at {}",
-                    error.path()
-                ));
-            }
-        },
-        RequestTokenError::Other(text) => return Error::Invalid(text),
-    };
-    let text =
-        String::from_iter(response.to_string().chars().filter(|letter| !letter.is_control()).take(200));
-    match response.error().as_ref() {
-        "invalid_grant"
-        | "access_denied"
-        | "interaction_required"
-        | "bad_refresh_token"
-        | "bad_verification_code" => Error::Refused(text),
-        // Gitea's words for a token that has expired or was used.
-        "unauthorized_client" if text.contains("refresh token") || text.contains("already used") => {
-            Error::Refused(text)
-        }
-        _ => Error::Invalid(text),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -254,29 +244,6 @@ mod tests {
             let grant: Grant = serde_json::from_str(stored).unwrap();
             assert_eq!(serde_json::to_string(&grant).unwrap(), stored);
             assert!(!format!("{grant:?}").contains("secret"));
-        }
-    }
-
-    #[test]
-    fn a_fault_of_the_cluster_or_the_provider_is_no_refusal_of_the_person() {
-        for (error, description, is_refusal) in [
-            ("invalid_grant", "", true),
-            ("bad_refresh_token", "", true),
-            ("unauthorized_client", "unable to parse refresh token", true),
-            ("unauthorized_client", "invalid client secret", false),
-            ("invalid_client", "", false),
-            ("incorrect_client_credentials", "", false),
-            ("invalid_request", "server error", false),
-            ("temporarily_unavailable", "", false),
-        ] {
-            let response =
-                serde_json::from_value(serde_json::json!({"error": error, "error_description": description}))
-                    .unwrap();
-            assert_eq!(
-                matches!(token_error(RequestTokenError::ServerResponse(response)), Error::Refused(_)),
-                is_refusal,
-                "{error}"
-            );
         }
     }
 }

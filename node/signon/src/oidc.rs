@@ -180,11 +180,13 @@ fn read_person(of_token: Option<Claims>, of_user_info: Option<Claims>, groups_cl
         }
         None => Vec::new(),
     };
+    let names = sources.iter().filter_map(Value::as_object).flat_map(|claims| claims.keys().cloned());
     Ok(Person {
         subject,
         login: text("preferred_username").or_else(|| text("nickname")),
         email: text("email"),
         groups,
+        other_claims: found.is_none().then(|| names.collect()),
     })
 }
 

@@ -105,9 +105,12 @@ impl SignOnService {
         let grace_ms = self.config.grace_seconds * 1000;
         let is_overdue =
             user.is_active() && self.raft.leader_time_or(id::now()).since(sign_on.confirmed_at) >= grace_ms;
-        let mut problem =
-            if let AccountCheck::Unanswered(reason) = &check { Some(reason.clone()) } else { None };
-        if problem.is_none() || secret_token.is_some() || is_overdue {
+        let mut problem = if let AccountCheck::Unanswered(reason) | AccountCheck::Expired(reason) = &check {
+            Some(reason.clone())
+        } else {
+            None
+        };
+        if !matches!(check, AccountCheck::Unanswered(_)) || secret_token.is_some() || is_overdue {
             let record = RecordAccountCheck {
                 user: name.clone(),
                 revision: sign_on.revision,
@@ -149,6 +152,11 @@ impl SignOnService {
         let check = match answer.person {
             Ok(person) => AccountCheck::Found(self.account_of(&person)),
             Err(error @ Error::Refused(_)) => AccountCheck::Refused(error.to_string()),
+            Err(error @ Error::Expired(_))
+                if self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_9)) =>
+            {
+                AccountCheck::Expired(error.to_string())
+            }
             Err(error) => AccountCheck::Unanswered(error.to_string()),
         };
         (check, answer.new_grant.as_ref().and_then(stored))

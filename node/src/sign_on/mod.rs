@@ -97,7 +97,7 @@ impl SignOnService {
     }
 
     fn account_of(&self, person: &Person) -> ProviderAccount {
-        let Person { subject, login, email, groups } = person.clone();
+        let Person { subject, login, email, groups, .. } = person.clone();
         ProviderAccount {
             issuer: self.issuer().unwrap_or_default().into(),
             subject,
@@ -132,7 +132,7 @@ impl SignOnService {
         let person = answer.person?;
         let account = self.account_of(&person);
         if !account.roles.has_in_any_project(UserRole::Viewer) {
-            return Err(ApiError::from(no_role(&person)).into());
+            return Err(ApiError::from(no_role(&person, &self.config.groups_claim)).into());
         }
         let sign_in = SignIn {
             account,
@@ -146,8 +146,16 @@ impl SignOnService {
 }
 
 /// Names the groups as the provider spells them, which is what the admin needs.
-fn no_role(person: &Person) -> Rejected {
+fn no_role(person: &Person, groups_claim: &str) -> Rejected {
     let name = person.login.as_ref().or(person.email.as_ref()).unwrap_or(&person.subject);
+    if let Some(claims) = &person.other_claims {
+        let claims = Vec::from_iter(claims.iter().map(String::as_str)).join(", ");
+        let message = format!(
+            "the account {name} has no role in this cluster. The provider did not send the claim `{groups_claim}`, only {claims:.400}"
+        );
+        let next = "ask an admin to add you to a group, to have the provider send that claim in the ID token, or to correct sign_on.groups_claim";
+        return Rejected::new(Code::NotAllowed, message, next);
+    }
     let groups = match person.groups.len() {
         0 => "names no group for it".into(),
         1..=SHOWN_GROUPS_MAX => format!("names these groups: {}", person.groups.join(", ")),

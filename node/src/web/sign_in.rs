@@ -111,7 +111,7 @@ fn error_page(error: SignOnError, place: &str) -> Response {
     tracing::info!(?reason, "a sign-in has failed");
     let (status, next) = match error {
         SignOnError::Off => (StatusCode::NOT_FOUND, "ask an admin for a token"),
-        SignOnError::Provider(Error::Refused(_)) => (StatusCode::FORBIDDEN, "try again"),
+        SignOnError::Provider(Error::Refused(_) | Error::Expired(_)) => (StatusCode::FORBIDDEN, "try again"),
         SignOnError::Provider(Error::Invalid(_)) => {
             (StatusCode::FORBIDDEN, "try again, and show this to an admin if it stays")
         }

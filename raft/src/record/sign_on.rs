@@ -16,4 +16,8 @@ message!(SignOn as SignOn {
 message!(CommandLine as CommandLine { spki, name });
 message!(PendingLogin as PendingLogin { code, expires_at: expires_at_ms, command_line, decision });
 numbered!(LoginDecision as LoginDecision, "decision on a login", [Confirmed, Refused]);
-choice!(AccountCheck as pb::record_account_check::Check, "check of an account", [Found, Refused, Unanswered]);
+choice!(
+    AccountCheck as pb::record_account_check::Check,
+    "check of an account",
+    [Found, Refused, Unanswered, Expired]
+);

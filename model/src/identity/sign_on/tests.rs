@@ -197,3 +197,16 @@ fn only_the_providers_own_api_links_a_developer_and_only_while_they_are_one() {
     lab.check_account("lead", AccountCheck::Refused("gone".into()));
     assert_eq!(linked(&lab, "https://git.example/api/v1"), "");
 }
+
+#[test]
+fn an_expired_sign_in_ends_the_browser_at_once_and_the_rest_after_the_grace_period() {
+    for (waited_ms, expected) in [(DAY_MS / 2, [false, true, true]), (DAY_MS, [false; 3])] {
+        let (mut lab, _) = admin_with_every_kind_of_key();
+        let keys = |lab: &Lab| [BROWSER, COMMAND_LINE, API_TOKEN].map(|key| admits(lab, key));
+        lab.advance_clock(waited_ms);
+        lab.check_account("lead", AccountCheck::Expired("old".into()));
+        assert_eq!(keys(&lab), expected);
+        lab.sign_in(account("1", "lead", Some(Admin)), 110).unwrap();
+        assert_eq!(keys(&lab), [false, true, true]);
+    }
+}
