@@ -12,13 +12,15 @@ use std::collections::BTreeMap;
 
 use crate::apply::reply::{Code, RefusedPlacement, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_9};
 use crate::event::EventKind;
 use crate::host::fit::{Need, first_misfit_reason, fits_nowhere};
 use crate::host::lease::{hold_at_placement, policy_at_placement};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
+use crate::identity::Actor;
 use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
+use crate::runner::lifecycle::{EpochEnd, admit_waiting, record_end};
 use crate::runner::restart::RESTART_BACKOFF;
 use crate::runner::{QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState};
 use crate::session::parking;
@@ -122,6 +124,13 @@ fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
     }
 }
 
+/// Every start needs a placement, so this also covers successors, restarts and moves.
+fn suspension_of_owner(state: &State, runner: &RunnerRecord) -> Option<String> {
+    let Actor::User(name) = &runner.created_by else { return None };
+    (state.is_version_at_least(VERSION_9) && state.user(name)?.suspension.is_some())
+        .then(|| format!("suspended: {name} has lost access, so nothing starts with their keys; resume or launch it to use your own"))
+}
+
 /// Places one runner and returns its new epoch, or the reason for refusing. The scheduler chose the host from an older state,
 /// so everything is checked again.
 fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
@@ -167,6 +176,13 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
     }
     if state.shared_capacity(Need::of(runner).constraints) == 0 {
         return Err("a shared resource is used up".into());
+    }
+    if let Some(reason) = suspension_of_owner(state, runner) {
+        let end = EpochEnd { state: RunnerState::Failed, exit: None, reason: reason.clone(), settled: true };
+        let runner = RunnerRecord { run_details: RunDetails::default(), ..runner.clone() };
+        let ended = record_end(tx, runner, end);
+        admit_waiting(tx, &ended.project);
+        return Err(reason);
     }
     let epoch = tx.epoch();
     let runner = RunnerRecord {
@@ -314,11 +330,11 @@ mod tests {
         };
         let ended =
             lab.report_command(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]);
-        let ended = entry(&lab, crate::Actor::Host(host), Command::Report(ended));
+        let ended = entry(&lab, Actor::Host(host), Command::Report(ended));
         let assign = Command::Assign(Assign { placements: vec![Placement { runner, host }] });
-        let assign = entry(&lab, crate::Actor::System, assign);
+        let assign = entry(&lab, Actor::System, assign);
         // `Command::Batch` puts several commands into one log entry. It is unrelated to a batch of runners.
-        let both = entry(&lab, crate::Actor::System, Command::Batch(vec![ended, assign]));
+        let both = entry(&lab, Actor::System, Command::Batch(vec![ended, assign]));
         let Reply::Batch(replies) = lab.apply_entry(&both).reply else { panic!("expected a batch reply") };
         let Reply::Assigned { placed, refused } = &replies[1] else { panic!("{replies:?}") };
         assert!(placed.is_empty() && refused[0].reason.contains("in this entry"), "{replies:?}");

@@ -210,3 +210,24 @@ fn an_expired_sign_in_ends_the_browser_at_once_and_the_rest_after_the_grace_peri
         assert_eq!(keys(&lab), [false, true, true]);
     }
 }
+
+#[test]
+fn nothing_starts_for_a_suspended_person_or_their_api_token() {
+    for (key, role, starts) in
+        [(BROWSER, Some(Admin), true), (BROWSER, None, false), (API_TOKEN, None, false)]
+    {
+        let (mut lab, _) = admin_with_every_kind_of_key();
+        lab.create_project("web", 1).unwrap();
+        let host = lab.add_connected_host("a", 2);
+        let launch = lab.launch_command("web", 1);
+        let waiting = launch.ids[0];
+        let person = lab.state.key(&[key; 32]).unwrap().identity.clone();
+        lab.apply(person, None, Command::Launch(launch)).reply.into_result().unwrap();
+        let next = lab.launch("web", 1)[0];
+        lab.check_account("lead", AccountCheck::Found(account("1", "lead", role)));
+
+        assert_eq!(lab.assign(waiting, host).is_ok(), starts);
+        assert_eq!(lab.state.runner(waiting).unwrap().reason.contains("has lost access"), !starts);
+        assert_eq!(lab.assign(next, host).is_ok(), !starts, "the quota is free again");
+    }
+}
