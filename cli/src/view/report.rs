@@ -78,11 +78,18 @@ impl Cost {
     }
 
     fn text(&self) -> String {
-        let bound = if !self.is_complete || self.unpriced_tokens > 0 { "at least " } else { "" };
+        let bound = if self.is_complete { "" } else { "at least " };
+        if self.unpriced_tokens > 0 && !self.is_subscription {
+            return format!(
+                "unknown for {bound}{} tokens, because a model has no price. Budgets were charged {} at the highest listed prices; `stratavore prices set --add FILE` adds its price",
+                abbreviated_count(self.tokens),
+                format_cost(self.micro_usd)
+            );
+        }
         let remarks = [
             (self.is_subscription, ", covered by the subscription"),
             (self.estimated_tokens > 0, ", partly estimated"),
-            (self.unpriced_tokens > 0, ", since a model has no price"),
+            (self.unpriced_tokens > 0, ", at the highest listed prices because a model has none"),
         ];
         let remarks =
             String::from_iter(remarks.iter().filter(|(applies, _)| *applies).map(|(_, text)| *text));
@@ -281,7 +288,7 @@ mod tests {
             (
                 BillLine { unpriced_tokens: 5, ..line.clone() },
                 10,
-                "at least $0.01 for 10 tokens, since a model has no price",
+                "unknown for 10 tokens, because a model has no price. Budgets were charged $0.01 at the highest listed prices; `stratavore prices set --add FILE` adds its price",
             ),
             (BillLine { subscription: true, ..line }, 10, "$0.01 for 10 tokens, covered by the subscription"),
         ] {
