@@ -14,10 +14,11 @@ use super::variables::Places;
 
 const NPMRC: &str = "npmrc";
 const BUNDLE: &str = "ca-bundle.crt";
-const BUNDLE_VARIABLES: [&str; 6] = [
+const BUNDLE_VARIABLES: [&str; 7] = [
     "CARGO_HTTP_CAINFO",
     "CURL_CA_BUNDLE",
     "NODE_EXTRA_CA_CERTS",
+    "NPM_CONFIG_CAFILE",
     "PIP_CERT",
     "REQUESTS_CA_BUNDLE",
     "SSL_CERT_FILE",
@@ -127,16 +128,22 @@ fn yarnrc(registries: &[&Registry]) -> Value {
     config
 }
 
-fn cargo_config(registry: &Registry) -> String {
-    let name = registry.scope.as_deref().unwrap_or(CARGO_MIRROR);
-    let mut text = format!(
-        "[registries.\"{name}\"]\nindex = \"{}\"\ncredential-provider = \"cargo:token\"\n",
-        registry.url
-    );
-    if registry.scope.is_none() {
-        text += &format!("[source.crates-io]\nreplace-with = \"{name}\"\n");
+fn cargo_config(registry: &Registry, all: &[&Registry]) -> String {
+    let define = |name: &str| {
+        format!(
+            "[registries.\"{name}\"]\nindex = \"{}\"\ncredential-provider = \"cargo:token\"\n",
+            registry.url
+        )
+    };
+    let replace = |name: &str| format!("[source.crates-io]\nreplace-with = \"{name}\"\n");
+    // cargo refuses two registries with the same URL.
+    let other_name =
+        all.iter().filter(|other| other.url == registry.url).find_map(|other| other.scope.as_ref());
+    match (&registry.scope, other_name) {
+        (Some(name), _) => define(name),
+        (None, Some(name)) => replace(name),
+        (None, None) => define(CARGO_MIRROR) + &replace(CARGO_MIRROR),
     }
-    text
 }
 
 fn write(path: &Path, content: &str) -> io::Result<()> {
@@ -151,7 +158,8 @@ pub(crate) fn configure(settings: &Settings, places: &Places) -> io::Result<()> 
         write(&places.tree.with_file_name(".yarnrc.yml"), &yarnrc(&npm).to_string())?;
         write(&places.own.join(NPMRC), &String::from_iter(npm.into_iter().map(npmrc)))?;
     }
-    let cargo = String::from_iter(of_kind(RegistryKind::Cargo).into_iter().map(cargo_config));
+    let all = of_kind(RegistryKind::Cargo);
+    let cargo = String::from_iter(all.iter().map(|registry| cargo_config(registry, &all)));
     if !cargo.is_empty() {
         write(&places.tree.with_file_name(".cargo/config.toml"), &cargo)?;
     }

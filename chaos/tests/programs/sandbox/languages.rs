@@ -124,6 +124,8 @@ fn real_versions_of_four_languages_are_installed() {
     let files = needs::require(needs::tool("languages", "languages/installed"));
     let Some(farm) = Farm::start(1) else { return };
     let _channel = Channel::start(&farm, files.parent());
+    // Evidence would compile the standard library of Go again.
+    farm.cli(&words("projects set web --evidence=false")).ok();
     farm.laptop(APPLICATION);
     let ran = farm.cli(&words("init --project web --yes")).ok();
     assert_eq!(ran.stderr.matches("passed: ").count(), 4, "{ran}");
