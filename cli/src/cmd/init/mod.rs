@@ -341,6 +341,7 @@ fn next_step(prover: &Prover<'_>, args: &InitArgs, proof: &Proof, kept: Option<&
     let resume = if kept.is_some() { format!("{anew} --resume") } else { anew.clone() };
     // Unless the user has edited the draft, a new proposal can still leave out checks that fail.
     let again = if args.resume { &resume } else { &anew };
+    let with = |option: &str| again.replacen("init", &format!("init {option}"), 1);
     let mut steps = Vec::new();
     if !proof.private_hosts.is_empty() {
         steps.push(format!(
@@ -349,12 +350,12 @@ fn next_step(prover: &Prover<'_>, args: &InitArgs, proof: &Proof, kept: Option<&
         ));
     }
     if !proof.failed_tests.is_empty() && !args.record_failures {
-        steps.push(format!("to accept the failing tests, run `{again} --record-failures`"));
+        steps.push(format!("to accept the failing tests, run `{}`", with("--record-failures")));
     }
     if !prover.refused().is_empty() {
         steps.push(format!(
-            "if it needs what was refused, run `{again} --allow {}`",
-            prover.refused().join(",")
+            "if it needs what was refused, run `{}`",
+            with(&format!("--allow {}", prover.refused().join(",")))
         ));
     }
     let file = kept.map_or_else(|| NAME.into(), |kept| format!("the draft in {}", kept.shown()));
