@@ -71,7 +71,8 @@ pub(super) fn rows(
 ) -> Vec<Value> {
     let usage = definition.to_string().replace(' ', "");
     let is_operand_of_tests = |key: &str| {
-        !mentions(key, "*args flags opt* extra*")
+        matrix[key].is_array()
+            && !mentions(key, "*args flags opt* extra* py* node*")
             && ["test--", "pytest", "jest", "vitest", "mocha"]
                 .iter()
                 .any(|before| usage.contains(&format!("{before}${{{{matrix.{key}}}")))
