@@ -6,7 +6,9 @@ use crate::apply::tx::Tx;
 use crate::runner::lifecycle::requeue;
 use crate::session::result::Outcome;
 use crate::session::session_of_runner;
-use crate::{Exit, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, VERSION_9, Want};
+use crate::{
+    Exit, HostId, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, VERSION_9, Want,
+};
 
 /// With the reason `exited`, the next host would take the start for a restart, and begin the task again.
 const RESULT_LOST: &str = "result_lost";
@@ -26,16 +28,27 @@ impl CommandHandler for RecoverTask {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
         let is_due = |session: &SessionRecord| session.recovery_time(state).is_some_and(|at| at <= tx.now());
-        if let Some(mut runner) = state
-            .runner(self.runner)
-            .filter(|runner| session_of_runner(state, runner).is_some_and(is_due))
-            .cloned()
-        {
-            runner.exit = Some(Exit { reason: RESULT_LOST.into(), ..Exit::default() }.into());
-            requeue(tx, runner, RESULT_LOST);
+        if state.runner(self.runner).and_then(|runner| session_of_runner(state, runner)).is_some_and(is_due) {
+            recover(tx, self.runner);
         }
         Ok(Success::done(Reply::Done))
     }
+}
+
+/// Recovers the tasks of a silent host that is being removed. It cannot return with their work, so they need not wait for it.
+pub(super) fn recover_tasks_of(tx: &mut Tx<'_>, host: HostId) {
+    let sessions = Vec::from_iter(tx.state().sessions_last_on(host).cloned());
+    for session in sessions {
+        if let Some(runner) = session.recovery_time(tx.state()).and(session.runner) {
+            recover(tx, runner);
+        }
+    }
+}
+
+fn recover(tx: &mut Tx<'_>, id: RunnerId) {
+    let Some(mut runner) = tx.state().runner(id).cloned() else { return };
+    runner.exit = Some(Exit { reason: RESULT_LOST.into(), ..Exit::default() }.into());
+    requeue(tx, runner, RESULT_LOST);
 }
 
 impl SessionRecord {

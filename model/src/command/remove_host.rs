@@ -5,6 +5,7 @@
 use serde::Serialize;
 
 use super::init_cluster::register_public_key;
+use super::recover_task::recover_tasks_of;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
@@ -80,6 +81,7 @@ impl CommandHandler for RemoveHost {
         for runner in runners {
             release_from_removed_host(tx, runner, is_disconnected);
         }
+        recover_tasks_of(tx, id);
         if is_forgotten {
             // The restored state lacks the key of a forgotten host. Register the key so that it can be revoked: then the host is
             // told of its removal and stops its runners (rule P18).

@@ -424,7 +424,9 @@ fn newer_keys_under_checks_keep_a_task_and_the_projects_later_ones_off_older_hos
 
 #[test]
 fn a_task_continues_elsewhere_if_its_silent_host_has_not_stored_it() {
-    for (problem, continues) in [(None, true), (Some("the store is full"), true), (Some(""), false)] {
+    let cases = [(None, true), (Some("the store is full"), true), (Some(""), false)];
+    for ((problem, continues), is_removed) in cases.into_iter().flat_map(|case| [(case, false), (case, true)])
+    {
         let mut first = task("a", &[]);
         first.spec.on_disconnect = crate::OnDisconnect::Stop;
         first.spec.session = Some(Box::new(crate::SessionSpec {
@@ -439,9 +441,17 @@ fn a_task_continues_elsewhere_if_its_silent_host_has_not_stored_it() {
             .into_iter()
             .for_each(|text| lab.store_task_with("a", |summary| summary.problem = text.into()));
         lab.mark_unreachable(host).unwrap();
-        lab.advance_clock(lab.runner_of("a").hold_ms);
-        let runner = lab.runner_of("a").id;
-        lab.apply_as_system(Command::RecoverTask(crate::command::RecoverTask { runner })).unwrap();
+        if is_removed {
+            lab.apply_as_admin(Command::RemoveHost(crate::command::RemoveHost {
+                host: "a".into(),
+                force: true,
+            }))
+            .unwrap();
+        } else {
+            lab.advance_clock(lab.runner_of("a").hold_ms);
+            let runner = lab.runner_of("a").id;
+            lab.apply_as_system(Command::RecoverTask(crate::command::RecoverTask { runner })).unwrap();
+        }
         assert_eq!(lab.runner_of("a").state == RunnerState::Pending, continues, "{problem:?}");
         if continues {
             let other = lab.add_connected_host("other", 9);
