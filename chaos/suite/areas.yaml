@@ -133,6 +133,7 @@ interfaces:
     - "programs/roles::variables::s12_a_withheld_edit"
     - "programs/page::the_built_files"
     - "programs/page::the_first_page"
+    - "outbound/"
     - "signon/"
   rest:
     - "programs/sign_on::"

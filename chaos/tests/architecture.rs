@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 29] = [
+const EDGES: [(&str, &[&str]); 30] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -27,9 +27,10 @@ const EDGES: [(&str, &[&str]); 29] = [
     ("adapter", &[]),
     ("checkpoint", &["settings", "test-report"]),
     ("store", &[]),
-    ("signon", &[]),
+    ("outbound", &[]),
+    ("signon", &["outbound"]),
     ("test-report", &[]),
-    ("forge", &["settings"]),
+    ("forge", &["outbound", "settings"]),
     ("test-forge", &["forge"]),
     ("contributions", &["checkpoint", "forge", "journal", "model", "settings"]),
     ("journal", &["checkpoint", "proto", "test-report"]),
@@ -50,6 +51,7 @@ const EDGES: [(&str, &[&str]); 29] = [
             "join",
             "journal",
             "launch",
+            "outbound",
             "forge",
             "model",
             "proto",
@@ -85,6 +87,7 @@ const EDGES: [(&str, &[&str]); 29] = [
             "join",
             "journal",
             "launch",
+            "outbound",
             "proposal",
             "proto",
             "screen",
@@ -441,7 +444,7 @@ fn only_the_history_module_uses_the_postgres_and_rabbitmq_drivers() {
 /// What makes a client of another system, or changes one.
 const CLIENTS: &str = "Client::builder Client::new ClientBuilder::new reqwest::get ::connect_with ::connect_uri Connection::connect PgPool \
     builder_dangerous ::relay( ::from_url( stratavore_forge::connect stratavore_forge::locate Provider::discover Command::new TcpStream::connect \
-    TcpSocket UnixStream::connect .send_to( shelf.put shelf.remove .client().await?.put .client().await?.delete";
+    client_for( TcpSocket UnixStream::connect .send_to( shelf.put shelf.remove .client().await?.put .client().await?.delete";
 
 #[test]
 fn p30_every_client_of_another_system_needs_a_permit_of_the_gate() {

@@ -14,16 +14,20 @@ const UNIT: &str = "stratavore-local.service";
 /// Exists from `up` until `down`, so that a cluster that was stopped on purpose stays down.
 const WANTED_FILE: &str = "wanted";
 /// A service does not get the variables of a login shell. These decide what the cluster finds and reaches.
-const VARIABLES: [&str; 9] = [
+const VARIABLES: [&str; 13] = [
     "PATH",
     "XDG_CONFIG_HOME",
     "XDG_STATE_HOME",
     "HTTPS_PROXY",
     "https_proxy",
+    "HTTP_PROXY",
+    "http_proxy",
     "NO_PROXY",
     "no_proxy",
     "NODE_EXTRA_CA_CERTS",
     "SSL_CERT_FILE",
+    "SSL_CERT_DIR",
+    "GIT_SSL_CAINFO",
 ];
 
 /// On a full disk the cluster must still start, so an error is only a warning.

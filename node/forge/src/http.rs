@@ -7,7 +7,8 @@ use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::Value;
-use url::{Host, Url};
+use stratavore_outbound::{Proxied, client_for};
+use url::Url;
 
 use crate::{Error, Result, Time, text, wire};
 
@@ -32,21 +33,7 @@ pub(crate) fn client(url: &Url) -> Result<Client> {
 }
 
 pub(crate) fn builder(url: &Url) -> reqwest::ClientBuilder {
-    let mut builder = Client::builder()
-        .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
-        .redirect(reqwest::redirect::Policy::none())
-        .connect_timeout(CONNECT_TIMEOUT)
-        .timeout(ANSWER_TIMEOUT);
-    if url.scheme() == "http" {
-        // It then works on a system that has no certificates.
-        builder = builder.tls_certs_only([]);
-    }
-    let is_local = match url.host() {
-        Some(Host::Ipv4(address)) => address.is_loopback(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        host => host == Some(Host::Domain("localhost")),
-    };
-    if is_local { builder.no_proxy() } else { builder }
+    client_for(url, Proxied::All).connect_timeout(CONNECT_TIMEOUT).timeout(ANSWER_TIMEOUT)
 }
 
 /// Leaves out the URL: that of a log is a secret.

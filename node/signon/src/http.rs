@@ -6,6 +6,7 @@ use std::time::Duration;
 use openidconnect::{AccessToken, AsyncHttpClient, HttpRequest, HttpResponse};
 use reqwest::{Client, Request, StatusCode};
 use serde::de::DeserializeOwned;
+use stratavore_outbound::{Proxied, client_for};
 use url::Url;
 
 use crate::{Error, Result};
@@ -26,15 +27,7 @@ fn unavailable(error: reqwest::Error) -> Error {
 
 impl Http {
     pub(crate) fn new(issuer: &Url) -> Result<Self> {
-        let mut builder = Client::builder()
-            .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .timeout(TIMEOUT);
-        if issuer.scheme() == "http" {
-            // Tokens in clear text go through no proxy.
-            builder = builder.tls_certs_only([]).no_proxy();
-        }
-        builder.build().map(Self).map_err(unavailable)
+        client_for(issuer, Proxied::HttpsOnly).timeout(TIMEOUT).build().map(Self).map_err(unavailable)
     }
 
     async fn send(&self, request: Request) -> Result<HttpResponse> {

@@ -78,12 +78,7 @@ impl Notifier {
 /// Checks a webhook that will be sent secrets.
 pub(crate) fn check_private_webhook(url: &str, secret: &str) -> Result<(), Rejected> {
     let url = settings::parse_url(url, ["https", "http"])?;
-    let is_loopback = match url.host() {
-        Some(url::Host::Ipv4(address)) => address.is_loopback(),
-        Some(url::Host::Ipv6(address)) => address.is_loopback(),
-        host => host == Some(url::Host::Domain("localhost")),
-    };
-    if url.scheme() != "https" && !is_loopback {
+    if url.scheme() != "https" && !stratavore_outbound::is_loopback(&url) {
         let message = "the requests carry join tokens, which http:// would show to the network";
         return Err(Rejected::bad_argument("webhook_url", message, "use https://, or a loopback address"));
     }

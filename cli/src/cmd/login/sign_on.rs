@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use stratavore_certs::KeyPair;
 use stratavore_join::login::{Certificate, PATH, Poll, Progress};
+use stratavore_outbound::{Proxied, client_for};
 use stratavore_settings::context::{Context, Contexts};
 use stratavore_settings::format_error_chain;
 use url::Url;
@@ -82,11 +83,7 @@ struct Poller {
 
 impl Poller {
     fn new(url: &Url, key: &KeyPair) -> Result<Self> {
-        let mut builder =
-            reqwest::Client::builder().timeout(REQUEST_TIMEOUT).redirect(reqwest::redirect::Policy::none());
-        if url.scheme() == "http" {
-            builder = builder.tls_certs_only([]).no_proxy();
-        }
+        let builder = client_for(url, Proxied::HttpsOnly).timeout(REQUEST_TIMEOUT);
         let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let user = std::env::var("USER").map(|user| user + "@").unwrap_or_default();
         Ok(Self {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use reqwest::{Client, StatusCode};
 use serde::Deserialize;
-use url::{Host, Url};
+use stratavore_outbound::{Proxied, client_for};
+use url::Url;
 
 use crate::config::Embeddings;
 use crate::gate::Permit;
@@ -60,21 +61,7 @@ impl Endpoint {
             HistoryError::new(format!("embeddings.url cannot be used: {error}"), "correct it")
         };
         let url = Url::parse(&settings.url).map_err(|error| unusable(&error))?;
-        // A redirect would send conversations to a server that the operator has not named.
-        let mut builder = Client::builder()
-            .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none());
-        if url.scheme() == "http" {
-            // It then works on a system that has no certificates.
-            builder = builder.tls_certs_only([]);
-        }
-        let is_local = match url.host() {
-            Some(Host::Ipv4(address)) => address.is_loopback(),
-            Some(Host::Ipv6(address)) => address.is_loopback(),
-            host => host == Some(Host::Domain("localhost")),
-        };
-        let client =
-            if is_local { builder.no_proxy() } else { builder }.build().map_err(|error| unusable(&error))?;
+        let client = client_for(&url, Proxied::All).build().map_err(|error| unusable(&error))?;
         let name = format!("the embeddings endpoint at {}", url.origin().ascii_serialization());
         Ok(Self { settings: settings.clone(), client, name })
     }
