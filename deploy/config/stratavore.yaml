@@ -111,6 +111,11 @@ web:
   cert_file: null           # without these two it is plain HTTP, for a reverse proxy
   key_file: null
 
+# stratavored: a proxy for notifications, which ignore HTTPS_PROXY. SECURITY.md says what it must refuse.
+notifications:
+  http_proxy: null          # for example http://proxy.example:3128
+  no_proxy: []              # reached directly, for example [corp.example, 10.0.0.0/8]
+
 # stratavored: single sign-on, the same on every node: docs/guides/sign-on.md.
 sign_on:
   issuer: null              # for example https://git.example.com

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 /// Top-level sections of all programs. A name that is neither here nor in the caller's type is a mistake.
-pub const SECTIONS: [&str; 16] = [
+pub const SECTIONS: [&str; 17] = [
     "agent",
     "backup",
     "cli",
@@ -15,6 +15,7 @@ pub const SECTIONS: [&str; 16] = [
     "log",
     "messaging",
     "metrics",
+    "notifications",
     "quotas",
     "raft",
     "sessions",

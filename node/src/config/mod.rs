@@ -9,6 +9,7 @@ pub mod history;
 pub mod lease;
 pub mod messaging;
 pub mod metrics;
+pub mod notifications;
 pub mod quotas;
 pub mod raft;
 pub mod secret;
@@ -31,6 +32,7 @@ pub use history::History;
 pub use lease::Lease;
 pub use messaging::Messaging;
 pub use metrics::Metrics;
+pub use notifications::Notifications;
 pub use quotas::Quotas;
 pub use raft::Raft;
 pub use sessions::Sessions;
@@ -52,6 +54,7 @@ pub struct Config {
     pub log: LogOptions,
     pub messaging: Messaging,
     pub metrics: Metrics,
+    pub notifications: Notifications,
     pub quotas: Quotas,
     pub raft: Raft,
     pub sessions: Sessions,
@@ -86,6 +89,7 @@ impl Config {
         problems.extend(self.log.filter().err().map(|error| Problem::new("log.level", error.to_string())));
         problems.extend(self.messaging.rabbitmq.validate());
         problems.extend(self.metrics.validate(&self.daemon));
+        problems.extend(self.notifications.validate());
         problems.extend(self.quotas.validate());
         problems.extend(self.raft.validate());
         problems.extend(self.sessions.validate());

@@ -3,8 +3,12 @@
 //! must not reach. A cloud's metadata service, for example, gives the machine's credentials to any caller on that machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
 
 use url::{Host, Url};
+
+/// Behind a proxy, name servers may stay silent about outside names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Metadata services outside of the link-local ranges: Alibaba's, Azure's and Amazon's.
 const METADATA_SERVICES: [IpAddr; 3] = [
@@ -63,6 +67,19 @@ pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, Ad
     keep_permitted(resolved.collect())
 }
 
+/// Checks what this node can know of a name that a proxy will resolve again. A name that only the proxy can resolve passes.
+pub(super) async fn check_before_proxy(url: &Url) -> Result<(), AddressError> {
+    let host = parse_host(url).ok_or(AddressError::Unresolved)?;
+    let Host::Domain(name) = &host else { return refuse_forbidden_ip(&host) };
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(format!("{name}:0"))).await;
+    refuse_any_forbidden(found.into_iter().flatten().flatten())
+}
+
+/// The proxy could choose any of them.
+fn refuse_any_forbidden(mut addresses: impl Iterator<Item = SocketAddr>) -> Result<(), AddressError> {
+    if addresses.any(|address| is_forbidden(address.ip())) { Err(AddressError::Forbidden) } else { Ok(()) }
+}
+
 fn keep_permitted(mut addresses: Vec<SocketAddr>) -> Result<Vec<SocketAddr>, AddressError> {
     addresses.retain(|address| !is_forbidden(address.ip()));
     if addresses.is_empty() { Err(AddressError::Forbidden) } else { Ok(addresses) }
@@ -107,6 +124,14 @@ mod tests {
     fn loopback_and_private_networks_are_allowed() {
         for host in ["127.0.0.1", "[::1]", "10.1.2.3", "192.0.2.1", "[2001:db8::1]", "hooks.example"] {
             assert_eq!(check_url(&format!("https://{host}/")), Ok(()), "{host}");
+        }
+    }
+
+    #[test]
+    fn a_proxy_gets_no_name_that_has_a_forbidden_address() {
+        let [bad, good] = ["224.0.0.1:1", "192.0.2.1:1"].map(|text| text.parse::<SocketAddr>().unwrap());
+        for (found, passes) in [(vec![], true), (vec![good], true), (vec![good, bad], false)] {
+            assert_eq!(refuse_any_forbidden(found.iter().copied()).is_ok(), passes, "{found:?}");
         }
     }
 

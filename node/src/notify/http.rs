@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::RETRY_AFTER;
-use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
+use reqwest::{Client, ClientBuilder, Proxy, RequestBuilder, Response, StatusCode};
 use rustls::CertificateError;
 use serde_json::Value;
 
@@ -99,17 +99,20 @@ impl Resolve for CheckedResolver {
     }
 }
 
-/// Builds the HTTP client. It follows no redirect and uses no proxy, since either would bypass [`CheckedResolver`].
-pub(super) fn build_client(_: Permit) -> Result<Client, ServiceError> {
-    let builder = || -> ClientBuilder {
-        Client::builder()
-            .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .dns_resolver(CheckedResolver)
-            .connect_timeout(TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-    };
+/// Follows no redirect and ignores the environment's proxy, since either would bypass [`CheckedResolver`].
+fn configure(builder: ClientBuilder, proxy: Option<&Proxy>) -> ClientBuilder {
+    let direct = builder
+        .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
+        .redirect(reqwest::redirect::Policy::none())
+        .no_proxy()
+        .dns_resolver(CheckedResolver)
+        .connect_timeout(TIMEOUT)
+        .read_timeout(READ_TIMEOUT);
+    proxy.into_iter().cloned().fold(direct, ClientBuilder::proxy)
+}
+
+pub(super) fn build_client(_: Permit, proxy: Option<&Proxy>) -> Result<Client, ServiceError> {
+    let builder = || configure(Client::builder(), proxy);
     // Building fails on a machine without CA certificates. In that case, build a client that trusts no CA, so that plain HTTP
     // still works.
     Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
@@ -151,10 +154,48 @@ fn describe_status(status: StatusCode) -> String {
         300..=399 => "sends a redirect, and redirects are not followed",
         401 | 403 => "refuses the key",
         404 | 410 => "does not know this URL or key",
+        407 => "is behind a proxy that refuses the login of notifications.http_proxy",
         409 => "says that another client is already receiving the messages",
         429 => "asks for fewer messages",
         400..=499 => "refuses the request",
         _ => "reports an error",
     };
     format!("the server {problem} (HTTP {})", status.as_u16())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+    use crate::config::Notifications;
+
+    async fn serve(name: &'static str) -> SocketAddr {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let router = axum::Router::new().fallback(move || async move { name });
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        address
+    }
+
+    #[tokio::test]
+    async fn only_the_setting_sends_notifications_through_a_proxy() {
+        let server = serve("server").await;
+        let proxy = serve("proxy").await;
+        let url = format!("http://{proxy}");
+        for (setting, host, expected) in [
+            (None, "hooks.invalid", "server"),
+            (Some(url.as_str()), "hooks.invalid", "proxy"),
+            (Some(url.as_str()), "hooks.corp.invalid", "server"),
+            (Some(url.as_str()), "127.0.0.1", "server"),
+        ] {
+            let config =
+                Notifications { http_proxy: setting.map(Into::into), no_proxy: vec!["corp.invalid".into()] };
+            let inherited = Client::builder().proxy(Proxy::all(url.as_str()).unwrap());
+            let builder =
+                configure(inherited, config.proxy().as_ref()).tls_certs_only([]).resolve(host, server);
+            let request = builder.build().unwrap().get(format!("http://{host}:{}/", server.port()));
+            assert_eq!(request.send().await.unwrap().text().await.unwrap(), expected, "{setting:?} {host}");
+        }
+    }
 }

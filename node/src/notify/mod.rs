@@ -25,12 +25,14 @@ pub(crate) mod ticket;
 
 use std::sync::{Arc, OnceLock};
 
-use reqwest::Client;
-use stratavore_model::inbox::channel::Preferences;
+use reqwest::{Client, Proxy};
+use stratavore_model::inbox::channel::{Destination, Preferences};
 use stratavore_model::{Millis, Rejected};
+use url::Url;
 
 use self::http::ServiceError;
 use self::metrics::Counters;
+use crate::config::Config;
 use crate::gate::{Gate, Permit};
 use crate::time_zone;
 
@@ -41,22 +43,39 @@ pub(crate) struct Notifier {
     pub(crate) web_url: Option<String>,
     /// The HTTP client. It is created on first use, because creating it is costly: it reads all of the machine's CA certificates.
     client: Arc<OnceLock<Result<Client, ServiceError>>>,
+    proxy: Option<Arc<Proxy>>,
     counters: Counters,
     gate: Gate,
 }
 
 impl Notifier {
-    pub(crate) fn new(web_url: Option<String>, gate: Gate) -> Self {
-        Self { web_url, client: Arc::default(), counters: Counters::default(), gate }
+    pub(crate) fn new(config: &Config, gate: Gate) -> Self {
+        Self {
+            web_url: config.web.origin(),
+            proxy: config.notifications.proxy().map(Arc::new),
+            client: Arc::default(),
+            counters: Counters::default(),
+            gate,
+        }
     }
 
     fn permit(&self) -> Result<Permit, ServiceError> {
         self.gate.permit().map_err(|shut| ServiceError::new(shut.with_next_step()))
     }
 
-    fn client(&self) -> Result<&Client, ServiceError> {
+    async fn client(&self, destination: &Destination) -> Result<&Client, ServiceError> {
+        self.checked_client(&service::parse_url(destination)?).await
+    }
+
+    async fn checked_client(&self, url: &Url) -> Result<&Client, ServiceError> {
+        if self.proxy.is_some() {
+            Box::pin(address::check_before_proxy(url)).await.map_err(ServiceError::new)?;
+        }
         let permit = self.permit()?;
-        self.client.get_or_init(|| http::build_client(permit)).as_ref().map_err(Clone::clone)
+        self.client
+            .get_or_init(|| http::build_client(permit, self.proxy.as_deref()))
+            .as_ref()
+            .map_err(Clone::clone)
     }
 
     /// Posts `body` once to a webhook that is not a channel, signed like a notification. The caller limits the time.
@@ -68,7 +87,9 @@ impl Notifier {
         body: String,
     ) -> Result<(), String> {
         let call = async {
-            let request = service::webhook::with_signed_body(self.client()?.post(url), secret, id, body)?;
+            let url = Url::parse(url).map_err(|_| ServiceError::new("the webhook's URL is not valid"))?;
+            let client = self.checked_client(&url).await?;
+            let request = service::webhook::with_signed_body(client.post(url), secret, id, body)?;
             http::fetch_explained(request, |_, _| None).await
         };
         Box::pin(call).await.map(drop).map_err(|error| error.reason)

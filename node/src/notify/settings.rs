@@ -50,7 +50,7 @@ impl Settings {
         if destination.service == Service::Ntfy
             && !request.token.is_empty()
             && ntfy::has_short_name(destination)
-            && let Ok(client) = notifier.client()
+            && let Ok(client) = notifier.client(destination).await
             && ntfy::is_open_to_strangers(client, destination).await == Some(false)
         {
             return build(true);

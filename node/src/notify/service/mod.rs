@@ -22,10 +22,14 @@ impl Notifier {
     ) -> Result<(), ServiceError> {
         let attempt = async {
             match destination.service {
-                Service::Webhook => webhook::send(self.client()?, destination, message).await,
-                Service::Ntfy => ntfy::send(self.client()?, destination, message).await,
-                Service::Telegram => telegram::send(self.client()?, destination, message).await,
-                Service::Slack => slack::send(self.client()?, destination, message).await,
+                Service::Webhook => {
+                    webhook::send(self.client(destination).await?, destination, message).await
+                }
+                Service::Ntfy => ntfy::send(self.client(destination).await?, destination, message).await,
+                Service::Telegram => {
+                    telegram::send(self.client(destination).await?, destination, message).await
+                }
+                Service::Slack => slack::send(self.client(destination).await?, destination, message).await,
                 Service::Email => email::send(self.permit()?, destination, message).await,
             }
         };
@@ -44,7 +48,7 @@ pub(super) const fn events_per_message_max(service: Service) -> usize {
     }
 }
 
-fn parse_url(destination: &Destination) -> Result<Url, ServiceError> {
+pub(super) fn parse_url(destination: &Destination) -> Result<Url, ServiceError> {
     String::from_utf8_lossy(destination.secret_url.reveal())
         .parse()
         .map_err(|_| ServiceError::new("the destination's URL is not valid"))

@@ -123,8 +123,8 @@ pub(in crate::notify) async fn listen(
     channels: &[ChannelRecord],
 ) -> Result<(), ServiceError> {
     let Some(first) = channels.first() else { return Ok(()) };
-    let bot =
-        Bot { listener, client: listener.notifier.client()?, destination: &first.destination, channels };
+    let client = listener.notifier.client(&first.destination).await?;
+    let bot = Bot { listener, client, destination: &first.destination, channels };
     // Telegram keeps an update until it receives a poll whose `offset` is greater than the update's id. A new leader therefore
     // receives the updates that the old leader had not finished handling.
     let mut offset = 0;
