@@ -111,6 +111,7 @@ impl Api {
                 .collect(),
             ca_der: issued.ca_der,
             certificate_der: issued.certificate_der,
+            warning: state.user(&user).and_then(|row| self.sign_on.warning_for(row.sign_on.as_deref()?)),
         }))
     }
 

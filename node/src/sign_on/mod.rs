@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stratavore_model::command::SignIn;
 use stratavore_model::identity::role::UserRole;
-use stratavore_model::identity::sign_on::ProviderAccount;
+use stratavore_model::identity::sign_on::{ProviderAccount, SignOn, people};
 use stratavore_model::{
     Actor, Code, Command, Entry, NodeId, Rejected, SecretBytes, SpkiHash, TokenId, VERSION_8,
 };
@@ -120,12 +120,18 @@ impl SignOnService {
         Ok(self.provider().await?.authorization_url(challenge))
     }
 
+    /// What to tell a person who has just signed in.
+    pub(crate) fn warning_for(&self, sign_on: &SignOn) -> Option<String> {
+        renewal_warning(sign_on.secret_token.as_ref(), self.config.grace_seconds)
+    }
+
+    /// Returns a warning for the person, if there is one.
     pub(crate) async fn sign_in(
         &self,
         code: &str,
         challenge: Challenge,
         device: NewDevice,
-    ) -> Result<(), SignOnError> {
+    ) -> Result<Option<String>, SignOnError> {
         let _place = self.sign_ins.acquire().await;
         let provider = self.provider().await?;
         let answer = Box::pin(provider.redeem(code, challenge)).await;
@@ -134,15 +140,36 @@ impl SignOnService {
         if !account.roles.has_in_any_project(UserRole::Viewer) {
             return Err(ApiError::from(no_role(&person, &self.config.groups_claim)).into());
         }
+        let secret_token = answer.new_grant.as_ref().and_then(stored);
+        // Some providers give a refresh token only at the first sign-in.
+        let earlier_token = self.raft.read(|state| {
+            let (_, known) = people(state).find(|(_, known)| {
+                known.account.issuer == account.issuer && known.account.subject == account.subject
+            })?;
+            known.secret_token.clone()
+        });
+        let warning =
+            renewal_warning(secret_token.as_ref().or(earlier_token.as_ref()), self.config.grace_seconds);
         let sign_in = SignIn {
             account,
-            secret_token: answer.new_grant.as_ref().and_then(stored),
+            secret_token,
             key: device.key,
             device_name: device.name,
             replaces: device.replaces,
         };
-        Ok(self.commit(Command::SignIn(sign_in.into())).await?)
+        self.commit(Command::SignIn(sign_in.into())).await?;
+        Ok(warning)
     }
+}
+
+fn renewal_warning(token: Option<&SecretBytes>, grace_seconds: u64) -> Option<String> {
+    let grace = humantime::format_duration(Duration::from_secs(grace_seconds));
+    token.is_none().then(|| {
+        format!(
+            "your access ends {grace} after each sign-in, because the identity provider gave no refresh token with which to check \
+             your account. Ask an admin to allow refresh tokens (the scope offline_access) at the provider, then sign in again"
+        )
+    })
 }
 
 /// Names the groups as the provider spells them, which is what the admin needs.
@@ -163,4 +190,34 @@ fn no_role(person: &Person, groups_claim: &str) -> Rejected {
     };
     let message = format!("the account {name} has no role in this cluster. The provider {groups}");
     Rejected::new(Code::NotAllowed, message, "ask an admin to add you to a group that has a role")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_person_without_a_refresh_token_is_told_when_access_ends() {
+        assert!(renewal_warning(None, 7200).unwrap().contains("ends 2h after"));
+        assert_eq!(renewal_warning(Some(&SecretBytes::new(vec![1])), 7200), None);
+    }
+
+    #[test]
+    fn a_refusal_names_the_missing_claim_or_the_groups_that_came() {
+        for (other_claims, groups, words) in [
+            (Some(["sub", "email"]), "", "did not send the claim `realm_access.roles`, only email, sub"),
+            (None, "", "names no group"),
+            (None, "web ops", "names these groups: web, ops"),
+        ] {
+            let person = Person {
+                subject: "1".into(),
+                login: None,
+                email: None,
+                groups: groups.split_whitespace().map(String::from).collect(),
+                other_claims: other_claims.map(|names| names.map(String::from).into()),
+            };
+            let refusal = no_role(&person, "realm_access.roles");
+            assert!(refusal.message.contains(words), "{refusal:?}");
+        }
+    }
 }

@@ -106,6 +106,17 @@ fn failure_page(status: StatusCode, reason: &str, next: &str, place: &str) -> Re
     Page { status, title: "You are not signed in".into(), content }.into_response()
 }
 
+/// Leads a browser that has signed in to `url`, by way of the warning if there is one.
+fn way_back(url: &str, warning: Option<&str>) -> Response {
+    let Some(warning) = warning else { return Redirect::to(url).into_response() };
+    let content = format!(
+        "<p>Warning: {}.</p><p><a href=\"{}\">Continue</a></p>",
+        escape_html(warning),
+        escape_html(url)
+    );
+    Page { status: StatusCode::OK, title: "You are signed in".into(), content }.into_response()
+}
+
 fn error_page(error: SignOnError, place: &str) -> Response {
     let reason = error.to_string();
     tracing::info!(?reason, "a sign-in has failed");
@@ -199,8 +210,8 @@ impl Web {
         let secret = new_secret()?;
         let name = browser_name(header_text(parts, header::USER_AGENT));
         let device = NewDevice { key: hash_secret(&secret), name, replaces: attempt.replaces };
-        self.api.sign_on.sign_in(&code, attempt.challenge(), device).await?;
-        let back = Redirect::to(&format!("{}/#/{}", port.origin, attempt.place));
+        let warning = self.api.sign_on.sign_in(&code, attempt.challenge(), device).await?;
+        let back = way_back(&format!("{}/#/{}", port.origin, attempt.place), warning.as_deref());
         Ok((port.cookie_header(&secret, DEVICE_LIFETIME_MS / 1000), back).into_response())
     }
 
@@ -222,5 +233,19 @@ impl Web {
             confirms.map(|confirms| if confirms { LoginDecision::Confirmed } else { LoginDecision::Refused });
         let caller = self.api.authorize(&caller.peer, "decide_login").await?;
         Ok(Json(self.api.decide_login(caller, &code, decision).await?).into_response())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_warning_is_shown_before_the_browser_goes_back() {
+        assert_eq!(way_back("/#/a", None).status(), StatusCode::SEE_OTHER);
+        let body = way_back("/#/a\"b", Some("no token")).into_body();
+        let page = axum::body::to_bytes(body, usize::MAX).await.unwrap();
+        let page = String::from_utf8_lossy(&page);
+        assert!(page.contains("no token") && page.contains("href=\"/#/a&quot;b\""), "{page}");
     }
 }

@@ -31,4 +31,7 @@ pub struct Certificate {
     pub endpoints: Vec<String>,
     pub ca_der: Vec<u8>,
     pub certificate_der: Vec<u8>,
+    /// For the person who logs in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }

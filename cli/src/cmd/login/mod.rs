@@ -96,6 +96,7 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
         endpoints: response.nodes.into_iter().map(|node| node.grpc).collect(),
         ca_der: response.ca_der.into(),
         certificate_der: response.certificate_der.into(),
+        warning: None,
     };
     let mut context = context_from_response(certificate, key)?;
     context.endpoints = crate::endpoints::after_login(&context, &args.server).await;

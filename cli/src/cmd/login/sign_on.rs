@@ -29,6 +29,9 @@ pub(super) async fn run(app: &App, typed_url: &str, args: &LoginArgs) -> Result<
     load_contexts(&path)?;
     let key = KeyPair::generate().map_err(unprepared)?;
     let certificate = Poller::new(&url, &key)?.await_confirmation(args).await?;
+    if let Some(warning) = &certificate.warning {
+        view::print_message(&format!("warning: {}", one_line(warning)));
+    }
     let mut context = context_from_response(certificate, key)?;
     let server = format!("{}:{}", url.host_str().unwrap_or_default(), stratavore_join::PORT);
     context.endpoints = endpoints::after_login(&context, &[server]).await;
