@@ -296,6 +296,8 @@ impl Api {
         let is_image = key.scope.starts_with(names::IMAGE_PREFIX);
         if !is_image {
             self.require_scope(&caller, &key.scope, is_read).await?;
+        } else if is_read {
+            Box::pin(self.require_image(&caller, &key.scope)).await?;
         }
         let is_new_session = |id| self.raft.read(|state| state.session(id).is_none());
         // A project's sessions share three kinds of file: git packs; history files, which record the commits in those packs; and
@@ -312,6 +314,7 @@ impl Api {
             Some(Verb::Append(data)) if is_image => {
                 let end = request.offset.saturating_add(data.len() as u64).max(request.total);
                 crate::sessions::images::check_upload(&key, end, self.clock.now())?;
+                Box::pin(self.sessions.claim_image(&key.scope, caller.actor())).await?;
             }
             Some(Verb::Append(_)) if may_write && key.scope.parse::<Uuid>().is_ok() => {
                 self.claim_import(caller.actor(), &key.scope).await?;
@@ -323,6 +326,21 @@ impl Api {
             _ => {}
         }
         self.sessions.call(request).await
+    }
+
+    async fn require_image(&self, caller: &Authorized<Operate>, scope: &str) -> Result<(), ApiError> {
+        if self.raft.read(|state| caller.is_allowed(state, None)) {
+            return Ok(());
+        }
+        let owners = self.sessions.image_owners(scope).await?;
+        let is_developer =
+            |project: &str| self.raft.read(|state| caller.is_allowed_in_project_named(state, project));
+        if owners.is_uploader(caller.actor()) || owners.is_open_to(is_developer) {
+            return Ok(());
+        }
+        let message = "this image belongs to no project in which you are a developer";
+        Err(Rejected::new(Code::NotAllowed, message, "ask an admin for that role in the image's project")
+            .into())
     }
 
     /// Binds the scope of an import to the first person who writes to it. The store takes the same bytes again and refuses others,

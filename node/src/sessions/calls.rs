@@ -266,11 +266,17 @@ impl Sessions {
     ) -> Result<(), ApiError> {
         let store_access = self.store_access(session_run).await?;
         let incarnation = self.raft.read(State::incarnation);
-        if !store_access.is_some_and(|store_access| store_access.allows(session_run, incarnation, request)) {
+        let Some(access) = store_access.filter(|access| access.allows(session_run, incarnation, request))
+        else {
             return Err(ApiError::Denied(format!(
                 "host {} has no right to this part of the store",
                 session_run.host
             )));
+        };
+        if let Some(key) = &request.key
+            && key.scope.starts_with(names::IMAGE_PREFIX)
+        {
+            Box::pin(self.admit_image(&key.scope, session_run.session, &access.project)).await?;
         }
         // `Discard` deletes a pack of a checkpoint, which is safe only if no later run needs it. `linearize` waits until
         // this node's state is up to date.

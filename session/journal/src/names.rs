@@ -18,7 +18,7 @@ pub const IMPORTER: &str = "importer";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
 pub const PROJECT: &str = "project.";
 pub const UPLOAD_PREFIX: &str = "seed.";
-/// The prefix of a scope that holds one image of a message. The session need not exist yet, so whoever knows its random name may read it.
+/// The prefix of a scope that holds one image of a message. The session need not exist yet.
 pub const IMAGE_PREFIX: &str = "image.";
 
 const INDEX_BITS: u32 = 48;

@@ -44,6 +44,33 @@ fn images_arrive_or_are_named(mode: &str, command: &[&str]) {
 }
 
 #[test]
+fn only_its_uploader_brings_an_image_into_a_project() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.project("api");
+    farm.project("web");
+    let people = ["web", "api"]
+        .map(|name| crate::roles::person(&farm, name, &format!("--as developer --project {name}")));
+    let [colleague, stranger] = people.each_ref().map(|context| Rest::certified(&farm, context, true));
+    let admin = Rest::certified(&farm, &farm.admin_context(), true);
+    drop(farm.launch("web", &["--from", ".", "--chat", "--name", "chat"], &["claude"]));
+    farm.await_session("chat", "idle", |session| session["state"] == "idle");
+    // The admin writes each message. The statuses are those of the colleague and the stranger.
+    for (uploader, before, after) in [(&admin, [403, 403], [200, 403]), (&stranger, [403, 200], [403, 200])] {
+        let name = format!("{}.png", uuid::Uuid::now_v7());
+        let key = json!({"scope": format!("image.{name}"), "file": "content"});
+        let write = json!({"key": key, "append": PNG_BASE64});
+        let read = json!({"key": key, "read": 8});
+        let statuses = || [&colleague, &stranger].map(|person| person.post("rpc/UseStore", &read).status);
+        uploader.post("rpc/UseStore", &write).ok();
+        assert_eq!(colleague.post("rpc/UseStore", &write).status, 403);
+        assert_eq!(statuses(), before);
+        farm.turn("chat", &format!("look [image {name}]"));
+        assert_eq!(statuses(), after);
+    }
+}
+
+#[test]
 fn in_a_task_of_claude_code() {
     images_arrive_or_are_named("--task", &["claude"]);
 }
