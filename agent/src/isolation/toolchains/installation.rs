@@ -1,9 +1,10 @@
 //! Finds a version manager's directory on the host, and says how it appears inside.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use super::covers::Covers;
 use super::managers::{Manager, SETTINGS};
 use super::{Host, MOUNT_DIR};
 use crate::isolation::bubblewrap::Mount;
@@ -22,8 +23,6 @@ pub(super) struct Installation {
     dir: PathBuf,
     /// Of the person who has installed it.
     home: PathBuf,
-    /// The files of [`SETTINGS`] that it has, without links.
-    settings: BTreeSet<PathBuf>,
 }
 
 /// The names and paths. No manager makes a name that is not UTF-8.
@@ -43,6 +42,11 @@ fn expand(dir: &Path, pattern: &str) -> Vec<PathBuf> {
     })
 }
 
+/// The nearest comes first.
+fn parents(pattern: &str) -> impl Iterator<Item = &str> {
+    pattern.rmatch_indices('/').map(move |(at, _)| &pattern[..at])
+}
+
 /// The home in which an entry of `PATH` such as `/home/ci/.cargo/bin` lies. A service's own home can be another.
 fn home_of(entry: &Path) -> Option<&Path> {
     entry
@@ -58,21 +62,15 @@ impl Installation {
         let homes =
             program.iter().chain(&host.path).filter_map(|entry| home_of(entry)).chain([host.home.as_path()]);
         let mut candidates = named.into_iter().chain(homes.map(|home| (home.join(manager.dir), home)));
-        let mut found = candidates.find_map(|(written_dir, home)| {
+        candidates.find_map(|(written_dir, home)| {
             let dir = written_dir
                 .canonicalize()
                 .ok()
                 .filter(|dir| written_dir.is_absolute() && !home.starts_with(dir))?;
-            let this = Self { manager, written_dir, dir, home: home.into(), settings: BTreeSet::new() };
+            let this = Self { manager, written_dir, dir, home: home.into() };
             (program.is_some() || host.path.iter().any(|entry| this.path_inside(entry).is_some()))
                 .then_some(this)
-        })?;
-        for dir in manager.installations.iter().flat_map(|pattern| expand(&found.dir, pattern)) {
-            let files =
-                SETTINGS.iter().flat_map(|pattern| expand(&dir, pattern)).filter(|file| file.is_file());
-            found.settings.extend(files.filter_map(|file| file.canonicalize().ok()));
-        }
-        Some(found)
+        })
     }
 
     pub(super) fn spellings(&self) -> [&Path; 2] {
@@ -102,23 +100,36 @@ impl Installation {
         self.parts().map(|(mount, ..)| mount)
     }
 
-    pub(super) fn settings_inside(&self) -> Vec<PathBuf> {
-        let within = |mount: Mount| {
-            self.settings
-                .iter()
-                .filter_map(move |file| Some(mount.to.join(file.strip_prefix(&mount.from).ok()?)))
-        };
-        self.mounts().flat_map(within).collect()
+    /// Adds the files of [`SETTINGS`] as they are now, and the directories in which one, or a new version with one, can appear.
+    pub(super) fn add_covers(&self, covers: &mut Covers) {
+        let mut dirs = vec![self.dir.clone()];
+        for pattern in self.manager.installations {
+            dirs.extend(parents(pattern).flat_map(|parent| expand(&self.dir, parent)));
+            for dir in expand(&self.dir, pattern) {
+                for setting in SETTINGS {
+                    // Two levels outlast an update of npm, and leave out `lib`, which can have thousands of entries.
+                    dirs.extend(parents(setting).take(2).map(|parent| dir.join(parent)));
+                    for file in expand(&dir, setting).iter().filter_map(|file| file.canonicalize().ok()) {
+                        dirs.extend(file.parent().map(Path::to_path_buf));
+                        covers.logins.insert(file);
+                    }
+                }
+                dirs.push(dir);
+            }
+        }
+        covers.dirs.extend(dirs.iter().filter(|dir| dir.is_dir()).filter_map(|dir| dir.canonicalize().ok()));
     }
 
     /// The manager's directory in the session's home.
     pub(super) fn skeleton(&self) -> BTreeMap<PathBuf, Entry> {
+        let mut covers = Covers::default();
+        self.add_covers(&mut covers);
         let mut entries = BTreeMap::new();
         let mut unvisited = Vec::from_iter(
             self.parts().map(|(mount, name, levels)| (mount, Path::new(self.manager.dir).join(name), levels)),
         );
         while let Some((Mount { from, to, .. }, place, levels)) = unvisited.pop() {
-            let Some(found) = from.symlink_metadata().ok().filter(|_| !self.settings.contains(&from)) else {
+            let Some(found) = from.symlink_metadata().ok().filter(|_| !covers.logins.contains(&from)) else {
                 continue;
             };
             if found.is_dir() && levels > 0 {

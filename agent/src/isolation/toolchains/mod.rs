@@ -8,6 +8,7 @@
 //!
 //! Overlays would be simpler, but need a recent bubblewrap, and would not let another user write.
 
+mod covers;
 mod installation;
 mod managers;
 #[cfg(test)]
@@ -16,6 +17,7 @@ mod tests;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use self::covers::Covers;
 use self::installation::{Installation, entries_of};
 use self::managers::{MANAGERS, PROGRAMS};
 use super::bubblewrap::Mount;
@@ -77,8 +79,7 @@ pub(super) struct Toolchains {
     /// Links to make inside, with their targets.
     pub(super) links: Vec<(PathBuf, PathBuf)>,
     mounts: Vec<Mount>,
-    /// The paths inside of files that are covered with empty ones.
-    masked: Vec<PathBuf>,
+    installations: Vec<Installation>,
     npm_settings: String,
 }
 
@@ -121,6 +122,7 @@ impl Toolchains {
         }
         this.set_npm_prefix(host, settings);
         this.variables.insert("GEM_HOME".into(), format!("{HOME}/.gem"));
+        this.installations = installations;
         this
     }
 
@@ -164,7 +166,6 @@ impl Toolchains {
         }
         self.skeleton.0.extend(entries);
         self.mounts.extend(installation.mounts());
-        self.masked.extend(installation.settings_inside());
         for dir in installation.spellings() {
             let taken =
                 settings.listed.iter().chain(self.links.iter().map(|(link, _)| link)).map(PathBuf::as_path);
@@ -220,15 +221,9 @@ impl Toolchains {
     pub(super) fn prepare(&self, run: &RunDir) -> io::Result<Vec<Mount>> {
         run.show_file(skeleton::FILE, serde_json::to_vec(&self.skeleton)?)?;
         run.show_file("npmrc", &self.npm_settings)?;
-        run.show_file("empty", "")?;
-        // Maven refuses an empty file.
-        run.show_file("empty.xml", "<settings/>\n")?;
-        let mask = |file: &PathBuf| {
-            Mount::read_only(
-                run.shown().join(if file.ends_with("settings.xml") { "empty.xml" } else { "empty" }),
-                file,
-            )
-        };
-        Ok(self.mounts.iter().cloned().chain(self.masked.iter().map(mask)).collect())
+        let mut covers = Covers::default();
+        self.installations.iter().for_each(|installation| installation.add_covers(&mut covers));
+        // A sandbox can still be using the copies of an earlier call.
+        covers.apply(&self.mounts, &run.0.join(format!("toolchains-{}", uuid::Uuid::new_v4().simple())))
     }
 }

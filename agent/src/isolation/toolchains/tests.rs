@@ -66,11 +66,36 @@ fn write(file: &Path, text: &str) {
         .expect("the disk has room");
 }
 
-/// Where a sandbox can read a file of the host.
-fn shown_at(toolchains: &Toolchains, file: &Path) -> Option<PathBuf> {
-    let place =
-        toolchains.mounts.iter().find_map(|mount| Some(mount.to.join(file.strip_prefix(&mount.from).ok()?)));
-    place.filter(|place| !toolchains.masked.contains(place))
+fn prepare(toolchains: &Toolchains, dir: &Path) -> Vec<Mount> {
+    let run = RunDir(dir.join("run"));
+    fs::create_dir_all(run.shown()).and_then(|()| toolchains.prepare(&run)).expect("the disk has room")
+}
+
+/// Where a sandbox with these mounts can read a file of the host.
+fn shown_at(mounts: &[Mount], file: &Path) -> Option<PathBuf> {
+    let place = mounts.iter().find_map(|mount| Some(mount.to.join(file.strip_prefix(&mount.from).ok()?)))?;
+    let topmost = mounts.iter().rfind(|mount| place.starts_with(&mount.to))?;
+    file.starts_with(&topmost.from).then_some(place)
+}
+
+#[test]
+fn x1_a_login_that_the_host_writes_later_is_behind_no_mount() {
+    let dir = tempfile::tempdir().unwrap();
+    let home = dir.path().canonicalize().unwrap().join("ci");
+    let versions = home.join(".nvm/versions/node");
+    let programs = ["v1/bin/node", "v1/lib/libnode.so", "v1/lib/node_modules/npm/bin/npm"];
+    programs.iter().for_each(|file| write(&versions.join(file), ""));
+    let host = Host { path: vec![versions.join("v1/bin")], home, variables: Variables::new() };
+    let found =
+        Toolchains::for_sandbox(&host, &BubblewrapSettings { shows_toolchains: true, ..Default::default() });
+    let mounts = prepare(&found, dir.path());
+    for login in ["v1/etc/npmrc", "v1/pip.conf", "v1/lib/node_modules/npm/npmrc", "v2/etc/npmrc"] {
+        let file = versions.join(login);
+        write(&file, LOGIN);
+        assert_eq!(shown_at(&mounts, &file), None, "{login}");
+        assert_eq!(shown_at(&prepare(&found, dir.path()), &file), None, "{login} in a later sandbox");
+    }
+    assert!(programs.iter().all(|file| shown_at(&mounts, &versions.join(file)).is_some()), "{mounts:?}");
 }
 
 #[test]
@@ -94,8 +119,9 @@ fn x1_each_manager_gives_its_programs_and_no_login_unless_it_is_switched_off() {
             Entry::Link(target) => Some(target.join(Path::new(program).strip_prefix(place).ok()?)),
             Entry::File { .. } => None,
         });
-        assert!(linked.is_some() && linked == shown_at(&found, &home.join(program)), "{name}: {found:?}");
-        logins.split(' ').for_each(|file| assert_eq!(shown_at(&found, &home.join(file)), None, "{file}"));
+        let mounts = prepare(&found, dir.path());
+        assert!(linked.is_some() && linked == shown_at(&mounts, &home.join(program)), "{name}: {found:?}");
+        logins.split(' ').for_each(|file| assert_eq!(shown_at(&mounts, &home.join(file)), None, "{file}"));
         assert!(!format!("{found:?}").contains("HIDDEN"), "{name}: {found:?}");
         assert_eq!(found.hidden.is_empty(), name != "uv");
 

@@ -62,6 +62,9 @@ fn x1_a_sandbox_has_the_persons_toolchains_without_their_logins_and_installs_int
         "grep -Rls --exclude-dir=lib --exclude-dir=share login-of-the-perso[n] {home} ~/.[cnr]* /run/toolchains /run/stratavore/*.json | wc -l"
     );
     assert_eq!(["b", "outside"].map(|name| farm.beside(name, &search)), ["0\n", "6\n"]);
+    let rewrite = "umask 022; cd .nvm/versions/node; sed -i s/^/#/ v1/etc/npmrc; mkdir -p v2/etc; tee v1/pip.conf v2/etc/npmrc <v1/etc/npmrc";
+    run(Command::new("sh").args(["-ec", rewrite]).current_dir(&home)).ok();
+    assert_eq!(["b", "outside"].map(|name| farm.beside(name, &search)), ["0\n", "8\n"]);
     let checked = farm.cli(&["doctor"]);
     assert!(checked.stdout.contains(&format!("{home}/bin")), "{checked}");
 }
