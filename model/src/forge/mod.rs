@@ -62,7 +62,8 @@ pub struct ForgeLogin {
 
 impl ForgeLogin {
     /// Compares the API's address, since that is who says which login has written a comment.
-    fn is_served_by(&self, issuer: &str) -> bool {
+    #[must_use]
+    pub fn is_served_by(&self, issuer: &str) -> bool {
         matches!(self.api_url.strip_prefix(issuer), Some("/api/v1" | "/api/v3" | "/api/v4"))
             || (self.kind == "github" && self.api_url == issuer.replacen("://", "://api.", 1))
     }

@@ -225,6 +225,25 @@ fn warnings(state: &State, forge: &ForgeRecord) -> impl Iterator<Item = String> 
     no_key.into_iter().chain(no_sandbox)
 }
 
+/// Only the API's address proves that a login there is the provider's, so no other match may link people.
+fn unlinked_warning(
+    issuer: &str,
+    project: &ProjectName,
+    login: &ForgeLogin,
+    rules: &ForgeRules,
+) -> Option<String> {
+    let effect =
+        if rules.linked_only { "cannot start work" } else { "work as the bot, with the project's keys" };
+    (!login.is_served_by(issuer)).then(|| {
+        format!(
+            "signing in links nobody to this forge, because its API {} is not at sign_on.issuer ({issuer}), so people without a link \
+             {effect}; next: if both are one server, connect it by the issuer's address, or else run \
+             `stratavore forge set {project} --link LOGIN=PERSON` for each person",
+            login.api_url
+        )
+    })
+}
+
 impl Api {
     pub(crate) async fn connect_forge(
         &self,
@@ -278,9 +297,18 @@ impl Api {
         };
         let respond = |state: &State, _: &_| {
             let row = state.forge(&project)?;
+            let unlinked = self
+                .sign_on
+                .issuer()
+                .and_then(|issuer| unlinked_warning(issuer, &project, &row.login, &row.rules));
             Some(ConnectForgeResponse {
                 forge: Some(forge::to_proto(&row.with_current_links(state))),
-                notes: label_note.into_iter().chain(warnings(state, row)).chain(of_rules).collect(),
+                notes: label_note
+                    .into_iter()
+                    .chain(warnings(state, row))
+                    .chain(unlinked)
+                    .chain(of_rules)
+                    .collect(),
                 webhook_url: self
                     .web_origin
                     .as_ref()
@@ -420,5 +448,34 @@ impl Api {
             command: Command::RecordPoll(poke),
         };
         Ok(Box::pin(self.raft.propose(entry)).await.map(drop)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forge_that_is_not_the_issuer_says_what_happens_to_unlinked_people() {
+        let login = ForgeLogin {
+            kind: "gitea".into(),
+            api_url: "https://git.invalid/api/v1".into(),
+            repository: "o/web".into(),
+            git_url: "https://git.invalid/o/web.git".into(),
+            default_branch: "main".into(),
+            name: "bot".into(),
+            app_id: String::new(),
+            secret_value: SecretBytes::new(Vec::new()),
+        };
+        for (issuer, linked_only, words) in [
+            ("https://git.invalid", false, None),
+            ("https://sso.invalid", false, Some("work as the bot")),
+            ("https://sso.invalid", true, Some("cannot start work")),
+        ] {
+            let rules = ForgeRules { linked_only, ..ForgeRules::default() };
+            let warning = unlinked_warning(issuer, &"web".parse().unwrap(), &login, &rules);
+            assert_eq!(warning.is_some(), words.is_some(), "{issuer}");
+            assert!(warning.zip(words).is_none_or(|(warning, words)| warning.contains(words)));
+        }
     }
 }
