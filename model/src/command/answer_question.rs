@@ -8,6 +8,8 @@ use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::identity::account::check_may_drive;
+use crate::inbox::concern::STOP;
 use crate::inbox::{
     ALLOW, ALWAYS, Answer, DENY, EPOCH_OVER, NETWORK, OPTIONS, QUESTION_BYTES_MAX, QuestionContent, TERMINAL,
     question_not_found_error, truncate_to,
@@ -80,6 +82,11 @@ impl CommandHandler for AnswerQuestion {
             return Err(Rejected::bad_argument("through", "that is not a known answer source", advice));
         }
         let choice = self.resolve_choice(&question.asked)?;
+        // Even a denial makes the coding agent go on, and its text is a prompt.
+        if question.concern.is_none() || choice != STOP {
+            let state = tx.state();
+            check_may_drive(state, state.session(question.session).and_then(|row| row.owning_runner(state)))?;
+        }
         if question.asked.kind == NETWORK {
             crate::runner::sandbox::record_answer(tx, &question, &choice)?;
         }

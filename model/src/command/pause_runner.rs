@@ -8,6 +8,7 @@ use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::event::audit::Arguments;
+use crate::identity::account::check_may_drive;
 use crate::runner::isolation::Isolation;
 use crate::runner::{PAUSED, RunnerRecord, Want};
 use crate::state::State;
@@ -50,6 +51,7 @@ impl CommandHandler for PauseRunner {
             return Err(Rejected::new(Code::RunnerEnded, message, format!("stratavore describe {id}")));
         }
         if !self.paused {
+            check_may_drive(tx.state(), Some(&runner))?;
             unpause(tx, runner);
         } else if !runner.run_details.is_paused {
             check_can_pause(tx.state(), &runner)?;

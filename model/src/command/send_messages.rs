@@ -9,6 +9,7 @@ use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::RunnerId;
 use crate::identity::Actor;
+use crate::identity::account::check_may_drive;
 use crate::session::mailbox::{self, Piece};
 use crate::session::{SessionRecord, session_of_runner};
 use crate::state::canonical::Format;
@@ -58,6 +59,7 @@ impl CommandHandler for SendMessages {
                 "stop it and resume it, so that it runs with yours",
             ));
         }
+        check_may_drive(state, Some(runner))?;
         let (runner, session, sender, now) = (runner.clone(), session.clone(), tx.actor.clone(), tx.now());
         let mut changed = state.mailbox(session.id).cloned().unwrap_or_default();
         for piece in &self.pieces {

@@ -75,6 +75,28 @@ impl<'a> Recipient<'a> {
     }
 }
 
+/// A live runner keeps the keys of a person who has lost access, so nobody may give it more work.
+///
+/// # Errors
+/// Says how to go on with one's own keys.
+pub fn check_owner_has_access(state: &State, runner: &RunnerRecord) -> Result<(), Rejected> {
+    let Actor::User(name) = &runner.created_by else { return Ok(()) };
+    let has_left = state
+        .user(name)
+        .is_some_and(|user| user.suspension.is_some() || (user.removed && user.sign_on.is_some()));
+    if !has_left || !runner.is_live() {
+        return Ok(());
+    }
+    let message = format!("{} runs with the keys of {name}, who has lost access", runner.name);
+    Err(Rejected::new(Code::NotAllowed, message, "stop it and resume it, so that it runs with yours"))
+}
+
+/// [`check_owner_has_access`] for replicated commands, which earlier cluster versions apply without it.
+pub(crate) fn check_may_drive(state: &State, runner: Option<&RunnerRecord>) -> Result<(), Rejected> {
+    let runner = runner.filter(|_| state.is_version_at_least(crate::VERSION_9));
+    runner.map_or(Ok(()), |runner| check_owner_has_access(state, runner))
+}
+
 /// Checks an answer, whether a person gives it or their policy does.
 pub(crate) fn check_answer(state: &State, caller: &Actor, question: &QuestionRecord) -> Result<(), Rejected> {
     let session = state.session(question.session).filter(|_| state.is_version_at_least(crate::VERSION_8));

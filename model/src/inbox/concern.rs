@@ -9,7 +9,7 @@ use crate::spending::cost_limit;
 use crate::{EventKind, HostId, Rejected, SessionRecord};
 
 const CONTINUE: &str = "continue";
-const STOP: &str = "stop";
+pub(crate) const STOP: &str = "stop";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Concern {

@@ -99,6 +99,7 @@ pub(crate) fn matching_policy<'a>(
                 || is_denied_without_blanks(policy)
                 || is_denied_in_other_spelling(policy))
             && (!policy.allows || account::check_answer(state, &policy.created_by, question).is_ok())
+            && (!policy.allows || account::check_may_drive(state, state.runner(question.runner)).is_ok())
     };
     // `false` sorts first, so a denying policy wins. Among policies of the same kind, the oldest wins.
     state.policies().filter(applies).min_by_key(|policy| (policy.allows, policy.created_at))

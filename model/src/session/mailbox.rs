@@ -254,6 +254,7 @@ pub(crate) fn add_from_cluster(
     id: &str,
     text: &str,
 ) -> Result<(), Rejected> {
+    crate::identity::account::check_may_drive(tx.state(), session.owning_runner(tx.state()))?;
     let message = Message {
         id: id.into(),
         kind: MessageKind::Launch,

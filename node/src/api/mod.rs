@@ -21,6 +21,7 @@ mod gate;
 mod history;
 mod hosts;
 mod inbox;
+mod input_guard;
 mod isolation;
 mod launch;
 mod leadership_transfer;

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use stratavore_model::identity::account::Recipient;
+use stratavore_model::identity::account::{Recipient, check_owner_has_access};
 use stratavore_model::state::query;
 use stratavore_model::{Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1::{
@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 
 use crate::api::caller::{Authorized, Operate};
+use crate::api::input_guard::{check_tunnel, while_owner_has_access};
 use crate::api::terminal_audit::TerminalAudit;
 use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
 use crate::convert::{explain, id, runner, session};
@@ -75,7 +76,8 @@ impl Api {
         }
         // A session can move to another host, so its stream should not wait for a host that is unreachable.
         let ends_when_unreachable = has_session;
-        let audit = TerminalAudit::new(self, caller.actor(), target.runner.parse().ok());
+        let runner = target.runner.parse().ok();
+        let audit = TerminalAudit::new(self, caller.actor(), runner);
         // Only one attached client controls the keyboard. With `steal`, this client takes control from another.
         let audit_action = if open.steal { "steal" } else { "attach" };
         let viewer = caller.actor().to_string();
@@ -93,6 +95,7 @@ impl Api {
             }
             _ => may_type.is_ok(),
         });
+        let requests = requests.filter(while_owner_has_access(self.raft.clone(), runner, to_client.clone()));
         // The audit log gets a record each time that this client becomes the driver.
         let on_reply = move |reply| {
             attach_reply(reply).inspect(|response| audit.record_if_new_driver(response, audit_action))
@@ -127,13 +130,7 @@ impl Api {
         tokio::time::timeout(SESSION_START_TIMEOUT, wait_for_setup).await.ok();
         let runs_command = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Exec(_)));
         let forwards = matches!(open.purpose, Some(v1::tunnel_open::Purpose::Port(_)));
-        let check_account = |state: &State| {
-            state
-                .session(id)
-                .filter(|_| runs_command)
-                .map(|row| Recipient::session(row, state).check_input_from(state, caller.actor()))
-        };
-        self.raft.read(check_account).transpose()?;
+        self.raft.read(|state| check_tunnel(state, caller.actor(), id, &open))?;
         if runs_command || forwards {
             self.raft.read(|state| super::isolation::check_sandbox_runs(state, id))?;
         }
@@ -176,6 +173,8 @@ impl Api {
             Message::Open(_) => None,
         });
         let (to_client, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
+        let driven = runner.filter(|_| runs_command || forwards);
+        let input = input.filter(while_owner_has_access(self.raft.clone(), driven, to_client.clone()));
         let ends_when_unreachable = true;
         self.spawn_relay(
             host,
@@ -226,7 +225,9 @@ impl Api {
         runner: &str,
     ) -> Result<(), Rejected> {
         self.raft.read(|state| {
-            Recipient::runner(caller.resolve_runner(state, runner)?).check_input_from(state, caller.actor())
+            let runner = caller.resolve_runner(state, runner)?;
+            check_owner_has_access(state, runner)?;
+            Recipient::runner(runner).check_input_from(state, caller.actor())
         })
     }
 

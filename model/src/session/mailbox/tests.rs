@@ -1,11 +1,15 @@
 use super::*;
 use crate::command::{
-    AnswerQuestion, CollectMessages, Command, DrainHost, JoinSession, MoveSession, OpenQuestion,
-    RecordSessionSummaries, RemoveHost, SendMessages, SessionNote, WithdrawMessage,
+    AccountCheck, AnswerQuestion, CollectMessages, Command, DrainHost, JoinSession, MoveSession,
+    OpenQuestion, PauseRunner, RecordSessionSummaries, RemoveHost, SendMessages, SessionNote,
+    WithdrawMessage,
 };
 use crate::id::{Epoch, HostId, RunnerId};
+use crate::identity::account::check_owner_has_access;
+use crate::identity::role::UserRole;
 use crate::inbox::{ALLOW, QuestionContent, TOOL};
 use crate::lab::Lab;
+use crate::lab::sign_on::account;
 use crate::runner::{OnDisconnect, RunnerState};
 use crate::session::{SessionSpec, Summary};
 
@@ -20,7 +24,12 @@ struct Chat {
 
 impl Chat {
     fn start(message: &str) -> Self {
-        let mut lab = Lab::new();
+        Self::launched_by(Lab::new(), message, |lab, launch| {
+            lab.apply_as_admin(launch).unwrap();
+        })
+    }
+
+    fn launched_by(mut lab: Lab, message: &str, send: impl FnOnce(&mut Lab, Command)) -> Self {
         lab.create_project("web", 10).unwrap();
         let hosts = ["a", "b"].map(|name| lab.add_connected_host(name, 10));
         for host in hosts {
@@ -36,7 +45,7 @@ impl Chat {
         };
         (launch.spec.session, launch.spec.on_disconnect) = (Some(Box::new(spec)), OnDisconnect::Stop);
         let runner = launch.ids[0];
-        lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        send(&mut lab, Command::Launch(launch));
         let session = lab.state.sessions().next().unwrap().id;
         let mut chat =
             Self { lab, hosts, runner, session, run: (hosts[0], Epoch { incarnation: 0, index: 0 }) };
@@ -217,4 +226,43 @@ fn s12_a_session_whose_last_checkpoint_fails_waits_only_while_its_host_answers()
     assert!(chat.row().detail(&chat.lab.state).contains("only host a has the newest work"));
     chat.lab.mark_unreachable(chat.hosts[0]).unwrap();
     assert!(chat.row().handover(&chat.lab.state, Some(chat.hosts[1]), false).is_none());
+}
+
+#[test]
+fn not_even_an_admin_drives_the_chat_of_a_suspended_person() {
+    for (role, expected) in [(Some(UserRole::Developer), Ok(())), (None, Err(Code::NotAllowed))] {
+        let mut lab = Lab::new();
+        let person = lab.sign_in(account("1", "lead", Some(UserRole::Developer)), 100).unwrap();
+        let mut chat = Chat::launched_by(lab, "", |lab, launch| {
+            lab.apply(person, None, launch).reply.into_result().unwrap();
+        });
+        let (host, epoch) = chat.run;
+        let asked = QuestionContent { kind: TOOL.into(), choices: vec![ALLOW.into()], ..Default::default() };
+        let open = OpenQuestion {
+            host,
+            session: chat.session,
+            epoch,
+            id: "q".into(),
+            asked,
+            subject: String::new(),
+        };
+        chat.lab.as_host(host, Command::OpenQuestion(Box::new(open))).unwrap();
+        chat.lab.check_account("lead", AccountCheck::Found(account("1", "lead", role)));
+
+        let state = &chat.lab.state;
+        let typed = check_owner_has_access(state, state.runner(chat.runner).unwrap());
+        assert_eq!(typed.map_err(|refusal| refusal.code), expected);
+        assert_eq!(chat.send("more", true), expected);
+        let answer = AnswerQuestion {
+            id: "q".into(),
+            choice: String::new(),
+            text: "do this".into(),
+            through: "cli".into(),
+        };
+        let unpause = PauseRunner { runner: chat.runner.to_string(), paused: false };
+        for command in [Command::AnswerQuestion(answer), Command::PauseRunner(unpause)] {
+            assert_eq!(chat.admin(command.clone()), expected, "{command:?}");
+        }
+        chat.lab.kill(&[chat.runner], false).unwrap();
+    }
 }
