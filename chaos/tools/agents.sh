@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs the coding agents that tests and demos run. npm fetches them; they run without Node.
-#   chaos/tools/agents.sh [claude] [codex] [opencode] [--newest]
+# Installs the coding agents that tests and demos run. npm fetches them; only Gemini CLI needs Node (20 or later) to run.
+#   chaos/tools/agents.sh [claude] [codex] [gemini] [opencode] [--newest]
 # The pinned versions go to ~/.cache/stratavore/agents/bin, the newest to ~/.cache/stratavore/agents-newest/bin.
 set -euo pipefail
 
-declare -A pinned=([claude]=2.1.353 [codex]=0.177.3 [opencode]=1.19.5)
-declare -A package=([claude]=@anthropic-ai/claude-code [codex]=@openai/codex [opencode]=opencode-ai)
+declare -A pinned=([claude]=2.1.353 [codex]=0.177.3 [gemini]=0.72.0 [opencode]=1.19.5)
+declare -A package=([claude]=@anthropic-ai/claude-code [codex]=@openai/codex [gemini]=@google/gemini-cli [opencode]=opencode-ai)
 
 fail() { echo "agents.sh: $*" >&2; exit 1; }
 need_npm() { command -v npm >/dev/null || fail "npm is needed to fetch $1. Install npm and run this again."; }
@@ -14,11 +14,11 @@ newest='' programs=()
 for argument; do
   case $argument in
     --newest) newest=-newest ;;
-    claude | codex | opencode) programs+=("$argument") ;;
-    *) fail "unknown argument '$argument'. Usage: chaos/tools/agents.sh [claude] [codex] [opencode] [--newest]" ;;
+    claude | codex | gemini | opencode) programs+=("$argument") ;;
+    *) fail "unknown argument '$argument'. Usage: chaos/tools/agents.sh [claude] [codex] [gemini] [opencode] [--newest]" ;;
   esac
 done
-((${#programs[@]})) || programs=(claude codex opencode)
+((${#programs[@]})) || programs=(claude codex gemini opencode)
 
 case $(uname -sm) in
   "Linux x86_64") platform=linux-x64 ;;
@@ -42,9 +42,11 @@ for program in "${programs[@]}"; do
   # The link is made last, so it stands for a whole installation.
   [[ -x bin/$program && $(readlink "bin/$program") == "../$folder/"* ]] && continue
 
+  entry=$program
   case $program in
     claude) native=@anthropic-ai/claude-code-$platform@$version ;;
     codex) native=@openai/codex@$version-$platform ;;
+    gemini) native=@google/gemini-cli@$version entry=gemini.js ;;
     opencode)
       native=opencode-$platform@$version
       [[ $platform != linux-x64 ]] || grep -qw avx2 /proc/cpuinfo || native=opencode-$platform-baseline@$version
@@ -57,8 +59,8 @@ for program in "${programs[@]}"; do
   archive=$(cd "$folder" && npm pack --loglevel=error "$native") || fail "npm could not fetch $native. Check its message above."
   tar -xzf "$folder/$archive" -C "$folder" --strip-components=1 --no-same-owner
   rm "$folder/$archive"
-  file=$(find "$folder" -type f -name "$program" -print -quit)
-  [[ $file ]] || fail "$native has no file named $program. This script needs an update for that version."
+  file=$(find "$folder" -type f -name "$entry" -print -quit)
+  [[ $file ]] || fail "$native has no file named $entry. This script needs an update for that version."
   chmod +x "$file"
   ln -sfn "../$file" "bin/$program"
   find . -maxdepth 1 -name "$program-*" ! -name "$folder" -exec rm -rf {} +

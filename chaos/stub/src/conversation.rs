@@ -1,5 +1,4 @@
-//! Extracts what the stub needs from a request to a model, in any of the three APIs that it serves: Anthropic's Messages, and
-//! OpenAI's Responses and chat completions.
+//! Extracts what the stub needs from a request to a model, in any of the APIs that it serves.
 
 use serde_json::Value;
 
@@ -34,12 +33,16 @@ impl<'a> Conversation<'a> {
         let mut found = Conversation { message: body["input"].as_str().unwrap_or(""), ..Self::default() };
         found.add_tools(&body["tools"], None);
         found.wants_json =
-            ["text", "output_config"].iter().any(|key| body[key]["format"]["type"] == "json_schema");
-        for item in list(&body["messages"]).iter().chain(list(&body["input"])) {
+            ["text", "output_config"].iter().any(|key| body[key]["format"]["type"] == "json_schema")
+                || body["generationConfig"]["responseMimeType"] == "application/json";
+        for item in ["messages", "input", "contents"].iter().flat_map(|key| list(&body[key])) {
             found.add_tools(&item["tools"], None);
-            let blocks = list(&item["content"]);
+            let blocks = list(item.get("parts").unwrap_or(&item["content"]));
             found.calls += list(&item["tool_calls"]).len()
-                + blocks.iter().filter(|block| block["type"] == "tool_use").count()
+                + blocks
+                    .iter()
+                    .filter(|block| block["type"] == "tool_use" || block["functionCall"].is_object())
+                    .count()
                 + usize::from(item["type"] == "function_call" || item["type"] == "custom_tool_call");
             let texts = blocks.iter().map(|block| &block["text"]).chain([&item["content"]]);
             let mut words = texts.clone().filter_map(Value::as_str).flat_map(str::split_whitespace);
@@ -76,6 +79,7 @@ impl<'a> Conversation<'a> {
             let name = tool.get("function").unwrap_or(tool)["name"].as_str();
             self.tools.extend(name.map(|name| (name, namespace)));
             self.add_tools(&tool["tools"], name);
+            self.add_tools(&tool["functionDeclarations"], None);
         }
     }
 }

@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
+use crate::api::Api;
 use crate::{Request, Shared};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,22 +75,28 @@ impl Shared {
     pub(crate) fn cut(
         &self,
         mut stream: &TcpStream,
+        api: Api,
         events: &str,
         stalls: bool,
         (number, output): (usize, u64),
     ) -> io::Result<()> {
         let (first, rest) = events.split_once("\n\n").unwrap_or_default();
         let first = first.replace("\"output_tokens\":1}", "\"output_tokens\":0}");
-        let head = "HTTP/1.1 200 Stub\r\ncontent-type: text/event-stream\r\nconnection: close";
-        stream
-            .write_all(format!("{head}\r\ncontent-length: {}\r\n\r\n{first}\n\n", events.len()).as_bytes())?;
+        let first = api.frame(&format!("{first}\n\n"));
+        let rest = api.frame(rest);
+        let head = format!(
+            "HTTP/1.1 200 Stub\r\n{}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
+            api.stream_header(),
+            first.len() + rest.len()
+        );
+        stream.write_all(&[head.as_bytes(), &first].concat())?;
         stream.set_read_timeout(Some(Duration::from_millis(100)))?;
         let timeout_errors = [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted];
         while stalls && stream.peek(&mut [0]).is_err_and(|error| timeout_errors.contains(&error.kind())) {
             if *self.fault() != Some(Fault::Stall) {
                 self.requests.lock().unwrap_or_else(PoisonError::into_inner)[number - 1].output_tokens =
                     output;
-                return stream.write_all(rest.as_bytes());
+                return stream.write_all(&rest);
             }
         }
         Ok(())

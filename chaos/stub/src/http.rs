@@ -5,10 +5,11 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::SystemTime;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::Request;
 
+pub(crate) const JSON: &str = "content-type: application/json";
 const REQUEST_MAX: u64 = 256 << 20;
 
 pub(crate) fn read(stream: &TcpStream) -> io::Result<Request> {
@@ -37,10 +38,33 @@ fn line(input: &mut impl BufRead) -> io::Result<String> {
     input.lines().next().unwrap_or_else(|| Err(io::ErrorKind::UnexpectedEof.into()))
 }
 
-pub(crate) fn write(mut stream: &TcpStream, status: u16, headers: &str, body: &str) -> io::Result<()> {
+pub(crate) fn write(
+    mut stream: &TcpStream,
+    status: u16,
+    headers: &str,
+    body: impl AsRef<[u8]>,
+) -> io::Result<()> {
+    let body = body.as_ref();
     let head =
         format!("HTTP/1.1 {status} Stub\r\n{headers}\r\nconnection: close\r\ncontent-length: {}", body.len());
-    stream.write_all(format!("{head}\r\n\r\n{body}").as_bytes())
+    stream.write_all(&[head.as_bytes(), b"\r\n\r\n", body].concat())
+}
+
+/// An error response.
+pub(crate) struct Refusal {
+    status: u16,
+    pub(crate) headers: Vec<String>,
+    body: Value,
+}
+
+impl Refusal {
+    pub(crate) fn new(status: u16, body: Value) -> Self {
+        Self { status, headers: vec![JSON.into()], body }
+    }
+
+    pub(crate) fn send(&self, stream: &TcpStream) -> io::Result<()> {
+        write(stream, self.status, &self.headers.join("\r\n"), self.body.to_string())
+    }
 }
 
 pub(crate) fn refuse(stream: &TcpStream, status: u16, retry_after: Option<u64>) -> io::Result<()> {
@@ -56,5 +80,5 @@ pub(crate) fn refuse(stream: &TcpStream, status: u16, retry_after: Option<u64>) 
     let limits = "anthropic-ratelimit-requests-limit: 50\r\nanthropic-ratelimit-requests-remaining: 0";
     let headers =
         retry_after.map(|seconds| format!("\r\n{limits}\r\nretry-after: {seconds}")).unwrap_or_default();
-    write(stream, status, &format!("content-type: application/json{headers}"), &body.to_string())
+    write(stream, status, &format!("{JSON}{headers}"), body.to_string())
 }

@@ -1,13 +1,17 @@
 //! A stand-in for a model provider's API on loopback, for tests and demos with real coding agents. It serves Anthropic's Messages
-//! API and OpenAI's Responses and chat completions APIs, records every request, and counts tokens.
+//! API, OpenAI's Responses and chat completions APIs and Google's Gemini API, records every request, and counts tokens.
 //!
 //! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/concepts/agents.md
 //! lists the steps.
 
+mod api;
 mod conversation;
 mod fault;
+mod gemini;
 mod http;
 mod script;
+#[cfg(test)]
+mod tests;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -22,9 +26,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use api::Api;
 use conversation::Conversation;
 pub use fault::Fault;
-use wire::Api;
 
 /// A request, recorded when it arrived and so before any `wait:` step. A refused request has no tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +60,7 @@ struct Shared {
     is_registry_down: AtomicBool,
 }
 
-/// The directory with `claude`, `codex` and `opencode`, as chaos/tools/agents.sh installs them.
+/// The directory with `claude`, `codex`, `gemini` and `opencode`, as chaos/tools/agents.sh installs them.
 pub fn programs() -> PathBuf {
     let home = || PathBuf::from(std::env::var_os("HOME").unwrap_or_default());
     std::env::var_os("STRATAVORE_AGENTS_DIR")
@@ -174,7 +178,7 @@ impl Drop for Stub {
 
 impl Shared {
     fn serve(&self, stream: &TcpStream) -> io::Result<()> {
-        let mut request = http::read(stream)?;
+        let request = http::read(stream)?;
         if !request.path.starts_with('/') {
             return http::refuse(stream, 403, None);
         }
@@ -186,13 +190,23 @@ impl Shared {
             let status = if self.is_registry_down.load(Ordering::SeqCst) { 503 } else { 200 };
             return http::write(stream, status, "content-type: text/plain", "");
         }
-        let api = Api::of(&request.path);
+        let api = request.api();
         let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
             self.record(request)?;
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
-        let (mut conversation, lessons) =
-            (Conversation::of(&body), self.lessons.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        if request.operation() == "countTokens" {
+            let count = json!({"totalTokens": tokens(request.body.len())});
+            self.record(request)?;
+            return http::write(stream, 200, http::JSON, count.to_string());
+        }
+        self.play(stream, api, request, &body)
+    }
+
+    /// Answers as the script and the current fault say.
+    fn play(&self, stream: &TcpStream, api: Api, mut request: Request, body: &Value) -> io::Result<()> {
+        let mut conversation = Conversation::of(body);
+        let lessons = self.lessons.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let task = conversation
             .messages
@@ -215,7 +229,9 @@ impl Shared {
         let (input, output) = (request.input_tokens, request.output_tokens);
         // The time is part of the id, because one conversation may use several stubs and its ids must not repeat.
         let time = request.at.duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
-        let is_cut = matches!(fault, Some(Fault::Break | Fault::Stall)) && body["stream"] == true;
+        let model = request.model();
+        let is_streamed = request.is_streamed(body);
+        let is_cut = matches!(fault, Some(Fault::Break | Fault::Stall)) && is_streamed;
         let number = self.record(Request { output_tokens: if is_cut { 0 } else { output }, ..request })?;
         let id = format!("{time:x}{number:x}");
         std::thread::sleep(answer.wait);
@@ -226,19 +242,19 @@ impl Shared {
             return http::write(stream, status, header, body);
         }
         if let Some((status, retry_after)) = answer.refusal {
-            return http::refuse(stream, status, retry_after);
+            return api.refuse(stream, status, retry_after);
         }
-        let (whole, events) = wire::Reply { id, request: &body, answer, input, output }.encode(api);
+        let (whole, events) = wire::Reply { id, model, answer, input, output }.encode(api);
         let [whole, events] = [whole.to_string(), events].map(|text| match fault {
             Some(Fault::Replace(old, new)) => text.replace(old, new),
             _ => text,
         });
         if is_cut {
-            self.cut(stream, &events, fault == Some(Fault::Stall), (number, output))
-        } else if body["stream"] == true {
-            http::write(stream, 200, "content-type: text/event-stream", &events)
+            self.cut(stream, api, &events, fault == Some(Fault::Stall), (number, output))
+        } else if is_streamed {
+            http::write(stream, 200, api.stream_header(), api.frame(&events))
         } else {
-            http::write(stream, 200, "content-type: application/json", &whole)
+            http::write(stream, 200, http::JSON, whole)
         }
     }
 

@@ -121,7 +121,13 @@ fn tools_for<'a>(verb: &str, text: &'a str, plan_file: &str) -> Vec<(&'a str, Va
             let code = format!(
                 "// @exec: {{\"yield_time_ms\": 60000}}\ntext((await tools.exec_command({command})).output)"
             );
-            vec![("Bash", shell.clone()), ("bash", shell), ("exec_command", command), ("exec", code.into())]
+            vec![
+                ("Bash", shell.clone()),
+                ("bash", shell.clone()),
+                ("run_shell_command", shell),
+                ("exec_command", command),
+                ("exec", code.into()),
+            ]
         }
         "background" => {
             vec![("Bash", json!({"command": text, "description": text, "run_in_background": true}))]

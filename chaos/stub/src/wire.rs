@@ -2,29 +2,12 @@
 
 use serde_json::{Value, json};
 
+use crate::api::Api;
 use crate::script::Answer;
 
-#[derive(Debug, Clone, Copy)]
-pub(crate) enum Api {
-    Messages,
-    Responses,
-    Completions,
-}
-
-impl Api {
-    pub(crate) fn of(path: &str) -> Option<Api> {
-        match path.split('?').next()?.rsplit('/').next()? {
-            "messages" => Some(Api::Messages),
-            "responses" => Some(Api::Responses),
-            "completions" => Some(Api::Completions),
-            _ => None,
-        }
-    }
-}
-
-pub(crate) struct Reply<'a> {
+pub(crate) struct Reply {
     pub(crate) id: String,
-    pub(crate) request: &'a Value,
+    pub(crate) model: Option<String>,
     pub(crate) answer: Answer,
     pub(crate) input: u64,
     pub(crate) output: u64,
@@ -35,20 +18,21 @@ fn event(name: &str, mut data: Value) -> String {
     format!("event: {name}\ndata: {data}\n\n")
 }
 
-impl Reply<'_> {
+impl Reply {
     /// Returns the response twice: as one JSON value, and as a stream of server-sent events.
     pub(crate) fn encode(&self, api: Api) -> (Value, String) {
         match api {
             Api::Messages => self.messages(),
             Api::Responses => self.responses(),
             Api::Completions => self.completions(),
+            Api::Gemini => self.gemini(),
         }
     }
 
     fn messages(&self) -> (Value, String) {
         let Reply { id, answer: Answer { text, call, .. }, .. } = self;
         let mut message = json!({
-            "id": format!("msg_{id}"), "type": "message", "role": "assistant", "model": self.request["model"],
+            "id": format!("msg_{id}"), "type": "message", "role": "assistant", "model": self.model,
             "content": [], "stop_reason": null, "usage": {"input_tokens": self.input, "output_tokens": 1},
         });
         // For each content block: its initial form, its delta, and its complete form.
@@ -116,7 +100,7 @@ impl Reply<'_> {
         let reason = if call.is_some() { "tool_calls" } else { "stop" };
         let completion = |object: &str, key: &str| {
             json!({
-                "id": format!("chatcmpl-{id}"), "object": object, "created": 0, "model": self.request["model"],
+                "id": format!("chatcmpl-{id}"), "object": object, "created": 0, "model": self.model,
                 "choices": [{"index": 0, key: message, "finish_reason": reason}],
                 "usage": {"prompt_tokens": input, "completion_tokens": output, "total_tokens": input + output},
             })
