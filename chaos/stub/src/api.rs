@@ -3,9 +3,10 @@
 use std::io;
 use std::net::TcpStream;
 
+use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use crate::{Request, gemini, http};
+use crate::{Request, bedrock, gemini, http};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Api {
@@ -13,17 +14,22 @@ pub(crate) enum Api {
     Responses,
     Completions,
     Gemini,
+    Bedrock,
 }
 
 impl Api {
     pub(crate) fn stream_header(self) -> &'static str {
-        "content-type: text/event-stream"
+        match self {
+            Api::Bedrock => "content-type: application/vnd.amazon.eventstream",
+            _ => "content-type: text/event-stream",
+        }
     }
 
     /// Turns server-sent events into the bytes that this API streams.
     pub(crate) fn frame(self, events: &str) -> Vec<u8> {
         match self {
             Api::Gemini => events.replace('\n', "\r\n").into(),
+            Api::Bedrock => bedrock::frame(events),
             _ => events.into(),
         }
     }
@@ -32,6 +38,7 @@ impl Api {
         let message = format!("The stub answers {status}.");
         match self {
             Api::Gemini => gemini::error(status, &message, retry_after.map(gemini::retry_info)).send(stream),
+            Api::Bedrock => bedrock::error(status, &message, retry_after).send(stream),
             _ => http::refuse(stream, status, retry_after),
         }
     }
@@ -48,6 +55,9 @@ impl Request {
     pub fn model(&self) -> Option<String> {
         match self.api()? {
             Api::Gemini => Some(self.route().split_once("/models/")?.1.rsplit_once(':')?.0.into()),
+            Api::Bedrock => {
+                Some(percent_decode_str(self.route().rsplit('/').nth(1)?).decode_utf8_lossy().into())
+            }
             _ => Some(serde_json::from_str::<Value>(&self.body).ok()?["model"].as_str()?.into()),
         }
     }
@@ -76,11 +86,13 @@ impl Request {
             "responses" => Some(Api::Responses),
             "completions" => Some(Api::Completions),
             "generateContent" | "streamGenerateContent" | "countTokens" => Some(Api::Gemini),
+            "invoke" | "invoke-with-response-stream" => Some(Api::Bedrock),
             _ => None,
         }
     }
 
     pub(crate) fn is_streamed(&self, body: &Value) -> bool {
-        body["stream"] == true || self.operation() == "streamGenerateContent"
+        body["stream"] == true
+            || matches!(self.operation(), "streamGenerateContent" | "invoke-with-response-stream")
     }
 }

@@ -1,10 +1,12 @@
 //! A stand-in for a model provider's API on loopback, for tests and demos with real coding agents. It serves Anthropic's Messages
-//! API, OpenAI's Responses and chat completions APIs and Google's Gemini API, records every request, and counts tokens.
+//! API (also as Amazon Bedrock wraps it), OpenAI's Responses and chat completions APIs and Google's Gemini API,
+//! records every request, and counts tokens.
 //!
 //! The user's newest message is a script that says how the model responds, such as `run: ls ;; say: Done`. docs/concepts/agents.md
 //! lists the steps.
 
 mod api;
+mod bedrock;
 mod conversation;
 mod fault;
 mod gemini;

@@ -43,3 +43,19 @@ fn gemini_plays_a_script_and_is_recorded() {
     stub.teach("Listed", "status: 429 7");
     assert_answer(&ask(GEMINI, 1), 429, r#""retryDelay":"7s""#);
 }
+
+#[test]
+fn bedrock_streams_frames_and_names_its_model_in_the_path() {
+    let stub = Stub::start().unwrap();
+    let ask = |operation: &str, script: &str| {
+        let body = json!({"messages": [{"role": "user", "content": script}]});
+        post(&stub, &format!("/model/a%2Fb-v1%3A0/{operation}"), "authorization: Bearer k", &body)
+    };
+    let frames = || ask("invoke-with-response-stream", "hello").matches(":event-type").count();
+    assert_answer(&ask("invoke", "hello"), 200, "Heard: hello");
+    assert_answer(&ask("invoke", "status: 429"), 429, "ThrottlingException");
+    stub.set_fault(Some(Fault::Break));
+    assert_eq!([frames(), frames()], [1, 6]);
+    let request = &stub.requests()[0];
+    assert_eq!((request.key(), request.model().as_deref()), (Some("k"), Some("a/b-v1:0")));
+}

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::api::Api;
+use crate::bedrock;
 use crate::script::Answer;
 
 pub(crate) struct Reply {
@@ -22,14 +23,15 @@ impl Reply {
     /// Returns the response twice: as one JSON value, and as a stream of server-sent events.
     pub(crate) fn encode(&self, api: Api) -> (Value, String) {
         match api {
-            Api::Messages => self.messages(),
+            Api::Messages => self.messages(json!({})),
+            Api::Bedrock => self.messages(bedrock::metrics(self.input, self.output)),
             Api::Responses => self.responses(),
             Api::Completions => self.completions(),
             Api::Gemini => self.gemini(),
         }
     }
 
-    fn messages(&self) -> (Value, String) {
+    fn messages(&self, last_event: Value) -> (Value, String) {
         let Reply { id, answer: Answer { text, call, .. }, .. } = self;
         let mut message = json!({
             "id": format!("msg_{id}"), "type": "message", "role": "assistant", "model": self.model,
@@ -57,7 +59,7 @@ impl Reply {
         message["usage"]["output_tokens"] = self.output.into();
         let delta = json!({"stop_reason": message["stop_reason"], "stop_sequence": null});
         events += &event("message_delta", json!({"delta": delta, "usage": message["usage"]}));
-        (message, events + &event("message_stop", json!({})))
+        (message, events + &event("message_stop", last_event))
     }
 
     fn responses(&self) -> (Value, String) {
