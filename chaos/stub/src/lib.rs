@@ -12,6 +12,7 @@ mod fault;
 mod gemini;
 mod http;
 mod script;
+mod strict;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -57,6 +58,7 @@ struct Shared {
     log: Option<File>,
     ended: AtomicBool,
     fault: Mutex<Option<Fault>>,
+    rules: Mutex<strict::Rules>,
     lessons: Mutex<Vec<(String, String)>>,
     tasks: Mutex<Vec<(String, String)>>,
     is_registry_down: AtomicBool,
@@ -192,11 +194,16 @@ impl Shared {
             let status = if self.is_registry_down.load(Ordering::SeqCst) { 503 } else { 200 };
             return http::write(stream, status, "content-type: text/plain", "");
         }
-        let api = request.api();
+        let api = request.api().filter(|api| self.rules().allows_path(*api, &request));
         let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
             self.record(request)?;
             return http::refuse(stream, if api.is_some() { 400 } else { 404 }, None);
         };
+        let refusal = self.rules().refusal(api, &request);
+        if let Some(refusal) = refusal {
+            self.record(request)?;
+            return refusal.send(stream);
+        }
         if request.operation() == "countTokens" {
             let count = json!({"totalTokens": tokens(request.body.len())});
             self.record(request)?;
@@ -247,7 +254,11 @@ impl Shared {
             return api.refuse(stream, status, retry_after);
         }
         let (whole, events) = wire::Reply { id, model, answer, input, output }.encode(api);
-        let [whole, events] = [whole.to_string(), events].map(|text| match fault {
+        let mut texts = [whole.to_string(), events];
+        if self.rules().omits_usage {
+            texts = texts.map(|text| strict::without_usage(&text));
+        }
+        let [whole, events] = texts.map(|text| match fault {
             Some(Fault::Replace(old, new)) => text.replace(old, new),
             _ => text,
         });

@@ -59,3 +59,35 @@ fn bedrock_streams_frames_and_names_its_model_in_the_path() {
     let request = &stub.requests()[0];
     assert_eq!((request.key(), request.model().as_deref()), (Some("k"), Some("a/b-v1:0")));
 }
+
+#[test]
+fn a_strict_stub_refuses_in_the_words_of_each_api() {
+    let bearer = "authorization: Bearer";
+    for (path, header, status, wrong_key, too_long) in [
+        ("/v1/messages?beta=true", "x-api-key:", 401, "authentication_error", "prompt is too long"),
+        ("/v1/responses", bearer, 401, "invalid_api_key", "context_length_exceeded"),
+        ("/v1/chat/completions", bearer, 401, "invalid_api_key", "maximum context length"),
+        (GEMINI, "x-goog-api-key:", 400, "API_KEY_INVALID", "input token count"),
+        ("/model/m/invoke", bearer, 403, "AccessDeniedException", "Input is too long"),
+    ] {
+        let stub = Stub::start().unwrap();
+        let body = json!({"model": "m", "stream": path.starts_with("/v1/")});
+        let ask = |path: &str| post(&stub, path, &format!("{header} k"), &body);
+        stub.accept_only_key("k");
+        stub.accept_only_model("m");
+        stub.accept_only_paths_under("");
+        assert_answer(&ask(path), 200, "usage");
+        stub.omit_usage();
+        let answer = ask(path);
+        assert!(answer.contains("Heard") && !answer.contains("usage"), "{answer}");
+        assert_answer(&ask(&format!("/v1{path}")), 404, "");
+        assert_answer(&ask(&format!("/{}", path.splitn(3, '/').last().unwrap())), 404, "");
+        stub.set_context_window(1);
+        assert_answer(&ask(path), 400, too_long);
+        stub.accept_only_model("other");
+        assert_answer(&ask(path), 404, "model");
+        stub.accept_only_key("other");
+        assert_answer(&ask(path), status, wrong_key);
+        assert_eq!(stub.requests().iter().filter(|request| request.input_tokens > 0).count(), 2);
+    }
+}
