@@ -91,3 +91,15 @@ fn a_strict_stub_refuses_in_the_words_of_each_api() {
         assert_eq!(stub.requests().iter().filter(|request| request.input_tokens > 0).count(), 2);
     }
 }
+
+#[test]
+fn a_streamed_response_has_its_text_in_a_delta() {
+    let stub = Stub::start().unwrap();
+    let answer = post(
+        &stub,
+        "/v1/responses",
+        "authorization: Bearer k",
+        &json!({"input": "say: Hello", "stream": true}),
+    );
+    assert_answer(&answer, 200, r#""delta":"Hello""#);
+}

@@ -19,6 +19,16 @@ fn event(name: &str, mut data: Value) -> String {
     format!("event: {name}\ndata: {data}\n\n")
 }
 
+/// The events of the Responses API that precede a complete item. OpenCode reads text only from deltas.
+fn item_start(index: usize, item: &Value) -> String {
+    let added =
+        |item: &Value| event("response.output_item.added", json!({"output_index": index, "item": item}));
+    let Some(text) = item["content"][0].get("text") else { return added(item) };
+    let empty = json!({"type": "message", "id": item["id"], "role": "assistant", "content": []});
+    let delta = json!({"item_id": item["id"], "output_index": index, "content_index": 0, "delta": text});
+    added(&empty) + &event("response.output_text.delta", delta)
+}
+
 impl Reply {
     /// Returns the response twice: as one JSON value, and as a stream of server-sent events.
     pub(crate) fn encode(&self, api: Api) -> (Value, String) {
@@ -74,6 +84,8 @@ impl Reply {
                 Value::String(code) => json!({"type": "custom_tool_call", "input": code}),
                 input => json!({"type": "function_call", "arguments": input.to_string()}),
             };
+            item["id"] = format!("fc_{id}").into();
+            item["status"] = "completed".into();
             item["call_id"] = format!("call_{id}").into();
             item["name"] = call.name.clone().into();
             item["namespace"] = call.namespace.clone().into();
@@ -85,6 +97,7 @@ impl Reply {
         });
         let mut events = event("response.created", json!({"response": {"id": response["id"]}}));
         for (index, item) in items.iter().enumerate() {
+            events += &item_start(index, item);
             events += &event("response.output_item.done", json!({"output_index": index, "item": item}));
         }
         events += &event("response.completed", json!({"response": response}));
