@@ -3,6 +3,7 @@
 #
 # These are the providers' list prices as the package litellm 1.114.2 (MIT) records them. gpt-6.3-astra is from the package
 # genai-prices 0.4.0 (MIT), and fast mode of Opus 4.6 and 4.8 from the cost that Claude Code 2.1.353 reports.
+# Gemini's token prices are from litellm 1.108.22. Its searches are not charged.
 date: 2026-12-26
 models:
   claude-fable-5-2: {input: 8, output: 40, cache_read: 0.2, cache_write: 10, cache_write_1h: 16, web_search: 0.01, tiers: {fast: 2, us: 1.1}}
@@ -50,3 +51,17 @@ models:
   gpt-4o-mini: {input: 0.15, output: 0.6, cache_read: 0.075, web_search: 0.025, tiers: {priority: 1.667}}
   text-embedding-3-large: {input: 0.13, output: 0}
   text-embedding-3-small: {input: 0.02, output: 0}
+  gemini-4-argon: {input: 2, output: 10, cache_read: 0.1}
+  gemini-4-hydrogen: {input: 1.5, output: 7.5, cache_read: 0.075}
+  gemini-3.8-flash: {input: 0.75, output: 3.75, cache_read: 0.075}
+  gemini-3.7-flash: {input: 0.75, output: 3.75, cache_read: 0.075}
+  gemini-3.6-flash: {input: 0.75, output: 3.75, cache_read: 0.075}
+  gemini-3.5-flash: {input: 1.5, output: 9, cache_read: 0.15}
+  gemini-3.5-flash-lite: {input: 0.3, output: 2.5, cache_read: 0.03}
+  gemini-3.1-pro-preview: {input: 2, output: 12, cache_read: 0.2, long: {above: 200000, input: 2, output: 1.5}}
+  gemini-3.1-pro-preview-customtools: {input: 2, output: 12, cache_read: 0.2, long: {above: 200000, input: 2, output: 1.5}}
+  gemini-3.1-flash-lite: {input: 0.25, output: 1.5, cache_read: 0.025}
+  gemini-3-flash-preview: {input: 0.5, output: 3, cache_read: 0.05}
+  gemini-2.5-pro: {input: 1.25, output: 10, cache_read: 0.125, long: {above: 200000, input: 2, output: 1.5}}
+  gemini-2.5-flash: {input: 0.3, output: 2.5, cache_read: 0.03}
+  gemini-2.5-flash-lite: {input: 0.1, output: 0.4, cache_read: 0.01}
