@@ -19,6 +19,7 @@ pub mod datagrams;
 pub mod frame;
 pub mod gather;
 mod host_answer;
+pub mod model_api;
 mod price_list;
 mod session_state;
 #[cfg(feature = "quic")]

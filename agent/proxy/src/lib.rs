@@ -19,14 +19,18 @@
 //! ```
 
 mod admit;
+mod call;
 mod confine;
+mod diagnosis;
 mod files;
 mod ledger;
 mod limits;
 mod network;
 mod price;
+mod probe;
 mod relay;
 mod report;
+mod respond;
 mod route;
 mod serve;
 #[cfg(test)]
@@ -39,6 +43,7 @@ use stratavore_settings::clock::unix_ms;
 
 pub use confine::Confinement;
 pub use files::{Dir, Waiting};
+pub use probe::test_provider;
 pub use report::{Reporter, record_estimated_usage};
 pub use route::{
     Provider, Route, Variables, choose_pool_logins, drop_overridden_logins, is_credential_variable,

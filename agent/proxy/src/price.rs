@@ -31,8 +31,9 @@ impl Tariff {
             let surcharges = list.surcharges.get(name).cloned().unwrap_or_default();
             return Self { price: list.models[name], surcharges, is_unpriced: false };
         }
-        let is_anthropic = model.contains("claude") || (speaks_anthropic && !model.contains("gpt"));
-        let is_of_provider = |name: &String| name.contains(if is_anthropic { "claude" } else { "gpt" });
+        let family = ["claude", "gpt", "gemini"].into_iter().find(|family| model.contains(family));
+        let family = family.unwrap_or(if speaks_anthropic { "claude" } else { "gpt" });
+        let is_of_provider = |name: &String| name.contains(family);
         let lists_provider = list.models.keys().any(is_of_provider);
         let mut highest = Self { is_unpriced: true, ..Self::default() };
         for (name, price) in list.models.iter().filter(|(name, _)| !lists_provider || is_of_provider(name)) {
@@ -119,6 +120,8 @@ mod tests {
             ("claude-4", true, (54_321, false)),
             ("claude-4-20250101", true, (54_321, false)),
             ("claude-4-2025-01-01", true, (54_321, false)),
+            ("us.anthropic.claude-4-20250101-v1:0", true, (54_321, false)),
+            ("global.anthropic.claude-4", true, (54_321, false)),
             ("claude-4-5", false, (54_322, true)),
             ("other", true, (54_322, true)),
             ("other", false, (7, true)),

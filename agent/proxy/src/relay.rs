@@ -13,14 +13,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::{self, BoxFuture};
+use futures::future;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
+use http::header::{CONTENT_LENGTH, UPGRADE};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body, Frame, Incoming};
-use serde_json::json;
+use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1::{RateLimit, UsageItem};
 use stratavore_settings::clock::unix_ms;
 use tokio::sync::oneshot;
@@ -28,23 +28,21 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
+use crate::call::{Call, provider_url};
+use crate::respond::{EVENT_STREAM_TYPE, PING_INTERVAL, has_content_type, refusal, respond_with_pings};
 use crate::route::Endpoint;
 use crate::serve::{Gate, Proxy};
-use crate::usage::{self, Counter, RequestFields};
-use crate::{Provider, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, upstream};
+use crate::usage::{self, Counter, Framing, RequestFields};
+use crate::{RUNNER_ENDED_MESSAGE, boot_ms, diagnosis, limits, random_bytes, upstream};
 
 /// The largest request body that is relayed. It is twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
 /// The most memory that is allocated in advance for a body, whatever size the request announces.
 const RESERVED_BYTES_MAX: u64 = 4 << 20;
-/// The interval of keep-alive events for a waiting request. Coding agents abandon a stream that is silent for minutes.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
 /// The bounds on how often a waiting request checks whether it is admitted.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
-/// The last path segments of the API calls that are metered, that is, cost model tokens.
-const METERED_CALLS: [&str; 5] = ["messages", "responses", "compact", "completions", "embeddings"];
-const EVENT_STREAM_TYPE: &str = "text/event-stream";
+const AWS_EVENT_STREAM_TYPE: &str = "application/vnd.amazon.eventstream";
 const OVERLOADED: u16 = 529;
 /// How often, and how long each time, a request waits for an overloaded provider. After that the program hears of it, so that it
 /// can change to its fallback model.
@@ -82,6 +80,7 @@ impl From<reqwest::Error> for Failure {
 
 /// One request that is being relayed.
 struct Exchange {
+    api: ModelApi,
     proxy: Arc<Proxy>,
     pending: Arc<PendingRequest>,
     client: reqwest::Client,
@@ -108,13 +107,12 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
     let Some(body) = read_body(body).await else {
         return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request is incomplete, or larger than 64 MiB");
     };
-    let final_status = final_status(provider);
-    let failure_response = move |failure| match failure {
-        Failure::Final(message) => refusal(final_status, &message),
-        Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
-    };
+    let api = ModelApi::parse(provider).unwrap_or(ModelApi::Anthropic);
+    let final_status = final_status(api);
     let confinement = runner.route.confinement;
-    if let Some(objection) = confinement.and_then(|rules| rules.objection(path, &head.headers, &body)) {
+    if let Some(objection) =
+        confinement.and_then(|rules| rules.objection(path, head.uri.query(), &head.headers, &body))
+    {
         return refusal(StatusCode::BAD_REQUEST, objection);
     }
     // The runner's `route` holds its proxy settings, with one endpoint (URL, account and network settings) per provider.
@@ -132,14 +130,14 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
             return refusal(final_status, &format!("check HTTPS_PROXY and NODE_EXTRA_CA_CERTS: {cause}"));
         }
     };
+    let call = Call::parse(api, path);
     let fields: RequestFields = serde_json::from_slice(&body).unwrap_or_default();
     // `item` names the model and the provider account that the cost is charged to.
     let item = UsageItem {
-        model: crate::sanitize_name(&fields.model),
+        model: crate::sanitize_name(call.model.as_ref().unwrap_or(&fields.model)),
         ..upstream::payment(&headers, endpoint, inserted_api_key, confinement.is_some())
     };
-    let url = provider_url(endpoint, path, head.uri.query());
-    let last_segment = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
+    let url = provider_url(api, &endpoint.url, path, head.uri.query());
     // `number` identifies the request, and `estimate` is its number of input tokens, estimated from its size.
     let number = random_bytes().map_or_else(|_| boot_ms(), u64::from_le_bytes);
     let pending = Arc::new(PendingRequest {
@@ -148,13 +146,12 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         item,
         estimate: usage::estimate(&body),
         output_max: fields.output_tokens_max(),
-        speaks_anthropic: provider == Provider::ANTHROPIC.name,
+        speaks_anthropic: matches!(api, ModelApi::Anthropic | ModelApi::Bedrock),
         is_fast: fields.speed.as_deref() == Some("fast"),
     });
-    let is_metered = head.method == Method::POST
-        && METERED_CALLS.contains(&last_segment)
-        && pending.runner.route.is_metered();
+    let is_metered = head.method == Method::POST && call.is_metered() && pending.runner.route.is_metered();
     let exchange = Exchange {
+        api,
         proxy,
         pending,
         client,
@@ -166,31 +163,37 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         is_metered,
         is_waiting_for_admission: Arc::default(),
     };
+    respond(exchange, (fields.stream == Some(true)).then_some(call.operation.as_str())).await
+}
+
+/// `streamed_operation` is set if the coding agent accepts keep-alive events while the request waits.
+async fn respond(exchange: Exchange, streamed_operation: Option<&str>) -> HttpResponse {
+    let final_status = final_status(exchange.api);
+    let failure_response = move |failure| match failure {
+        Failure::Final(message) => refusal(final_status, &message),
+        Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
+    };
     let is_waiting_for_admission = Arc::clone(&exchange.is_waiting_for_admission);
     let mut response_future =
         exchange.run().map(move |result| result.unwrap_or_else(failure_response)).boxed();
     loop {
-        match timeout(PING_INTERVAL, &mut response_future).await {
-            Ok(response) => return response,
-            Err(_) if fields.stream == Some(true) && is_waiting_for_admission.load(Ordering::Relaxed) => {
-                return respond_with_pings(response_future, last_segment);
+        match (timeout(PING_INTERVAL, &mut response_future).await, streamed_operation) {
+            (Ok(response), _) => return response,
+            (Err(_), Some(operation)) if is_waiting_for_admission.load(Ordering::Relaxed) => {
+                return respond_with_pings(response_future, operation);
             }
-            Err(_) => {}
+            (Err(_), _) => {}
         }
     }
 }
 
 /// The status for a final failure depends on the provider, because no single status makes every coding agent stop retrying.
-fn final_status(provider: &str) -> StatusCode {
-    if provider == Provider::ANTHROPIC.name { StatusCode::PAYMENT_REQUIRED } else { StatusCode::BAD_REQUEST }
-}
-
-fn provider_url(endpoint: &Endpoint, path: &str, query: Option<&str>) -> String {
-    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
-    // Some coding agents expect the API version to be part of the base URL, and leave it out of the path. The default base URL
-    // has no version, so it is added here.
-    let version = if !endpoint.url_is_explicit && path == "messages" { "v1/" } else { "" };
-    format!("{}/{version}{path}{query}", endpoint.url.trim_end_matches('/'))
+fn final_status(api: ModelApi) -> StatusCode {
+    if matches!(api, ModelApi::Anthropic | ModelApi::Bedrock) {
+        StatusCode::PAYMENT_REQUIRED
+    } else {
+        StatusCode::BAD_REQUEST
+    }
 }
 
 /// Reads the whole body into one buffer, so that the connection's own buffer can stay small. `None` if it is incomplete or too
@@ -222,6 +225,22 @@ type Admitted = (Box<LedgerEntry>, JoinHandle<io::Result<()>>);
 impl Exchange {
     fn build_request(&self) -> reqwest::RequestBuilder {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
+    }
+
+    fn endpoint(&self) -> &Endpoint {
+        &self.pending.runner.route.endpoints[self.api.name()]
+    }
+
+    fn counter_for(&self, headers: &HeaderMap) -> Counter {
+        let mut counter = Counter::new(self.pending.estimate, has_content_type(headers, EVENT_STREAM_TYPE));
+        if has_content_type(headers, AWS_EVENT_STREAM_TYPE) {
+            counter.framing = Framing::AwsEvents;
+        }
+        if self.api == ModelApi::Bedrock && !self.pending.item.model.contains("global.") {
+            // A regional endpoint has the same surcharge as Anthropic's own.
+            counter.service.tiers[2] = "us".into();
+        }
+        counter
     }
 
     fn gate(&self) -> Arc<Gate> {
@@ -290,13 +309,8 @@ impl Exchange {
             let (status, is_web_page) =
                 (response.status(), has_content_type(response.headers(), "text/html"));
             if let Some(entry) = &mut entry {
-                let counter = || {
-                    Counter::new(
-                        self.pending.estimate,
-                        has_content_type(response.headers(), EVENT_STREAM_TYPE),
-                    )
-                };
-                entry.counter = (status.is_success() && !is_web_page).then(counter);
+                entry.counter =
+                    (status.is_success() && !is_web_page).then(|| self.counter_for(response.headers()));
             }
             overloads += u32::from(status == OVERLOADED);
             let is_worth_waiting = |until: &u64| {
@@ -314,11 +328,33 @@ impl Exchange {
                 return Err(Failure::Final(format!(
                     "the provider has answered with {what}; check its URL and the host's network"
                 )));
-            } else if status == StatusCode::UNAUTHORIZED && self.inserted_api_key {
+            } else if self.inserted_api_key
+                && (status == StatusCode::UNAUTHORIZED
+                    || (self.is_metered && self.api == ModelApi::Bedrock && status == StatusCode::FORBIDDEN))
+            {
                 // Make this failure final. After a 401, the coding agent would retry with the same key for minutes.
+                let command =
+                    if self.endpoint().is_stored_provider { "providers set" } else { "secrets set" };
+                let scope = if status == StatusCode::FORBIDDEN {
+                    format!(" for the model {}", self.pending.item.model)
+                } else {
+                    String::new()
+                };
                 return Err(Failure::Final(format!(
-                    "the provider refuses the key {}; replace it with `stratavore secrets set`, then restart or resume the session",
+                    "the provider refuses the key {}{scope}; replace it with `stratavore {command}`, then restart or resume the session",
                     self.pending.item.account
+                )));
+            } else if self.is_metered
+                && self.pending.runner.route.payer.is_none()
+                && self.endpoint().url_is_explicit
+                && self.api != ModelApi::Anthropic
+                && status == StatusCode::NOT_FOUND
+            {
+                // Claude Code explains this itself, or changes to its fallback model. The others retry, or report an internal error.
+                let message = diagnosis::error_text(&diagnosis::read_json(response).await);
+                return Err(Failure::Final(format!(
+                    "the provider does not know the model {:?}, or its URL is wrong (404{message}); check the model's name, and whether the URL needs /v1",
+                    self.pending.item.model
                 )));
             } else {
                 return Ok(relay_response(response, entry));
@@ -424,56 +460,6 @@ fn relay_response(mut response: reqwest::Response, entry: Option<Box<LedgerEntry
     let mut relayed = Response::new(chunks.boxed());
     (*relayed.status_mut(), *relayed.headers_mut()) = (status, headers);
     relayed
-}
-
-/// Starts an event stream with keep-alive pings while the request still waits. This sends the status 200, so a later error can
-/// only be signalled by aborting the stream. The coding agent receives the actual error when it retries.
-fn respond_with_pings(response_future: BoxFuture<'static, HttpResponse>, last_segment: &str) -> HttpResponse {
-    // The Chat Completions API has no ping event, so it gets a comment line instead.
-    let ping = if last_segment == "completions" {
-        ": ping\n\n"
-    } else {
-        "event: ping\ndata: {\"type\": \"ping\"}\n\n"
-    };
-    let parts = stream::unfold(Some(response_future), move |response_future| async move {
-        let mut response_future = response_future?;
-        Some(match timeout(PING_INTERVAL, &mut response_future).await {
-            Ok(response)
-                if response.status().is_success()
-                    && has_content_type(response.headers(), EVENT_STREAM_TYPE) =>
-            {
-                (response.into_body(), None)
-            }
-            Ok(_) => (stream::iter([Err(io::ErrorKind::ConnectionAborted.into())]).boxed(), None),
-            Err(_) => (single_chunk(ping), Some(response_future)),
-        })
-    });
-    response_with_type(StatusCode::OK, EVENT_STREAM_TYPE, single_chunk(ping).chain(parts.flatten()).boxed())
-}
-
-fn refusal(status: StatusCode, message: &str) -> HttpResponse {
-    let kind = if status.is_server_error() { "api_error" } else { "invalid_request_error" };
-    let body = json!({"type": "error", "error": {"type": kind, "message": format!("Stratavore: {message}")}});
-    response_with_type(status, "application/json", single_chunk(body.to_string()))
-}
-
-fn single_chunk(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
-    stream::iter([Ok(bytes.into())]).boxed()
-}
-
-fn response_with_type(
-    status: StatusCode,
-    content_type: &'static str,
-    body: BoxStream<'static, io::Result<Bytes>>,
-) -> HttpResponse {
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    response
-}
-
-fn has_content_type(headers: &HeaderMap, content_type: &str) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(content_type.as_bytes()))
 }
 
 #[cfg(test)]

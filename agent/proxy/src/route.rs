@@ -13,13 +13,14 @@ use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKe
 use aws_lc_rs::digest::{SHA256, digest};
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use prost::Message;
+use stratavore_proto::model_api::{Binding, ModelApi, SUBSCRIPTION_VARIABLE};
 use stratavore_proto::v1::{Epoch, Payer, UsageItem};
 
 use crate::network::Network;
 use crate::random_bytes;
 
 pub(crate) const ENCRYPTED_KEY_PREFIX: &str = "sk-stratavore-";
-const SUBSCRIPTION_VARIABLE: &str = "CLAUDE_CODE_OAUTH_TOKEN";
+
 /// With one of these, Claude Code sends its requests to a cloud's own API.
 const CLOUD_VARIABLES: [&str; 3] =
     ["CLAUDE_CODE_USE_BEDROCK", "CLAUDE_CODE_USE_FOUNDRY", "CLAUDE_CODE_USE_VERTEX"];
@@ -40,6 +41,7 @@ pub type Variables = BTreeMap<String, String>;
 /// A provider of AI models, and the environment variables that configure its API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Provider {
+    api: ModelApi,
     pub(crate) name: &'static str,
     /// The environment variable that holds the base URL.
     url_variable: &'static str,
@@ -50,22 +52,27 @@ pub struct Provider {
 }
 
 impl Provider {
-    pub const ANTHROPIC: Self = Self {
-        name: "anthropic",
-        url_variable: "ANTHROPIC_BASE_URL",
-        default_url: "https://api.anthropic.com",
-        login_variables: &["ANTHROPIC_AUTH_TOKEN", "ANTHROPIC_API_KEY", SUBSCRIPTION_VARIABLE],
-    };
-    pub const OPENAI: Self = Self {
-        name: "openai",
-        url_variable: "OPENAI_BASE_URL",
-        default_url: "https://api.openai.com/v1",
-        login_variables: &["CODEX_API_KEY", "OPENAI_API_KEY"],
-    };
-    const ALL: [Self; 2] = [Self::ANTHROPIC, Self::OPENAI];
+    pub const ANTHROPIC: Self = Self::of(ModelApi::Anthropic);
+    const BEDROCK: Self = Self::of(ModelApi::Bedrock);
+    /// The keys of the other APIs stay ordinary variables, unless they belong to a stored provider.
+    const ALWAYS_PROXIED: [Self; 2] = [Self::ANTHROPIC, Self::of(ModelApi::OpenAi)];
+
+    const fn of(api: ModelApi) -> Self {
+        Self {
+            api,
+            name: api.name(),
+            url_variable: api.url_variable(),
+            default_url: api.default_url(),
+            login_variables: api.login_variables(),
+        }
+    }
 
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|provider| provider.name == name)
+        ModelApi::parse(name).map(Self::of)
+    }
+
+    fn binding(self, env: &Variables) -> Option<Binding> {
+        env.get(&self.api.binding_variable()).map(|text| Binding::decode(text))
     }
 
     /// Returns the name and the value of the first login variable that is set.
@@ -80,7 +87,7 @@ impl Provider {
     /// Whether a variable holds a login for this provider. That includes the members of a pool: several logins that sessions are
     /// spread over, with names such as `ANTHROPIC_API_KEY__A` and `ANTHROPIC_API_KEY__B`.
     fn is_login_variable(self, name: &str) -> bool {
-        self.login_variables.contains(&name.split("__").next().unwrap_or(name))
+        self.api.is_login_variable(name)
     }
 
     /// The name of the variable that keeps the original base URL after the proxy's URL has replaced it. The variable is empty if
@@ -109,7 +116,7 @@ impl Provider {
 
 /// Whether this environment variable holds a login for a model provider.
 pub fn is_credential_variable(name: &str) -> bool {
-    Provider::ALL.iter().any(|provider| provider.is_login_variable(name))
+    Provider::ALWAYS_PROXIED.iter().any(|provider| provider.is_login_variable(name))
 }
 
 /// Whether these variables make Claude Code use a cloud's own API, with a login that the proxy cannot add.
@@ -122,7 +129,7 @@ pub fn selects_cloud<'a>(mut env: impl Iterator<Item = (&'a String, &'a String)>
 /// Removes the stored logins of each provider for which the user gave one on the command line. Claude Code would prefer a stored
 /// API key to a subscription's token.
 pub fn drop_overridden_logins(env: &mut Variables, explicit: &Variables) {
-    for provider in Provider::ALL {
+    for provider in Provider::ALWAYS_PROXIED {
         if explicit.iter().any(|(name, value)| provider.is_login_variable(name) && !value.is_empty()) {
             env.retain(|name, _| !provider.is_login_variable(name) || explicit.contains_key(name));
         }
@@ -136,7 +143,7 @@ pub fn drop_overridden_logins(env: &mut Variables, explicit: &Variables) {
 /// providers from `env`.
 pub fn take_explicit_logins(env: &mut Variables, mut explicit: Variables) -> Variables {
     explicit.retain(|name, _| is_credential_variable(name));
-    for provider in Provider::ALL {
+    for provider in Provider::ALWAYS_PROXIED {
         if explicit.keys().any(|name| provider.is_login_variable(name)) {
             env.retain(|name, _| !provider.is_login_variable(name) || name == SUBSCRIPTION_VARIABLE);
         }
@@ -159,7 +166,7 @@ pub(crate) fn hash(parts: [&str; 2]) -> String {
 /// The choice uses rendezvous hashing, so a session has the same provider account on every host and keeps its prompt cache.
 pub fn choose_pool_logins(env: &mut Variables, session: &str) -> Variables {
     let mut chosen = Variables::new();
-    for provider in Provider::ALL {
+    for provider in Provider::ALWAYS_PROXIED {
         let base_variable_of = |name: &str| {
             provider.login_variables.iter().find(|login| name.starts_with(&format!("{login}__")))
         };
@@ -235,6 +242,11 @@ pub(crate) struct Endpoint {
     /// Whether the runner has logins, but none of a subscription.
     #[prost(bool, tag = "6")]
     pub(crate) has_no_subscription: bool,
+    /// Whether it was set up with `stratavore providers set`.
+    #[prost(bool, tag = "7")]
+    pub(crate) is_stored_provider: bool,
+    #[prost(bool, tag = "8")]
+    pub(crate) uses_bearer: bool,
 }
 
 impl Route {
@@ -262,7 +274,15 @@ impl Route {
         pool_members: &Variables,
         host_keys: Option<&Variables>,
     ) {
-        for provider in Provider::ALL {
+        let uses_bedrock = runner_provider == Some(Provider::ANTHROPIC)
+            && Provider::BEDROCK.binding(env).is_some()
+            && selects_cloud(env.iter());
+        let runner_provider = if uses_bedrock { Some(Provider::BEDROCK) } else { runner_provider };
+        for provider in ModelApi::ALL.map(Provider::of) {
+            let binding = provider.binding(env);
+            if binding.is_none() && !Provider::ALWAYS_PROXIED.contains(&provider) {
+                continue;
+            }
             let url_is_explicit = non_empty_value(env, provider.url_variable).is_some();
             // The host's key is never sent to an address that the user chose.
             let usable_host_keys = host_keys.filter(|keys| {
@@ -309,7 +329,13 @@ impl Route {
                     account,
                     url_is_explicit,
                     uses_host_key: usable_host_keys.is_some(),
-                    network: Network::from_env(source, url).for_url(url),
+                    network: Network::from_env(
+                        binding.as_ref().map_or(source, |binding| &binding.network),
+                        url,
+                    )
+                    .for_url(url),
+                    is_stored_provider: binding.is_some(),
+                    uses_bearer: binding.is_some_and(|binding| binding.uses_bearer),
                     has_no_subscription: non_empty_value(env, SUBSCRIPTION_VARIABLE).is_none()
                         && (login.is_some() || non_empty_value(env, FEDERATION_VARIABLE).is_some()),
                 };
@@ -324,6 +350,9 @@ impl Route {
 
     /// Whether a further coding agent of the runner would send its requests through the proxy. `None` is one that takes any provider.
     pub fn counts(&self, provider: Option<Provider>) -> bool {
+        if provider == Some(Provider::ANTHROPIC) && self.endpoints.contains_key(Provider::BEDROCK.name) {
+            return true;
+        }
         !self.uses_cloud
             && provider
                 .map_or_else(|| self.is_proxied(), |provider| self.endpoints.contains_key(provider.name))
@@ -364,7 +393,7 @@ impl Route {
         env: &mut Variables,
         host_keys: &Variables,
     ) -> io::Result<()> {
-        for provider in Provider::ALL {
+        for provider in ModelApi::ALL.map(Provider::of) {
             let Some(endpoint) = self.endpoints.get(provider.name) else { continue };
             let subscription = (provider == Provider::ANTHROPIC && self.confinement.is_some())
                 .then_some(SUBSCRIPTION_VARIABLE);

@@ -42,14 +42,16 @@ pub(crate) fn insert_real_api_keys(
     // The proxy could not read the token usage from a compressed response.
     headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
     let mut replaced_key = false;
-    // Only these two headers get the real key. A provider might repeat other headers in an error message, which the runner
+    // Only these headers get the real key. A provider might repeat other headers in an error message, which the runner
     // would see.
-    for (name, scheme) in [("x-api-key", ""), ("authorization", "Bearer ")] {
+    for (name, scheme) in [("authorization", "Bearer "), ("x-api-key", ""), ("x-goog-api-key", "")] {
         let sent_key = headers.get(name).and_then(|value| value.to_str().ok()?.strip_prefix(scheme));
         if let Some(encrypted) = sent_key.filter(|key| key.starts_with(ENCRYPTED_KEY_PREFIX)) {
-            let mut value =
-                HeaderValue::try_from(format!("{scheme}{}", route.decrypt_api_key(endpoint, encrypted)?))
-                    .ok()?;
+            let key = route.decrypt_api_key(endpoint, encrypted)?;
+            headers.remove(name);
+            let (name, scheme) =
+                if endpoint.uses_bearer { ("authorization", "Bearer ") } else { (name, scheme) };
+            let mut value = HeaderValue::try_from(format!("{scheme}{key}")).ok()?;
             value.set_sensitive(true);
             headers.insert(name, value);
             replaced_key = true;

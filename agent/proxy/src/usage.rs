@@ -1,5 +1,5 @@
 //! Estimates the cost of a request to a language model, and reads the actual token usage from the response. This module
-//! understands Anthropic's Messages API and OpenAI's Responses and Chat Completions APIs. It does no I/O.
+//! understands the APIs of Anthropic, OpenAI, Gemini and Bedrock. It does no I/O.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -40,15 +40,23 @@ impl Tokens {
             paths.iter().find_map(|path| usage.pointer(path)?.as_u64()).filter(|n| *n <= TOKENS_MAX)
         };
         // OpenAI includes cached tokens in the input count; Anthropic reports them separately.
-        let read = count_at(&["/input_tokens_details/cached_tokens", "/prompt_tokens_details/cached_tokens"]);
+        let read = count_at(&[
+            "/input_tokens_details/cached_tokens",
+            "/prompt_tokens_details/cached_tokens",
+            "/cachedContentTokenCount",
+        ]);
         let written = count_at(&[
             "/input_tokens_details/cache_write_tokens",
             "/prompt_tokens_details/cache_write_tokens",
         ]);
-        let (input, output) = (
-            count_at(&["/input_tokens", "/prompt_tokens"]),
-            count_at(&["/output_tokens", "/completion_tokens"]),
-        );
+        // Gemini reports the prompts of its own tools, and its thoughts, separately.
+        let sum_at = |paths: [&str; 2]| {
+            paths.into_iter().filter_map(|path| count_at(&[path])).reduce(u64::saturating_add)
+        };
+        let input = count_at(&["/input_tokens", "/prompt_tokens", "/inputTokens"])
+            .or_else(|| sum_at(["/promptTokenCount", "/toolUsePromptTokenCount"]));
+        let output = count_at(&["/output_tokens", "/completion_tokens", "/outputTokens"])
+            .or_else(|| sum_at(["/candidatesTokenCount", "/thoughtsTokenCount"]));
         let kept_long = [
             "/cache_creation/ephemeral_1h_input_tokens",
             "/input_tokens_details/cache_write_tokens_details/ttl_12h_tokens",
@@ -56,8 +64,12 @@ impl Tokens {
         let tokens = Self {
             input: input.unwrap_or(0).saturating_sub(read.unwrap_or(0) + written.unwrap_or(0)),
             output: output.unwrap_or(0),
-            cache_read: read.or_else(|| count_at(&["/cache_read_input_tokens"])).unwrap_or(0),
-            cache_write: written.or_else(|| count_at(&["/cache_creation_input_tokens"])).unwrap_or(0),
+            cache_read: read
+                .or_else(|| count_at(&["/cache_read_input_tokens", "/cacheReadInputTokens"]))
+                .unwrap_or(0),
+            cache_write: written
+                .or_else(|| count_at(&["/cache_creation_input_tokens", "/cacheWriteInputTokens"]))
+                .unwrap_or(0),
             cache_write_1h: count_at(&kept_long).unwrap_or(0),
         };
         (tokens, [input.is_some(), output.is_some()])
@@ -124,11 +136,35 @@ fn excess_blob_bytes(body: &[u8]) -> usize {
     excess
 }
 
+/// How a response is divided into JSON documents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(crate) enum Framing {
+    #[default]
+    Whole,
+    ServerSentEvents,
+    /// Each frame has its length, the length of its headers and a checksum, then the headers, the payload and another checksum.
+    AwsEvents,
+}
+
+const AWS_PRELUDE_BYTES: usize = 12;
+const AWS_CHECKSUM_BYTES: usize = 4;
+
+/// The length and the payload of the frame at the start of `bytes`, or `None` if it is incomplete or damaged.
+fn aws_frame(bytes: &[u8]) -> Option<(usize, &[u8])> {
+    let length_at = |at: usize| usize::try_from(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?)).ok();
+    let frame = bytes.get(..length_at(0)?)?;
+    Some((
+        frame.len(),
+        frame.get(
+            AWS_PRELUDE_BYTES.checked_add(length_at(4)?)?..frame.len().checked_sub(AWS_CHECKSUM_BYTES)?,
+        )?,
+    ))
+}
+
 /// Reads the token counts from a response that arrives in chunks. A chunk can end anywhere.
 #[derive(Debug, Default)]
 pub struct Counter {
-    /// Whether the response is a stream of server-sent events, rather than one JSON document.
-    is_stream: bool,
+    pub(crate) framing: Framing,
     /// The bytes that are not parsed yet.
     buffer: Vec<u8>,
     /// The counts so far. They start as the estimate, and are updated whenever the provider reports counts.
@@ -153,38 +189,81 @@ pub struct Counter {
 
 impl Counter {
     pub fn new(estimate: Tokens, is_stream: bool) -> Self {
-        Self { is_stream, tokens: estimate, ..Self::default() }
+        let framing = if is_stream { Framing::ServerSentEvents } else { Framing::Whole };
+        Self { framing, tokens: estimate, ..Self::default() }
     }
 
     pub(crate) fn push(&mut self, chunk: &[u8]) {
+        if self.framing == Framing::AwsEvents {
+            return self.push_aws_frames(chunk);
+        }
         for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
             if self.buffer.len() < BUFFER_BYTES_MAX {
                 self.buffer.extend_from_slice(piece);
             }
-            if self.is_stream && piece.ends_with(b"\n") {
+            if self.framing == Framing::ServerSentEvents && piece.ends_with(b"\n") {
                 self.parse_buffer();
             }
         }
+    }
+
+    fn push_aws_frames(&mut self, chunk: &[u8]) {
+        let mut buffer = std::mem::take(&mut self.buffer);
+        if buffer.len() < BUFFER_BYTES_MAX {
+            buffer.extend_from_slice(chunk);
+        }
+        let mut parsed = 0;
+        while let Some((length, payload)) = aws_frame(&buffer[parsed..]) {
+            parsed += length;
+            let event: Value = serde_json::from_slice(payload).unwrap_or_default();
+            // `InvokeModel` wraps the model's own event in base64, and an exception has only a message.
+            let inner =
+                event["bytes"].as_str().and_then(|text| data_encoding::BASE64.decode(text.as_bytes()).ok());
+            match inner.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
+                Some(inner) => self.record_event(&inner),
+                None if event["message"].is_string() => {
+                    self.record_event(&serde_json::json!({"error": event}))
+                }
+                None => self.record_event(&event),
+            }
+        }
+        buffer.drain(..parsed);
+        self.buffer = buffer;
     }
 
     /// Parses the buffered bytes. Called at the end of each line of a stream, and at the end of any response.
     pub(crate) fn parse_buffer(&mut self) {
         let line = std::mem::take(&mut self.buffer);
         let Ok(line) = std::str::from_utf8(&line) else { return };
-        let Some(data) = line.strip_prefix(if self.is_stream { "data:" } else { "" }) else { return };
+        let Some(data) =
+            line.strip_prefix(if self.framing == Framing::ServerSentEvents { "data:" } else { "" })
+        else {
+            return;
+        };
         self.has_final_event |= data.trim() == "[DONE]";
-        if let Ok(event) = serde_json::from_str(data) {
-            self.record_event(&event);
+        match serde_json::from_str(data) {
+            // Without `alt=sse`, Gemini streams one array.
+            Ok(Value::Array(events)) => events.iter().for_each(|event| self.record_event(event)),
+            Ok(event) => self.record_event(&event),
+            Err(_) => {}
         }
     }
 
-    fn record_event(&mut self, event: &Value) {
+    pub(crate) fn record_event(&mut self, event: &Value) {
         let kind = event["type"].as_str().unwrap_or_default();
-        let delta = event.get("delta").or_else(|| event.pointer("/choices/0/delta"));
+        let delta = event
+            .get("delta")
+            .or_else(|| event.pointer("/choices/0/delta"))
+            .or_else(|| event.pointer("/candidates/0/content"));
         if let Some(delta) = delta.filter(|_| kind != "message_delta") {
             (self.deltas, self.delta_bytes) = (self.deltas + 1, self.delta_bytes + text_bytes(delta));
         }
-        let places = [&event["usage"], &event["message"]["usage"], &event["response"]["usage"]];
+        let places = [
+            &event["usage"],
+            &event["message"]["usage"],
+            &event["response"]["usage"],
+            &event["usageMetadata"],
+        ];
         if let Some(usage) = places.into_iter().find(|usage| usage.is_object()) {
             // The output count in `message_start` is only a preliminary value.
             self.record_usage(usage, kind != "message_start");
@@ -202,6 +281,10 @@ impl Counter {
         let (reported, [has_input, has_output]) = Tokens::read(usage);
         // The first reported input count replaces the estimate.
         if has_input && !std::mem::replace(&mut self.is_input_reported, true) {
+            self.tokens.input = 0;
+        }
+        // Gemini can report in a later chunk that part of the same prompt came from its cache.
+        if usage.get("cachedContentTokenCount").is_some() && has_input {
             self.tokens.input = 0;
         }
         self.is_output_reported |= has_output && is_output_final;
@@ -294,6 +377,13 @@ mod tests {
         for (events, expected) in [
             (&[start, text, r#"{"usage":{"input_tokens":0,"output_tokens":5}}"#][..], (7, 5, 3, false)),
             (&[start, text, text], (7, 16, 3, true)),
+            (
+                &[
+                    r#"{"usageMetadata":{"promptTokenCount":10}}"#,
+                    r#"{"usageMetadata":{"promptTokenCount":10,"cachedContentTokenCount":3,"candidatesTokenCount":1,"thoughtsTokenCount":4}}"#,
+                ],
+                (7, 5, 3, false),
+            ),
             (
                 &[
                     r#"{"response":{"usage":{"input_tokens":10,"output_tokens":5,"input_tokens_details":{"cached_tokens":3}}}}"#,
@@ -390,5 +480,33 @@ mod tests {
     fn an_image_is_not_estimated_as_text() {
         // The first body is base64 without spaces, and so a blob. The second is text of the same length.
         assert_eq!(["QUJD", "abc "].map(|word| estimate(word.repeat(9000).as_bytes()).input), [2048, 9000]);
+    }
+
+    #[test]
+    fn usage_is_read_from_bedrocks_frames_for_any_chunk_size() {
+        let frame = |payload: Value| {
+            let payload = payload.to_string();
+            let length = u32::try_from(payload.len() + 19).unwrap();
+            [&length.to_be_bytes()[..], &3_u32.to_be_bytes(), b"crc!a\nb", payload.as_bytes(), b"crc!"]
+                .concat()
+        };
+        let wrapped = |event: Value| {
+            frame(json!({"bytes": data_encoding::BASE64.encode(event.to_string().as_bytes())}))
+        };
+        let start = wrapped(json!({"type": "message_start", "message": {"usage": {"input_tokens": 7}}}));
+        for (rest, expected) in [
+            (wrapped(json!({"usage": {"output_tokens": 5}})), (5, false, false)),
+            (frame(json!({"usage": {"inputTokens": 7, "outputTokens": 5}})), (5, false, false)),
+            (frame(json!({"message": "Too many requests"})), (0, true, true)),
+            (vec![0; 40], (0, true, false)),
+            (vec![255; 40], (0, true, false)),
+        ] {
+            for size in [1, 7, 4096] {
+                let mut counter = Counter { framing: Framing::AwsEvents, ..Counter::default() };
+                [&start[..], &rest].concat().chunks(size).for_each(|chunk| counter.push(chunk));
+                let (tokens, estimated) = counter.count();
+                assert_eq!((tokens.input, (tokens.output, estimated, counter.has_failed)), (7, expected));
+            }
+        }
     }
 }

@@ -79,8 +79,8 @@ fn restart_if_needed(plan: RunPlan, path: &Path) -> Result<RunPlan, String> {
     {
         print_to_stderr(
             "stratavore: the coding agent's own settings name an API endpoint or HTTP proxy, so it gets no API key \
-         and its usage is estimated; to get a key, name that address in a variable instead, such as with \
-         `stratavore secrets set ANTHROPIC_BASE_URL` or `stratavore secrets set HTTPS_PROXY`\n",
+         and its usage is estimated; to get a key, store that address instead, with \
+         `stratavore providers set` or `stratavore secrets set HTTPS_PROXY`\n",
         );
         restart.env_clear().envs(env);
     } else if added.is_empty() {

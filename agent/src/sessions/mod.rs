@@ -241,6 +241,9 @@ impl Sessions {
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
+        if let Some(refusal) = start.refusal.clone() {
+            return Err(Error::Failed(refusal));
+        }
         let assessing = work::Assessing::of(start);
         let sandbox = self.take_sandbox(start)?;
         let is_sandboxed = sandbox.is_some();

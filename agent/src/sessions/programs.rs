@@ -9,6 +9,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use stratavore_adapter::{CODING_AGENTS, CodingAgent};
+use stratavore_proto::model_api::PROVIDERS_FEATURE;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tracing::warn;
@@ -42,13 +43,22 @@ fn find_executable(program: &str) -> Option<Executable> {
 pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
     let installed =
         Vec::from_iter(CODING_AGENTS.iter().filter(|agent| find_executable(agent.program).is_some()));
-    ["sessions", "project-file", "messages", "repositories", "environments", "pause", "test-reports"]
-        .map(str::to_owned)
-        .into_iter()
-        .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
-        .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
-        .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
-        .collect()
+    [
+        "sessions",
+        "project-file",
+        "messages",
+        "repositories",
+        "environments",
+        "pause",
+        "test-reports",
+        PROVIDERS_FEATURE,
+    ]
+    .map(str::to_owned)
+    .into_iter()
+    .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
+    .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
+    .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
+    .collect()
 }
 
 fn missing_logins(agent: &CodingAgent, data_dir: &Path) -> Vec<String> {

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use stratavore_adapter::Kind;
 use stratavore_journal::names;
+use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
 pub use stratavore_proxy::watchdog::SUBCOMMAND;
 use stratavore_proxy::{
@@ -127,6 +128,20 @@ pub(super) struct Client {
 }
 
 impl Client {
+    /// The APIs for which the cluster has a stored provider.
+    fn provider_apis(&self) -> impl Iterator<Item = ModelApi> {
+        ModelApi::ALL.into_iter().filter(|api| {
+            let binding = api.binding_variable();
+            self.env.iter().any(|var| var.name == binding)
+        })
+    }
+
+    /// Whether only the proxy may see the value of this variable.
+    fn is_for_proxy(&self, name: &str) -> bool {
+        is_credential_variable(name)
+            || self.provider_apis().any(|api| api.is_login_variable(name) || name == api.binding_variable())
+    }
+
     fn is_isolated(&self) -> bool {
         self.account.is_some() || self.confinement.is_some()
     }
@@ -196,7 +211,7 @@ impl Sessions {
         }
         let (sessions, name) =
             (Arc::clone(self), format!("{EXEC_ROUTE_PREFIX}{}", uuid::Uuid::new_v4().simple()));
-        let keyless = client.env.iter().filter(|var| !is_credential_variable(&var.name)).cloned().collect();
+        let keyless = client.env.iter().filter(|var| !client.is_for_proxy(&var.name)).cloned().collect();
         let routed = run_blocking(move || {
             // `meter` is the part of the host agent that reports usage. Its `dir` is the proxy's directory.
             let path = sessions.meter.dir.runner_dir(&name);
@@ -218,15 +233,19 @@ impl Sessions {
     }
 
     /// Whether the proxy is enabled for this client. An isolated client must never get a real key, so
-    /// it uses the proxy even if the host has the proxy switched off.
+    /// it uses the proxy even if the host has the proxy switched off. The same holds for a stored provider's key.
     fn uses_proxy(&self, client: &Client) -> bool {
-        self.config.model_proxy == ModelProxy::On || client.is_isolated()
+        self.config.model_proxy == ModelProxy::On
+            || client.is_isolated()
+            || client.provider_apis().next().is_some()
     }
 
     /// A coding agent always needs a route. A plain command needs one only if it uses the proxy and has a login.
     fn needs_route(&self, client: &Client) -> bool {
         client.kind != Kind::Command
-            || (self.uses_proxy(client) && client.env.iter().any(|var| is_credential_variable(&var.name)))
+            || (self.uses_proxy(client)
+                && (client.provider_apis().next().is_some()
+                    || client.env.iter().any(|var| is_credential_variable(&var.name))))
     }
 
     /// Creates the client's route unless it exists, and starts the proxy if the route needs it. This function blocks.
@@ -289,6 +308,7 @@ impl Sessions {
             // This points `env` at the proxy, and replaces the API keys in it by encrypted ones.
             route.apply(&client.name, port, &mut env, &host_keys)?;
         }
+        client.provider_apis().for_each(|api| drop(env.remove(&api.binding_variable())));
         env.extend(explicit_logins);
         Ok((
             env.into_iter().map(|(name, value)| v1::EnvVar { name, value }).collect(),

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use stratavore_journal::Pinned;
+use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
 
 use super::session_dir::{self, RunPlan};
@@ -26,12 +27,17 @@ impl Sessions {
         let session = asked.session.ok_or_else(|| not_offered("sandbox"))?;
         (start.command, start.env, start.workdir, start.session) =
             (asked.command, asked.env, asked.workdir, Some(session));
+        // The proxy adds the key of a stored Bedrock provider.
+        let has_bedrock_provider =
+            start.env.iter().any(|var| var.name == ModelApi::Bedrock.binding_variable());
+        let unproxied =
+            start.env.iter().filter(|var| !(has_bedrock_provider && var.name == "CLAUDE_CODE_USE_BEDROCK"));
         if !sandbox.allows_host_login
-            && stratavore_proxy::selects_cloud(start.env.iter().map(|var| (&var.name, &var.value)))
+            && stratavore_proxy::selects_cloud(unproxied.map(|var| (&var.name, &var.value)))
         {
             return Err(Error::Failed(format!(
                 "the login for Bedrock, Vertex or Foundry would be readable inside the sandbox; next: to accept that, run \
-                 `stratavore projects set {} --allow @host-login`",
+                 `stratavore projects set {} --allow @host-login`; `stratavore providers set bedrock` keeps a Bedrock API key outside",
                 start.project
             )));
         }

@@ -106,6 +106,9 @@ async fn serve(send: SendStream, recv: RecvStream, sessions: &Arc<Sessions>, ope
             Err(error) => Err(error.into()),
         },
         Some(Request::Warm(order)) => writer.write(Reply::Environments(sessions.keep_warm(order))).await,
+        Some(Request::ProviderTest(test)) => {
+            writer.write(Reply::ProviderTest(Box::pin(stratavore_proxy::test_provider(test)).await)).await
+        }
         // Asks for a project's settings file, `.stratavore.yaml`.
         Some(Request::ProjectFile(stream)) => project_file::serve(stream, &mut writer, sessions).await,
         // Asks for the full text of a question that a coding agent has put to its user.

@@ -4,7 +4,7 @@ use std::env::VarError;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use stratavore_adapter::Kind;
+use stratavore_adapter::{AgentChoice, Kind};
 pub(crate) use stratavore_settings::amount::{parse_cpu_milli, parse_size};
 
 use jiff::Timestamp;
@@ -110,10 +110,10 @@ pub(crate) fn parse_event_position(text: &str) -> Result<EventPosition, String> 
 }
 
 /// Returns the parser for the kind of a coding agent, such as `claude` or `codex`.
-pub(crate) fn coding_agent_parser() -> impl TypedValueParser<Value = Kind> {
-    PossibleValuesParser::new(Kind::ALL.map(Kind::name))
+pub(crate) fn coding_agent_parser() -> impl TypedValueParser<Value = AgentChoice> {
+    PossibleValuesParser::new(AgentChoice::all().map(AgentChoice::name))
         // Only known names get this far, so the fallback is never used.
-        .map(|name| Kind::parse(&name).unwrap_or(Kind::Command))
+        .map(|name| AgentChoice::parse(&name).unwrap_or(AgentChoice::Adapter(Kind::Command)))
 }
 
 /// Returns `name`, the name of an environment variable, for clap's `env` attribute. Returns `None` if the variable is set but

@@ -42,6 +42,7 @@ mod pr;
 mod prices;
 mod profiles;
 mod projects;
+mod providers;
 mod pull;
 mod quotas;
 mod relocate;
@@ -246,6 +247,9 @@ pub(crate) enum Command {
     /// Store credentials that runners get as environment variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
+    /// Set up a model provider, gateway or server, with a key that goes nowhere else.
+    #[command(after_help = "Examples:\n  stratavore providers\n  stratavore providers set anthropic")]
+    Providers(Box<providers::ProvidersArgs>),
     /// Keep named sets of launch options and instructions.
     #[command(after_help = "Examples:\n  \
         stratavore profiles\n  \
@@ -414,6 +418,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Cp(args) => Box::pin(cp::run(app, args)).await,
         Command::Mcp(args) => Box::pin(mcp::run(app, args)).await,
         Command::Acp(args) => Box::pin(acp::run(app, *args)).await,
+        Command::Providers(args) => Box::pin(providers::run(app, *args)).await,
         Command::Secrets(args) => Box::pin(secrets::run(app, args)).await,
         Command::Profiles(args) => Box::pin(profiles::run(app, *args)).await,
         Command::Notify(args) => Box::pin(notify::run(app, args)).await,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::Args;
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{CreateProjectRequest, ListProjectsRequest, Project, ProjectRepository};
 use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
@@ -46,7 +46,7 @@ pub(crate) struct NewArgs {
     pub(crate) time_zone: Option<String>,
     /// The kind of coding agent that its sessions run. If COMMAND is omitted, that coding agent's usual command is used.
     #[arg(long, value_parser = value::coding_agent_parser())]
-    pub(crate) agent: Option<Kind>,
+    pub(crate) agent: Option<AgentChoice>,
     /// Idempotency key: repeating the command with the same key has no further effect.
     #[arg(long, value_name = "UUID")]
     pub(crate) request_id: Option<Uuid>,
@@ -113,8 +113,8 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
                 command: args
                     .agent
                     .filter(|_| args.command.is_empty())
-                    .map_or_else(|| args.command.clone(), Kind::default_command),
-                agent: args.agent.map(|kind| kind.name().into()).unwrap_or_default(),
+                    .map_or_else(|| args.command.clone(), AgentChoice::default_command),
+                agent: args.agent.map(|agent| agent.kind().name().into()).unwrap_or_default(),
             };
             client::projects(channel).create_project(request).await
         })
@@ -150,14 +150,14 @@ pub(crate) async fn create_project_if_missing(
     name: &str,
     dir: &Path,
     min_runners: u32,
-    agent: Option<Kind>,
+    agent: Option<AgentChoice>,
 ) -> Result<()> {
     if cluster_reads::fetch_project_for_launch(app, name).await?.is_some() {
         return Ok(());
     }
     let (path, max_runners) =
         (Some(dir.to_string_lossy().into()), Some(min_runners.max(DEFAULT_MAX_RUNNERS)));
-    let agent = agent.filter(|kind| kind.names_one_program());
+    let agent = agent.filter(|agent| agent.coding_agent().is_some());
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         // Somebody else has created the project since the check above.
         Err(failure) if failure.reason() == "project_exists" => Ok(()),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{self, Profile, ProfileOptions, RemoveProfileRequest, SetProfileRequest};
 
 use super::constraints::ConstraintArgs;
@@ -70,7 +70,7 @@ struct SetArgs {
     instructions_file: Option<PathBuf>,
     /// The kind of coding agent.
     #[arg(long, value_parser = value::coding_agent_parser(), help_heading = heading::SESSION)]
-    agent: Option<Kind>,
+    agent: Option<AgentChoice>,
     #[command(flatten)]
     tuning: TuningArgs,
     #[command(flatten)]
@@ -137,7 +137,7 @@ impl SetArgs {
         self.isolation.apply_to(&mut walls);
         Ok(ProfileOptions {
             instructions: self.instructions()?,
-            agent: self.agent.map_or("", Kind::name).into(),
+            agent: self.agent.map_or("", AgentChoice::name).into(),
             model: self.tuning.model.unwrap_or_default(),
             command: self.command,
             token_limit: self.tuning.token_limit.unwrap_or_default(),

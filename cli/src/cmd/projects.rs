@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{RemoveProjectRequest, RepositoryChange, SandboxChange, UpdateProjectRequest};
 use uuid::Uuid;
 
@@ -97,7 +97,7 @@ struct SetArgs {
     /// The kind of coding agent. If COMMAND is omitted, this also sets the command to that coding agent's usual program. The
     /// literal value `command` means no coding agent; the program is then the host's $SHELL, unless COMMAND is given.
     #[arg(long, value_parser = value::coding_agent_parser())]
-    agent: Option<Kind>,
+    agent: Option<AgentChoice>,
     /// Idempotency key: repeating the command with the same key has no further effect.
     #[arg(long, value_name = "UUID")]
     request_id: Option<Uuid>,
@@ -203,8 +203,8 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         command: args
             .agent
             .filter(|_| args.command.is_empty())
-            .map_or_else(|| args.command.clone(), Kind::default_command),
-        agent: args.agent.map(|kind| kind.name().into()).unwrap_or_default(),
+            .map_or_else(|| args.command.clone(), AgentChoice::default_command),
+        agent: args.agent.map(|agent| agent.kind().name().into()).unwrap_or_default(),
     };
     if request.path.is_none()
         && request.weight.is_none()

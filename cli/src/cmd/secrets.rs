@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde::Serialize;
-use stratavore_proto::v1::{ListSecretsRequest, Secret, SetSecretRequest};
+use stratavore_proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest};
 
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
@@ -66,7 +66,8 @@ struct SecretJson {
 }
 
 pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
-    let (client, project) = (app.client()?, args.project.unwrap_or_default());
+    app.client()?;
+    let project = args.project.unwrap_or_default();
     let plain = matches!(args.action, Some(Action::Set { plain: true, .. }));
     // The new value and the name of the secret to change. A value of `None` removes the secret.
     let change = match args.action {
@@ -93,10 +94,7 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         set(app, request).await?;
     }
     // Every action ends by listing the secrets.
-    let call = async |channel| {
-        client::secrets(channel).list_secrets(ListSecretsRequest { project: project.clone() }).await
-    };
-    let secrets = client.read("list the secrets", call).await?.secrets;
+    let secrets = list(app, &project).await?.secrets;
     // A node of an earlier release ignores the flag.
     if let Some((_, name)) = change.filter(|_| plain)
         && secrets.iter().any(|set| set.name == name && set.project == project && set.plain_value.is_none())
@@ -126,6 +124,14 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
         table
     })?;
     OK
+}
+
+/// Lists what `project` has. An empty name lists the caller's own, and those of every project that they can use.
+pub(super) async fn list(app: &App, project: &str) -> Result<ListSecretsResponse> {
+    let call = async |channel| {
+        client::secrets(channel).list_secrets(ListSecretsRequest { project: project.into() }).await
+    };
+    app.client()?.read("list the secrets", call).await
 }
 
 pub(super) async fn set(app: &App, request: SetSecretRequest) -> Result<()> {

@@ -37,6 +37,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
             "forge",
             "outcomes",
             "secrets",
+            "providers",
             "profiles",
             "schedules",
             "environments",

@@ -88,7 +88,10 @@ impl Cost {
         }
         let remarks = [
             (self.is_subscription, ", covered by the subscription"),
-            (self.estimated_tokens > 0, ", partly estimated"),
+            (
+                self.estimated_tokens > 0,
+                ", partly estimated because the provider's token counts were not available",
+            ),
             (self.unpriced_tokens > 0, ", at the highest listed prices because a model has none"),
         ];
         let remarks =

@@ -216,6 +216,10 @@ impl Launch {
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(session) = &mut spec.session {
             session.needs_test_reports |= project.needs_test_reports && !session.resumes;
+            // Hosts learned about providers and test reports in the same release.
+            session.needs_test_reports |=
+                crate::identity::secret::stored_for(tx.state(), tx.actor, &self.project)
+                    .any(|row| row.provider.is_some());
             session.no_queue =
                 self.no_queue && !session.waits_for_busy_host && session.mode == Some(session::Mode::Task);
         }

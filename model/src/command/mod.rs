@@ -95,6 +95,7 @@ mod set_node_address;
 mod set_pool;
 mod set_prices;
 mod set_profile;
+mod set_provider;
 mod set_quota;
 mod set_resource_quotas;
 mod set_resources;
@@ -378,6 +379,7 @@ commands! {
     // After a restore, records a host that the cluster no longer knows, because it joined after the backup was made.
     record_forgotten_host::RecordForgottenHost,
     set_secret::SetSecret,
+    set_provider::SetProvider,
     charge_usage::ChargeUsage,
     set_budget::SetBudget,
     reset_budget::ResetBudget,

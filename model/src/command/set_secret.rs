@@ -82,20 +82,39 @@ impl CommandHandler for SetSecret {
             return Err(Rejected::bad_argument("value", "the value is empty or not text", "give it again"));
         }
         let is_plain = self.is_plain && tx.state().is_version_at_least(crate::VERSION_8);
-        tx.put(
-            SecretRecord { holder: holder.clone(), name, secret_value: value, set_at: tx.now(), is_plain }
-                .into(),
-        );
-        // The total includes the new secret. Returning an error rolls back the `put` above.
-        let secrets = tx.state().secrets_of(holder.clone());
-        if secrets.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>()
-            > BYTES_MAX
-        {
-            let message = format!("the secrets of {holder} would take more than {BYTES_MAX} bytes");
-            return Err(Rejected::bad_argument("value", message, "remove some, or keep large ones in files"));
-        }
-        Ok(Success::done(Reply::Done))
+        // Storing the same value again, as a set-up script does, does not change where it may go.
+        let unchanged = tx
+            .state()
+            .secrets_of(holder.clone())
+            .find(|secret| secret.name == name && secret.secret_value == value);
+        let is_scoped = unchanged
+            .map_or_else(|| tx.state().is_version_at_least(crate::VERSION_9), |secret| secret.is_scoped);
+        store(
+            tx,
+            SecretRecord {
+                holder,
+                name,
+                secret_value: value,
+                set_at: tx.now(),
+                is_plain,
+                is_scoped,
+                provider: None,
+            },
+        )
     }
+}
+
+pub(super) fn store(tx: &mut Tx<'_>, secret: SecretRecord) -> CommandResult {
+    let holder = secret.holder.clone();
+    tx.put(secret.into());
+    // The total includes the new secret. Returning an error rolls back the `put` above.
+    let secrets = tx.state().secrets_of(holder.clone());
+    if secrets.map(|secret| secret.name.len() + secret.secret_value.reveal().len()).sum::<usize>() > BYTES_MAX
+    {
+        let message = format!("the secrets of {holder} would take more than {BYTES_MAX} bytes");
+        return Err(Rejected::bad_argument("value", message, "remove some, or keep large ones in files"));
+    }
+    Ok(Success::done(Reply::Done))
 }
 
 impl SetSecret {

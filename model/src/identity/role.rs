@@ -201,7 +201,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         // `RegisterKey` renews the sender's own key.
         Command::UseTerminal(_) | Command::RegisterKey(_) => Ok(()),
         // A secret without a project is the user's personal secret.
-        Command::SetSecret(secret) if secret.project.is_none() => Ok(()),
+        Command::SetSecret(_) | Command::SetProvider(_) if command.project().is_none() => Ok(()),
         // A bearer is a secret that is used instead of a certificate. A bearer without roles is a one-time login link: opening it
         // in a browser (`AdmitDevice`) logs that browser in as the link's creator. Every user is allowed to create and use such
         // links, and to revoke their own bearers.
@@ -225,7 +225,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
             state.schedule(&target.id).map_or(Ok(()), |row| roles.require(Developer, Some(&row.project)))
         }
         Command::AnswerQuestion(answer) => require_for_answer(state, actor, &answer.id),
-        Command::AddPolicy(_) => roles.require(Developer, command.project()),
+        Command::AddPolicy(_) | Command::SetProvider(_) => roles.require(Developer, command.project()),
         Command::RemovePolicy(target) => state
             .policy(&target.id)
             .map_or(Ok(()), |row| roles.require(row.role_to_remove(state), row.project.as_ref())),

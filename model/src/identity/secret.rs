@@ -25,9 +25,32 @@ pub struct SecretRecord {
     pub set_at: Millis,
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_plain: bool,
+    /// It was stored since cluster version 9, so it is not combined with another holder's key or endpoint without consent.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_scoped: bool,
+    /// Makes this row a provider, not a variable. The value is then its key, which is empty if each person brings their own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub provider: Option<ProviderSettings>,
 }
 
+/// A model server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct ProviderSettings {
+    pub url: String,
+    pub model: Option<String>,
+    pub uses_bearer: bool,
+}
+
+/// The name of a provider's row is this prefix and its API. No variable can have such a name.
+pub(crate) const PROVIDER_PREFIX: &str = "provider:";
+
 impl SecretRecord {
+    /// The name of the API, and the settings, if this row is a provider.
+    #[must_use]
+    pub fn as_provider(&self) -> Option<(&str, &ProviderSettings)> {
+        self.name.strip_prefix(PROVIDER_PREFIX).zip(self.provider.as_ref())
+    }
+
     /// The value.
     #[must_use]
     pub fn text(&self) -> String {
@@ -41,16 +64,24 @@ pub fn holder_key(person: &Actor, project: Option<&ProjectName>) -> String {
     project.map_or_else(|| person.to_string(), |project| format!("project:{project}"))
 }
 
+/// The variables and providers of `project`, and then those of `person`.
+pub fn stored_for<'a>(
+    state: &'a State,
+    person: &Actor,
+    project: &ProjectName,
+) -> impl Iterator<Item = &'a SecretRecord> + use<'a> {
+    state.secrets_of(holder_key(person, Some(project))).chain(state.secrets_of(holder_key(person, None)))
+}
+
 /// Returns the stored variables, by name, for a runner that `person` starts in `project`. If the person and the project have
-/// a secret of the same name, the person's secret wins.
+/// a secret of the same name, the person's secret wins. The node decides which of the model keys the runner gets.
 #[must_use]
 pub fn variables_for_runner<'a>(
     state: &'a State,
     person: &Actor,
     project: &ProjectName,
 ) -> BTreeMap<String, &'a SecretRecord> {
-    let project_secrets = state.secrets_of(holder_key(person, Some(project)));
-    let personal_secrets = state.secrets_of(holder_key(person, None));
+    let variables = stored_for(state, person, project).filter(|secret| secret.provider.is_none());
     // The personal secrets come last, so they overwrite the project's secrets in the map.
-    project_secrets.chain(personal_secrets).map(|secret| (secret.name.clone(), secret)).collect()
+    variables.map(|secret| (secret.name.clone(), secret)).collect()
 }

@@ -360,8 +360,9 @@ pub(crate) fn check_launch(
         }
         // Without any key, the login is the one that the program has stored on its host.
         let names = || secrets.keys().map(|name| &name[..]).chain(spec.env.iter().map(|(name, _)| &name[..]));
-        names().any(is_token)
-            || !names().any(|name| name.contains("_API_KEY") || name.contains("_AUTH_TOKEN"))
+        let has_key = names().any(|name| name.contains("_API_KEY") || name.contains("_AUTH_TOKEN"))
+            || secret::stored_for(tx.state(), person, project).any(|row| row.provider.is_some());
+        names().any(is_token) || !has_key
     };
     let refuses = |budget: &&Budget| {
         (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))

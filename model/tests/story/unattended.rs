@@ -1,6 +1,7 @@
 //! What version 9 adds: a task's cost limit, the cluster's questions about it, and its recovery from a silent host.
 
-use stratavore_model::command::{AnswerQuestion, AskAboutTask, RecoverTask, WithdrawConcern};
+use stratavore_model::command::{AnswerQuestion, AskAboutTask, RecoverTask, SetProvider, WithdrawConcern};
+use stratavore_model::identity::secret::ProviderSettings;
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::Mode;
 use stratavore_model::spending::cost_limit;
@@ -60,4 +61,12 @@ pub(super) fn play(lab: &mut Lab) {
     lab.apply_as_admin(answer("maybe")).expect_err("nobody would read it");
     lab.apply_as_admin(answer("Stop")).unwrap();
     assert!(!lab.runner_of("night").is_live());
+
+    let settings =
+        ProviderSettings { url: "http://llm.invalid".into(), model: Some("small".into()), uses_bearer: true };
+    for (settings, is_accepted) in [(Some(settings), true), (None, true), (None, false)] {
+        let key = Some(stratavore_model::SecretBytes::new(b"key".into()));
+        let command = SetProvider { project: None, api: "openai".into(), settings, key };
+        assert_eq!(lab.apply_as_admin(Command::SetProvider(command)).is_ok(), is_accepted);
+    }
 }

@@ -7,7 +7,6 @@ use stratavore_contributions::webhook_secret;
 use stratavore_forge::{Access, Address, Error, Kind, SigningKey, WebhookProof};
 use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
-use stratavore_model::identity::secret;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
     Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7, VERSION_8,
@@ -20,6 +19,7 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate};
+use crate::convert::credentials::Run;
 use crate::convert::session::parse_session_id;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
@@ -214,10 +214,7 @@ async fn try_login(permit: Permit, login: &mut ForgeLogin, label: &str) -> Resul
 /// What would keep the first issue from being worked on.
 fn warnings(state: &State, forge: &ForgeRecord) -> impl Iterator<Item = String> {
     let project = &forge.project;
-    let secrets = secret::variables_for_runner(state, &Actor::System, project);
-    let has_key = secrets
-        .keys()
-        .any(|name| name != stratavore_proto::GIT_TOKEN && stratavore_proto::is_placeholder_in_sandbox(name));
+    let has_key = Run::new(&Actor::System, project).credentials(state).has_model_key();
     let no_key = (!has_key && !forge.rules.linked_only)
         .then(|| format!("the project has no key for a model, and its bot has no other; next: stratavore secrets set ANTHROPIC_API_KEY --project {project}"));
     let no_sandbox = (!state.hosts().any(|host| Isolation::Sandbox.is_offered_by(host)))

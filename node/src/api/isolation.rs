@@ -5,6 +5,7 @@ use stratavore_proto::v1;
 use uuid::Uuid;
 
 use crate::api::Api;
+use crate::convert::credentials::Run;
 use crate::convert::isolation;
 use crate::error::ApiError;
 
@@ -63,12 +64,11 @@ fn source_of<'a>(state: &'a State, spec: &v1::RunnerSpec) -> Option<&'a RunnerSp
 
 /// Names the secrets that a sandbox gets as they are (rule X5).
 pub(super) fn secrets_note(state: &State, runner: &RunnerRecord) -> Option<String> {
-    let secrets = runner.spec.isolation.is_sandboxed().then(|| {
-        crate::convert::runner::secret_names(state, &runner.created_by, &runner.project, &runner.spec)
-    });
+    let credentials = Run::of(&runner.created_by, &runner.project, &runner.spec).credentials(state);
+    let secrets = runner.spec.isolation.is_sandboxed().then(|| credentials.secret_names());
     let is_readable = |name: &String| {
         stratavore_proto::is_hidden_in_files(name)
-            && !stratavore_proto::is_placeholder_in_sandbox(name)
+            && !credentials.is_placeholder(name)
             && !["_BASE_URL", "_PROXY"].iter().any(|replaced| name.to_uppercase().ends_with(replaced))
     };
     let names = Vec::from_iter(secrets?.into_iter().filter(is_readable)).join(", ");

@@ -1,6 +1,6 @@
 //! Turns the choices of a launch request into a complete spec, and lists the coding agents that it can name.
 
-use stratavore_adapter::{Kind, Mode};
+use stratavore_adapter::{AgentChoice, CODING_AGENTS, CodingAgent, Kind, Mode};
 use stratavore_launch::{ProjectDefaults, Refusal};
 use stratavore_model::state::query;
 use stratavore_model::{ProjectName, Rejected, VERSION_8};
@@ -65,14 +65,19 @@ impl Api {
         _caller: Authorized<Read>,
         _request: v1::ListCodingAgentsRequest,
     ) -> Result<v1::ListCodingAgentsResponse, ApiError> {
-        let to_proto = |kind: Kind| {
-            kind.coding_agent().map(|agent| v1::CodingAgent {
-                agent: kind.name().into(),
+        let to_proto = |agent: &'static CodingAgent| {
+            let choice = AgentChoice::from(agent);
+            // The default program of an adapter keeps the adapter's name, which earlier releases listed.
+            let is_default = agent.kind.coding_agent() == Some(agent);
+            v1::CodingAgent {
+                agent: if is_default { agent.kind.name() } else { choice.name() }.into(),
                 label: agent.label.into(),
-                command: kind.default_command(),
+                command: choice.default_command(),
                 logins: agent.logins.iter().map(ToString::to_string).collect(),
-            })
+            }
         };
-        Ok(v1::ListCodingAgentsResponse { agents: Kind::ALL.into_iter().filter_map(to_proto).collect() })
+        Ok(v1::ListCodingAgentsResponse {
+            agents: CODING_AGENTS.iter().filter(|agent| !agent.apis.is_empty()).map(to_proto).collect(),
+        })
     }
 }

@@ -34,6 +34,7 @@ mod peer_status;
 mod pools;
 mod profiles;
 mod projects;
+mod providers;
 mod quotas;
 mod resolve;
 pub(crate) mod runner_calls;

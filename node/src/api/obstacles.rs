@@ -2,22 +2,21 @@
 //! none, and neither is what the cluster cannot know, such as the programs of a machine that a pool has yet to create.
 
 use stratavore_adapter::CodingAgent;
-use stratavore_model::identity::secret;
 use stratavore_model::runner::sandbox::HOST_LOGIN;
 use stratavore_model::session::PROGRAM_FEATURE_PREFIX;
-use stratavore_model::{Actor, HostRecord, HostState, Isolation, ProjectName, RunnerRecord, State};
+use stratavore_model::{HostRecord, HostState, Isolation, ProjectName, RunnerRecord, State};
 use stratavore_proto::v1::{Obstacle, ObstacleKind};
+
+use crate::convert::credentials::{Credentials, Run};
 
 /// What a launch needs of the farm.
 pub(super) struct Needs<'a> {
-    pub(super) person: &'a Actor,
+    pub(super) credentials: &'a Credentials<'a>,
     pub(super) project: &'a ProjectName,
     /// The known coding agent that the command starts from the host's `PATH`.
     pub(super) agent: Option<&'static CodingAgent>,
     pub(super) command: &'a [String],
     pub(super) isolation: Isolation,
-    /// The names of the launch's own variables.
-    pub(super) variables: Vec<&'a str>,
     pub(super) host: Option<&'a str>,
 }
 
@@ -30,7 +29,9 @@ impl Needs<'_> {
         let may_get_hosts =
             self.host.is_none() && state.pools().any(|pool| !pool.is_closing && pool.settings.max > 0);
         let mut all = if may_get_hosts { Vec::new() } else { self.missing_on_hosts(state) };
-        all.extend(self.missing_login(state));
+        let refusal =
+            self.credentials.refusal().map(|(what, next)| obstacle(ObstacleKind::Login, what, next));
+        all.extend(refusal.or_else(|| self.missing_login(state)));
         all
     }
 
@@ -86,11 +87,14 @@ impl Needs<'_> {
         found
     }
 
+    pub(super) fn sees_host_login(&self, state: &State) -> bool {
+        !self.isolation.is_sandboxed()
+            || state.project(self.project).is_some_and(|project| project.sandbox_rules().allows(HOST_LOGIN))
+    }
+
     fn missing_login(&self, state: &State) -> Option<Obstacle> {
         let agent = self.agent.filter(|agent| agent.needs_known_login(self.command))?;
-        let stored = secret::variables_for_runner(state, self.person, self.project);
-        let mut names = stored.keys().map(String::as_str).chain(self.variables.iter().copied());
-        if names.any(|name| agent.is_login_variable(name)) {
+        if self.credentials.names().iter().any(|name| agent.is_login_variable(name)) {
             return None;
         }
         let program = format!("{PROGRAM_FEATURE_PREFIX}{}", agent.program);
@@ -102,9 +106,7 @@ impl Needs<'_> {
         if hosts.is_empty() || !all_report(agent.no_key_feature()) || self.isolation == Isolation::User {
             return None;
         }
-        let sees_host_login = !self.isolation.is_sandboxed()
-            || state.project(self.project).is_some_and(|project| project.sandbox_rules().allows(HOST_LOGIN));
-        let what = match (all_report(agent.no_login_feature()), sees_host_login) {
+        let what = match (all_report(agent.no_login_feature()), self.sees_host_login(state)) {
             (true, _) => format!("{} has no login", agent.label),
             (false, false) => {
                 format!("{} has no login, since a sandbox does not get that of its host", agent.label)
@@ -112,21 +114,32 @@ impl Needs<'_> {
             (false, true) => return None,
         };
         let secret = agent.logins.first()?;
-        let next = format!("run `stratavore secrets set {secret}`");
+        let next = format!(
+            "run `stratavore secrets set {secret}`, or `stratavore providers set` for a gateway or your own server"
+        );
         Some(Obstacle { secret: Some((*secret).into()), ..obstacle(ObstacleKind::Login, what, next) })
     }
 }
 
+/// What the person who launched `runner` should know about its keys.
+pub(super) fn login_notes(state: &State, runner: &RunnerRecord) -> Vec<String> {
+    let credentials = Run::of(&runner.created_by, &runner.project, &runner.spec).credentials(state);
+    let mut notes = credentials.launch_notes();
+    if credentials.refusal().is_none() {
+        notes.extend(login_warning(state, runner, &credentials));
+    }
+    notes
+}
+
 /// `launch` accepts a task without a login, since the coding agent's own settings may have one. So this is only a warning.
-pub(super) fn login_warning(state: &State, runner: &RunnerRecord) -> Option<String> {
+fn login_warning(state: &State, runner: &RunnerRecord, credentials: &Credentials<'_>) -> Option<String> {
     let program = runner.spec.session.as_ref()?.needs.strip_prefix(PROGRAM_FEATURE_PREFIX)?;
     let needs = Needs {
-        person: &runner.created_by,
+        credentials,
         project: &runner.project,
         agent: CodingAgent::of_program(program),
         command: &runner.spec.command,
         isolation: runner.spec.isolation,
-        variables: runner.spec.env.iter().map(|(name, _)| name.as_str()).collect(),
         host: None,
     };
     needs.missing_login(state).map(|found| format!("warning: {}; {}", found.what, found.next))

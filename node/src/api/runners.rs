@@ -42,7 +42,13 @@ pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunn
     let mut notes = super::quotas::launch_notes(state, runners);
     notes.extend(runners.first().and_then(|id| super::isolation::secrets_note(state, state.runner(*id)?)));
     notes.extend(runners.first().and_then(|id| super::forges::launch_note(&state.runner(*id)?.spec)));
-    notes.extend(runners.first().and_then(|id| super::obstacles::login_warning(state, state.runner(*id)?)));
+    notes.extend(
+        runners
+            .first()
+            .and_then(|id| state.runner(*id))
+            .into_iter()
+            .flat_map(|runner| super::obstacles::login_notes(state, runner)),
+    );
     let is_skipped = |runner: &&stratavore_model::RunnerRecord| runner.reason.starts_with("skipped: ");
     let skipped = runners.iter().filter_map(|id| state.runner(*id)).find(is_skipped);
     notes.extend(skipped.map(|runner| format!("warning: {} is {}", runner.name, runner.reason)));

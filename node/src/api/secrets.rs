@@ -10,7 +10,7 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::convert::id;
+use crate::convert::{id, provider};
 use crate::error::ApiError;
 
 impl Api {
@@ -53,24 +53,30 @@ impl Api {
         if requested_project.is_some() {
             self.raft.read(|state| caller.require_permission(state, requested_project.as_ref()))?;
         }
-        let secrets = self.raft.read(|state| {
+        Ok(self.raft.read(|state| {
             let projects = state.projects().map(|project| Some(&project.name));
             // `None` stands for the caller's personal secrets.
             let visible_owners =
                 std::iter::once(None).chain(projects.filter(|project| caller.is_allowed(state, *project)));
             let listed_owners = visible_owners
                 .filter(|project| requested_project.is_none() || *project == requested_project.as_ref());
-            let secrets = listed_owners.flat_map(|project| {
+            let mut listed = ListSecretsResponse::default();
+            for owner in listed_owners {
                 // `holder_key` identifies the owner: the project if there is one, and otherwise the caller.
-                state.secrets_of(secret::holder_key(caller.actor(), project)).map(move |secret| Secret {
-                    name: secret.name.clone(),
-                    project: project.map(ToString::to_string).unwrap_or_default(),
-                    set_at_unix_ms: id::millis_to_proto(secret.set_at),
-                    plain_value: secret.is_plain.then(|| secret.text()),
-                })
-            });
-            secrets.collect()
-        });
-        Ok(ListSecretsResponse { secrets })
+                for secret in state.secrets_of(secret::holder_key(caller.actor(), owner)) {
+                    let project = owner.map(ToString::to_string).unwrap_or_default();
+                    match provider::to_proto(secret, &project) {
+                        Some(provider) => listed.providers.push(provider),
+                        None => listed.secrets.push(Secret {
+                            name: secret.name.clone(),
+                            project,
+                            set_at_unix_ms: id::millis_to_proto(secret.set_at),
+                            plain_value: secret.is_plain.then(|| secret.text()),
+                        }),
+                    }
+                }
+            }
+            listed
+        }))
     }
 }

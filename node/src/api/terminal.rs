@@ -136,16 +136,10 @@ impl Api {
         }
         let tunnel_details = self.raft.read(|state| {
             let row = state.session(id).filter(|row| !row.deleted)?;
-            let env = runs_command.then(|| {
-                runner::environment(
-                    state,
-                    caller.actor(),
-                    &row.project,
-                    &crate::persons::spec_for_exec(caller.actor(), row, state),
-                )
-            });
-            let secret_names = runner::secret_names(state, caller.actor(), &row.project, &row.spec);
-            Some((row.resume_point?.host, row.runner, env.unwrap_or_default(), secret_names))
+            let host = row.resume_point?.host;
+            let spec = crate::persons::spec_for_exec(caller.actor(), row, state);
+            let given = runner::environment(state, caller.actor(), &row.project, &spec, Some(host));
+            Some((host, row.runner, if runs_command { given.env } else { Vec::new() }, given.secrets))
         });
         // `secrets` holds only the names of the secret variables.
         let (host, runner, env, secrets) = tunnel_details.ok_or_else(|| {

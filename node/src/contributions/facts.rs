@@ -6,15 +6,14 @@ use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Question, Session,
 };
 use stratavore_journal::publishing::NOT_COMMITTED;
-use stratavore_model::identity::secret;
 use stratavore_model::inbox::OPTIONS;
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Period, Unit, Usage};
 use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
-use stratavore_proto::{GIT_TOKEN, is_placeholder_in_sandbox};
 
 use super::secrets::Secrets;
+use crate::convert::credentials::Run;
 use crate::convert::{explain, wait};
 
 const PROGRESS_MINUTES: u64 = 10;
@@ -151,10 +150,9 @@ fn activity(state: &State, session: &SessionRecord, now: Millis) -> Activity {
 /// A coding agent then only asks for a login of its own, which nobody can give it on a forge.
 fn missing_key(state: &State, session: &SessionRecord) -> Option<String> {
     let person @ Actor::User(name) = session.person(state) else { return None };
-    let secrets = secret::variables_for_runner(state, person, &session.project);
-    let mut variables = secrets.keys().chain(session.spec.env.iter().map(|(variable, _)| variable));
-    let is_key = |variable: &String| variable != GIT_TOKEN && is_placeholder_in_sandbox(variable);
-    (session.spec.is_guarded() && session.spec.has_coding_agent() && !variables.any(is_key)).then(|| {
+    let credentials = Run::of(person, &session.project, &session.spec).credentials(state);
+    let lacks_key = !credentials.has_model_key() && credentials.refusal().is_none();
+    (session.spec.is_guarded() && session.spec.has_coding_agent() && lacks_key).then(|| {
         format!("; neither {name} nor the project has a key for a model: store one under Settings on the cluster's page, or with `stratavore secrets set`")
     })
 }

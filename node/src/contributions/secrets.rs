@@ -16,15 +16,14 @@ pub(super) struct Secrets(pub(super) Vec<String>);
 impl Secrets {
     pub(super) fn of(state: &State, session: &SessionRecord) -> Self {
         let people = [&Actor::System, &session.created_by, session.person(state)];
-        let stored = people
-            .into_iter()
-            .flat_map(|person| secret::variables_for_runner(state, person, &session.project));
+        let stored =
+            people.into_iter().flat_map(|person| secret::stored_for(state, person, &session.project));
         let is_key = |(name, _): &&(String, String)| {
             ["KEY", "TOKEN", "SECRET", "PASSWORD"].iter().any(|ending| name.ends_with(ending))
         };
-        let hidden = stored.filter(|(_, variable)| crate::convert::runner::is_hidden(variable));
+        let hidden = stored.filter(|variable| crate::convert::runner::is_hidden(variable));
         let all = hidden
-            .map(|(name, variable)| (name, variable.text()))
+            .map(|variable| (variable.name.clone(), variable.text()))
             .chain(session.spec.env.iter().filter(is_key).cloned());
         let login = state
             .forge(&session.project)

@@ -1,10 +1,11 @@
 //! Decides whether a task's cost limit can be enforced.
 
-use stratavore_adapter::Kind;
-use stratavore_model::identity::secret;
+use stratavore_adapter::{AgentChoice, Kind};
 use stratavore_model::spending::{Action, cost_limit};
 use stratavore_model::{Actor, ProjectName, Rejected, SessionRecord, State, VERSION_9};
 use stratavore_proto::v1;
+
+use super::credentials::Run;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum Unenforceable {
@@ -18,14 +19,17 @@ enum Unenforceable {
 
 impl Unenforceable {
     fn find(state: &State, person: &Actor, project: &ProjectName, spec: &v1::RunnerSpec) -> Option<Self> {
-        let stored = secret::variables_for_runner(state, person, project);
-        let has = |prefix: &str| {
-            stored.keys().chain(spec.env.iter().map(|var| &var.name)).any(|name| name.starts_with(prefix))
-        };
+        let env = Vec::from_iter(spec.env.iter().map(|var| (var.name.clone(), var.value.clone())));
+        let agent = AgentChoice::of(stratavore_launch::kind_of(spec).name(), &spec.command)
+            .and_then(AgentChoice::coding_agent);
+        let credentials = Run { env: &env, agent, ..Run::new(person, project) }.credentials(state);
+        let names = credentials.names();
+        let has = |prefix: &str| names.iter().any(|name| name.starts_with(prefix));
         // A sandbox gets a host's API key, but not its login.
         let is_sandboxed = matches!(spec.isolation(), v1::Isolation::Sandbox | v1::Isolation::Container);
         let is_paid = match stratavore_launch::kind_of(spec) {
             _ if !state.is_version_at_least(VERSION_9) => return Some(Self::OldCluster),
+            Kind::Acp if credentials.uses_provider() => true,
             Kind::Acp | Kind::Command => return Some(Self::Unmetered),
             Kind::Claude => {
                 ["ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_USE_"].into_iter().any(has)

@@ -58,7 +58,9 @@ pub(crate) fn warm_request(state: &State, project: &ProjectRecord, level: Isolat
     let (rules, is_container) = (project.sandbox_rules(), level == Isolation::Container);
     let stored = |is_plain: bool| {
         let all = state.secrets_of(holder_key(&Actor::System, Some(&project.name)));
-        all.filter(|variable| variable.is_plain == is_plain).map(super::runner::variable_to_proto).collect()
+        all.filter(|variable| variable.is_plain == is_plain && variable.provider.is_none())
+            .map(super::runner::variable_to_proto)
+            .collect()
     };
     v1::WarmStream {
         project: project.name.to_string(),

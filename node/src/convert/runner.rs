@@ -5,15 +5,16 @@
 //! runner's *stored state*, which is the last state that the cluster knew.
 
 use stratavore_adapter::Kind;
-use stratavore_model::identity::secret::{self, SecretRecord};
+use stratavore_model::identity::secret::SecretRecord;
 use stratavore_model::limits::spec_bytes;
 use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
 use stratavore_model::state::query::{ResolvedFilter, RunnerFilter};
-use stratavore_model::{Actor, Epoch, PastStart, ProjectName, Rejected, RunnerId, State};
+use stratavore_model::{Actor, Epoch, HostId, PastStart, ProjectName, Rejected, RunnerId, State};
 use stratavore_proto::v1;
 
+use super::credentials::Run;
 use crate::convert::{constraints, id, isolation, project, session};
 
 /// Converts a runner to its API message.
@@ -254,50 +255,33 @@ pub(crate) fn variable_to_proto(variable: &SecretRecord) -> v1::EnvVar {
     v1::EnvVar { name: variable.name.clone(), value: variable.text() }
 }
 
-/// The names of the secrets in a runner's [`environment`].
-pub(crate) fn secret_names(
-    state: &State,
-    person: &Actor,
-    project: &ProjectName,
-    spec: &RunnerSpec,
-) -> Vec<String> {
-    let stored = stored_variables(state, person, project, spec).into_iter();
-    stored.filter(|(_, variable)| !variable.is_plain).map(|(name, _)| name).collect()
+/// What a command gets on its host. It contains secrets, so it must never be sent to anyone else.
+pub(crate) struct Environment {
+    pub(crate) env: Vec<v1::EnvVar>,
+    /// The names of the variables in `env` that are secrets.
+    pub(crate) secrets: Vec<String>,
+    pub(crate) refusal: Option<String>,
 }
 
-/// The stored variables that a runner gets. Of a person's own, a guarded session has only those that pay for its model (rule G5).
-fn stored_variables<'a>(
-    state: &'a State,
-    person: &Actor,
-    project: &ProjectName,
-    spec: &RunnerSpec,
-) -> std::collections::BTreeMap<String, &'a SecretRecord> {
-    let all = secret::variables_for_runner(state, person, project);
-    if !spec.is_guarded() {
-        return all;
-    }
-    let of_project = secret::variables_for_runner(state, &Actor::System, project);
-    of_project.into_iter().chain(all.into_iter().filter(|(name, _)| is_for_model_proxy(name))).collect()
-}
-
-/// Returns a runner's environment. The result contains secrets, so it must never be sent to anyone but a host.
-///
-/// It has three parts, and later entries override earlier ones:
-/// 1. the settings for Claude Code from the project's `.stratavore.yaml`
-/// 2. the secrets and then the plain variables of `person` and of `project`
-/// 3. the variables of the launch
 pub(crate) fn environment(
     state: &State,
     person: &Actor,
     project: &ProjectName,
     spec: &RunnerSpec,
-) -> Vec<v1::EnvVar> {
-    let mut stored = Vec::from_iter(stored_variables(state, person, project, spec).into_values());
-    stored.sort_by_key(|variable| variable.is_plain);
+    host: Option<HostId>,
+) -> Environment {
+    let mut credentials = Run::of(person, project, spec).credentials(state);
+    if !host.and_then(|id| state.host(id)).is_some_and(super::provider::is_supported_by) {
+        credentials = credentials.without_provider_keys();
+    }
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
-    claude_settings.chain(stored.into_iter().map(variable_to_proto)).chain(env_to_proto(spec)).collect()
+    Environment {
+        env: credentials.environment(claude_settings),
+        secrets: credentials.secret_names(),
+        refusal: credentials.refusal().map(|(what, next)| format!("{what}; next: {next}")),
+    }
 }
 
 fn env_to_proto(spec: &RunnerSpec) -> Vec<v1::EnvVar> {
@@ -384,11 +368,13 @@ pub(crate) fn start_request(
     host_epoch: Epoch,
     kill_grace_ms: u64,
 ) -> v1::RunnerStart {
+    let Environment { env, secrets, refusal } =
+        environment(state, &record.created_by, &record.project, &record.spec, record.host);
     let mut start = v1::RunnerStart {
         command: record.spec.command.clone(),
-        env: environment(state, &record.created_by, &record.project, &record.spec),
-        // The names of the variables in `env` that are secrets.
-        secrets: secret_names(state, &record.created_by, &record.project, &record.spec),
+        env,
+        secrets,
+        refusal,
         session: record.spec.session.as_deref().map(session::spec_to_proto),
         workdir: record.spec.workdir.clone(),
         tty: record.spec.tty,

@@ -416,10 +416,8 @@ fn stored_variables(state: &State, session_run: SessionRun) -> Option<Vec<secret
     };
     let runner = state.runners_on(session_run.host).chain(state.runners()).find(matches_run)?;
     Some(
-        secret::variables_for_runner(state, &runner.created_by, &runner.project)
-            .into_values()
-            .cloned()
-            .collect(),
+        crate::convert::credentials::Run::of(&runner.created_by, &runner.project, &runner.spec)
+            .stored_values(state),
     )
 }
 

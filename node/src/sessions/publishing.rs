@@ -53,8 +53,13 @@ impl Sessions {
         let open = Some(v1::TunnelOpen { session_id: session.id.to_string(), purpose });
         let found = self.raft.read(|state| {
             let (host, person) = (state.host(session.resume_point?.host)?, session.person(state));
-            let env = runner::environment(state, person, &session.project, &session.spec);
-            let secrets = runner::secret_names(state, person, &session.project, &session.spec);
+            let runner::Environment { env, secrets, .. } = runner::environment(
+                state,
+                person,
+                &session.project,
+                &session.spec,
+                session.resume_point.map(|point| point.host),
+            );
             let (route, _) = HostRoute::for_host(host, self.node, &self.hub, &self.channels)?;
             Some((
                 route,

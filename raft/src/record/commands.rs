@@ -108,6 +108,7 @@ commands! {
     DropHistory { end }
     ChangeCa { exposed_at_index: lost_at_index, ca_cert_der, ca_key_der }
     SetSecret { project, name, value, is_plain }
+    SetProvider { project, api, settings, key }
     ChargeUsage { host, reports }
     SetBudget { scope, period, unit, amount, action, time_zone, window }
     ResetBudget { scope, period, unit, remove }

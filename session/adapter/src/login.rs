@@ -6,7 +6,7 @@ use crate::{CodingAgent, Kind, claude, codex};
 
 /// Replaces Claude Code's own advice, which needs its terminal and would log in only one session.
 pub(crate) fn with_cluster_advice(error: &str) -> String {
-    error.replace("Please run /login", "Run `stratavore secrets set ANTHROPIC_API_KEY`")
+    error.replace("Please run /login", "Run `stratavore secrets set ANTHROPIC_API_KEY`, or `stratavore providers set anthropic --url URL` if your settings name an endpoint")
 }
 
 impl CodingAgent {

@@ -1,6 +1,6 @@
 //! The table of coding agents. Whatever offers or names one outside this crate reads it here.
 
-use crate::{Kind, files};
+use crate::{AgentChoice, Kind, files};
 
 /// A coding agent that is known by name.
 #[derive(Debug, PartialEq, Eq)]
@@ -17,6 +17,8 @@ pub struct CodingAgent {
     pub install: &'static str,
     /// The provider that it is known to use, by its name in the model proxy.
     pub provider: Option<&'static str>,
+    /// The model APIs that it can use.
+    pub apis: &'static [&'static str],
     /// The secrets that log it in. A form offers the first.
     pub logins: &'static [&'static str],
     /// The spellings of its option for the model. A launch writes the first.
@@ -34,6 +36,7 @@ pub const CODING_AGENTS: &[CodingAgent] = &[
         arguments: &[],
         install: "npm install -g @anthropic-ai/claude-code",
         provider: Some("anthropic"),
+        apis: &["anthropic", "bedrock"],
         logins: &["ANTHROPIC_API_KEY", "ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"],
         model_options: &["--model"],
         task_arguments: &["-p", "--print"],
@@ -45,13 +48,23 @@ pub const CODING_AGENTS: &[CodingAgent] = &[
         arguments: &[],
         install: "npm install -g @openai/codex",
         provider: Some("openai"),
+        apis: &["openai"],
         logins: &["OPENAI_API_KEY"],
         model_options: &["--model", "-m"],
         task_arguments: &["exec", "e"],
     },
-    acp("OpenCode", "opencode", &["acp"], "npm install -g opencode-ai"),
+    // `opencode acp` has no such option, so the adapter moves it into the configuration.
+    CodingAgent {
+        apis: &["anthropic", "openai", "gemini"],
+        model_options: &["--model", "-m"],
+        ..acp("OpenCode", "opencode", &["acp"], "npm install -g opencode-ai")
+    },
     acp("Copilot CLI", "copilot", &["--acp"], "npm install -g @github/copilot"),
-    acp("Gemini CLI", "gemini", &["--acp"], "npm install -g @google/gemini-cli"),
+    CodingAgent {
+        apis: &["gemini"],
+        model_options: &["--model", "-m"],
+        ..acp("Gemini CLI", "gemini", &["--acp"], "npm install -g @google/gemini-cli")
+    },
 ];
 
 /// The Agent Client Protocol has no common options, and says nothing about the provider.
@@ -68,6 +81,7 @@ const fn acp(
         arguments,
         install,
         provider: None,
+        apis: &[],
         logins: &[],
         model_options: &[],
         task_arguments: &[],
@@ -75,6 +89,13 @@ const fn acp(
 }
 
 impl CodingAgent {
+    /// The coding agents that can use this model API, the most specialised first.
+    pub fn for_api(api: &str) -> impl Iterator<Item = &'static Self> + use<> {
+        let mut agents = Vec::from_iter(CODING_AGENTS.iter().filter(|agent| agent.apis.contains(&api)));
+        agents.sort_by_key(|agent| agent.apis.len());
+        agents.into_iter()
+    }
+
     /// The entry whose executable is called exactly this.
     pub fn of_program(program: &str) -> Option<&'static Self> {
         CODING_AGENTS.iter().find(|agent| agent.program == program)
@@ -102,7 +123,6 @@ impl Kind {
 
     /// The command line that starts the program if the person gives none. It is empty for [`Kind::Command`].
     pub fn default_command(self) -> Vec<String> {
-        let Some(agent) = self.coding_agent() else { return Vec::new() };
-        [&agent.program].into_iter().chain(agent.arguments).map(ToString::to_string).collect()
+        AgentChoice::from(self).default_command()
     }
 }

@@ -3,18 +3,20 @@
 //! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
 //! upload, and in place of nodes that are older than this function.
 
+mod command;
 mod mode;
 mod profile;
 #[cfg(test)]
 mod tests;
 mod workflow;
 
-use stratavore_adapter::{CodingAgent, Kind, Mode, recognise_kind};
+use stratavore_adapter::{AgentChoice, CodingAgent, Kind, Mode, recognise_kind};
 use stratavore_proto::v1::{
     LaunchChoices, OnDisconnect, Publishing, RestartPolicy, RunnerSpec, SessionRepository, SessionSpec,
     Workspace,
 };
 
+use self::command::{build_command, names_model, takes_task_as_message};
 pub use self::mode::{continue_from, mode_of};
 pub use self::profile::with_profile;
 pub use self::workflow::{attempts, is_workflow};
@@ -284,7 +286,7 @@ fn named_kind(
                 !spec.command.is_empty() || project.kind().is_some_and(|kind| kind != Kind::Command);
             Ok((!has_other).then_some(Kind::DEFAULT_AGENT))
         }
-        name => Kind::parse(name).map(Some).ok_or(Refusal {
+        name => AgentChoice::parse(name).map(|choice| Some(choice.kind())).ok_or(Refusal {
             field: "choices.agent",
             what: "the coding agent is unknown",
             why: "no adapter has that name",
@@ -363,100 +365,4 @@ fn check_ending(
         return Ok(());
     };
     Err(Refusal { field: "choices.checks", what: "the checks cannot be used", why, next })
-}
-
-/// The command of every launch: what was typed, or else the project's with its options, and then the model and the task.
-fn build_command(
-    mut command: Vec<String>,
-    choices: &LaunchChoices,
-    kind: Kind,
-    project: ProjectDefaults<'_>,
-) -> Result<Vec<String>, Refusal> {
-    // The cluster fills in a plain command that gets no arguments.
-    if command.is_empty() && (kind != Kind::Command || choices.task.is_some()) {
-        command = project.command_for(kind);
-        if !choices.model.is_empty() {
-            remove_model(&mut command, kind);
-        }
-    }
-    if !choices.model.is_empty() {
-        add_model(&mut command, kind, &choices.model)?;
-    }
-    if let Some(task) = &choices.task {
-        add_task(&mut command, kind, task)?;
-    }
-    Ok(command)
-}
-
-fn takes_task_as_message(kind: Kind) -> bool {
-    kind.coding_agent().is_some_and(|agent| agent.task_arguments.is_empty())
-}
-
-/// Appends the task to the command, after the argument that makes a coding agent do it and exit.
-fn add_task(command: &mut Vec<String>, kind: Kind, task: &str) -> Result<(), Refusal> {
-    let refusal = |what, why, next| Err(Refusal { field: "choices.task", what, why, next });
-    if command.is_empty() {
-        return refusal(
-            "a task needs a coding agent or a command",
-            "the project has no default command",
-            "add --agent claude",
-        );
-    }
-    if kind != Kind::Command && task.trim().is_empty() {
-        return refusal("the task is empty", "the coding agent would have nothing to do", "give it a prompt");
-    }
-    if takes_task_as_message(kind) {
-        return Ok(());
-    }
-    let agent = kind.coding_agent().or_else(|| recognise_kind(command).coding_agent());
-    let spellings = agent.map_or(&[][..], |agent| agent.task_arguments);
-    if let Some(argument) = spellings.first() {
-        if !command.iter().any(|word| spellings.contains(&word.as_str())) {
-            command.push((*argument).into());
-        }
-        // Without `--`, a task that begins with a hyphen would be read as an option.
-        command.push("--".into());
-    }
-    command.push(task.into());
-    Ok(())
-}
-
-fn names_model(command: &[String], kind: Kind) -> bool {
-    let spellings = kind.coding_agent().map_or(&[][..], |agent| agent.model_options);
-    let mut options = command.iter().take_while(|word| *word != "--");
-    options.any(|word| spellings.contains(&word.split('=').next().unwrap_or_default()))
-}
-
-/// A launch's model takes the place of the project's.
-fn remove_model(command: &mut Vec<String>, kind: Kind) {
-    while let Some(at) = (0..command.len()).find(|at| names_model(&command[..=*at], kind)) {
-        if !command.remove(at).contains('=') && at < command.len() {
-            command.remove(at);
-        }
-    }
-}
-
-/// Puts the option for the model directly after the program's name.
-fn add_model(command: &mut Vec<String>, kind: Kind, model: &str) -> Result<(), Refusal> {
-    let refusal = |why, next| Refusal {
-        field: "choices.model",
-        what: "--model cannot be passed to the coding agent",
-        why,
-        next,
-    };
-    let spellings = kind.coding_agent().map_or(&[][..], |agent| agent.model_options);
-    let Some(option) = spellings.first() else {
-        return Err(refusal(
-            "programs that use the Agent Client Protocol (ACP) have no common option for the model",
-            "put the program's own model option after --",
-        ));
-    };
-    if names_model(command, kind) {
-        return Err(refusal(
-            "the command already names a model",
-            "leave out --model, or remove the model from the command after --",
-        ));
-    }
-    command.insert(command.len().min(1), format!("{option}={model}"));
-    Ok(())
 }

@@ -1,6 +1,6 @@
 //! Merges a profile into a launch. What the launch says itself wins, and lists add up.
 
-use stratavore_adapter::{Kind, recognise_kind};
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{Isolation, LaunchChoices, ProfileOptions, RunnerSpec};
 
 use crate::{ANY_AGENT, names_model};
@@ -74,18 +74,16 @@ fn add_program(
     (agent, command): (String, Vec<String>),
     model: String,
 ) {
-    let kind_of = |agent: &str, command: &[String]| {
-        Kind::parse(agent).or_else(|| (!command.is_empty()).then(|| recognise_kind(command)))
-    };
-    let (own, theirs) = (kind_of(&choices.agent, &spec.command), kind_of(&agent, &command));
-    if own.zip(theirs).is_some_and(|(own, theirs)| own != theirs) {
+    let own = AgentChoice::of(&choices.agent, &spec.command);
+    let theirs = AgentChoice::of(&agent, &command);
+    if own.zip(theirs).is_some_and(|(own, theirs)| own.differs_from(theirs)) {
         return;
     }
     if !agent.is_empty() && ["", ANY_AGENT].contains(&choices.agent.as_str()) {
         choices.agent = agent;
     }
     fill(&mut spec.command, command);
-    if !own.or(theirs).is_some_and(|kind| names_model(&spec.command, kind)) {
+    if !own.or(theirs).is_some_and(|choice| names_model(&spec.command, choice.kind())) {
         fill(&mut choices.model, model);
     }
 }

@@ -55,7 +55,7 @@ fn a_model_and_a_task_become_the_programs_own_arguments() {
         ("codex", "", "codex: codex --model=m exec -- -x"),
         ("", "codex -m other", "choices.model"),
         ("", "claude --model=other", "choices.model"),
-        ("acp", "", "choices.model"),
+        ("acp", "goose acp", "choices.model"),
         ("", "make", "choices.model"),
         ("", "", "claude: claude --model=m -p -- -x"),
     ] {

@@ -1,6 +1,6 @@
 //! The choices that concern several sessions: `after`, `attempts` and `choose`.
 
-use stratavore_adapter::{Kind, Mode, recognise_kind};
+use stratavore_adapter::{AgentChoice, Kind, Mode};
 use stratavore_proto::v1::{AttemptChoices, LaunchChoices, RestartPolicy, RunnerSpec, Workspace};
 
 use crate::{ProjectDefaults, Refusal, mode};
@@ -22,8 +22,8 @@ pub fn attempts(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<Vec<Launch
         Err(Refusal { field: "choices.attempts", what: "the attempts cannot be made", why, next })
     };
     let is_other_program = |attempt: &AttemptChoices| {
-        let named = Kind::parse(&attempt.agent).filter(|_| !spec.command.is_empty());
-        named.is_some_and(|kind| kind != recognise_kind(&spec.command) && kind.name() != choices.agent)
+        let named = AgentChoice::parse(&attempt.agent).filter(|named| named.name() != choices.agent);
+        named.zip(AgentChoice::of("", &spec.command)).is_some_and(|(named, typed)| named.differs_from(typed))
     };
     let of_attempt = |AttemptChoices { agent, model, home }: &AttemptChoices| {
         let either = |own: &String, common: &String| if own.is_empty() { common } else { own }.clone();

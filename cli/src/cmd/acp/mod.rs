@@ -26,7 +26,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use stratavore_adapter::Kind;
+use stratavore_adapter::{AgentChoice, Kind};
 use stratavore_proto::v1::{ListSessionsRequest, Session};
 use tokio::sync::Mutex;
 
@@ -55,7 +55,7 @@ pub(crate) struct AcpArgs {
     project: String,
     /// The kind of coding agent. By default it is inferred from COMMAND, or else taken from the project, or else claude.
     #[arg(long, value_parser = value::coding_agent_parser())]
-    agent: Option<Kind>,
+    agent: Option<AgentChoice>,
     #[command(flatten)]
     tuning: TuningArgs,
     /// Set an environment variable; with only KEY, the value is copied from this shell.

@@ -58,7 +58,7 @@ impl<'a> Prover<'a> {
     /// Fails if no host could run a proof.
     pub(super) async fn new(app: &'a App, repository: &'a Repository, project: &'a str) -> Result<Self> {
         let mut launch = LaunchArgs { project: project.into(), ..Default::default() };
-        launch.session.agent = Some(Kind::Command);
+        launch.session.agent = Some(Kind::Command.into());
         preflight::complete(app, &mut launch).await?;
         let mut questions = Questions::default();
         questions.destinations = Some(Destinations::default());
@@ -134,7 +134,7 @@ impl<'a> Prover<'a> {
     pub(super) async fn run_script(&mut self, script: &str, draft: &Draft) -> Result<Session> {
         self.delete_proofs().await;
         let mut launch = self.launch_args("proof");
-        launch.session.agent = Some(Kind::Command);
+        launch.session.agent = Some(Kind::Command.into());
         launch.command = ["sh", "-c", script, PROOF_MARK].map(String::from).into();
         let session = Box::pin(self.run(launch, draft)).await?;
         self.ended.push(session.clone());

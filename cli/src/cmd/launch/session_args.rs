@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use stratavore_adapter::{Kind, Project};
+use stratavore_adapter::{AgentChoice, Kind, Project};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
 use stratavore_launch::{
@@ -49,7 +49,7 @@ pub(crate) struct SessionArgs {
     /// The kind of coding agent; by default it is recognised from the command. `--agent command` runs the command as it is,
     /// without treating it as a coding agent.
     #[arg(long, value_parser = value::coding_agent_parser(), help_heading = heading::SESSION)]
-    pub(crate) agent: Option<Kind>,
+    pub(crate) agent: Option<AgentChoice>,
     /// Chat in lines of text instead of the coding agent's own screen: each typed line is a message.
     #[arg(long, help_heading = heading::SESSION)]
     pub(crate) chat: bool,
@@ -119,7 +119,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let needs_test_reports = files().any(|file| file.needs_test_reports);
     let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
-        agent: args.agent.map_or(unnamed, Kind::name).into(),
+        agent: args.agent.map_or(unnamed, AgentChoice::name).into(),
         chat: args.chat,
         workspace: args.workspace.map_or(v1::Workspace::Unspecified, Workspace::to_proto).into(),
         model: launch.tuning.model.clone().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! The options of `launch` that concern several sessions, and the request that launches several tasks at once.
 
 use clap::Args;
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{
     AttemptChoices, LaunchChoices, LaunchRunnersRequest, LaunchRunnersResponse, LaunchTasksRequest,
 };
@@ -41,7 +41,7 @@ pub(crate) fn parse_attempts(text: &str) -> std::result::Result<Attempts, String
     }
     let (agent, model) = text.split_once(':').unwrap_or((text, ""));
     let (agent, model) = (agent.trim().to_lowercase(), model.trim().to_owned());
-    if Kind::parse(&agent).is_none() && (!agent.is_empty() || model.is_empty()) {
+    if AgentChoice::parse(&agent).is_none() && (!agent.is_empty() || model.is_empty()) {
         return Err(
             "write a number, or a coding agent with or without a model, like claude:opus or codex".into()
         );

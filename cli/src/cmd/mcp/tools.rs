@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use stratavore_adapter::Kind;
 use stratavore_adapter::answer::Answer;
+use stratavore_adapter::{AgentChoice, Kind};
 use stratavore_checkpoint::Change;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ListSessionsRequest, Session};
@@ -197,8 +197,8 @@ impl<'a> Tools<'a> {
         let mut args = LaunchArgs { project, name: arguments.name, no_queue: true, ..LaunchArgs::default() };
         (args.tuning.model, args.tuning.token_limit) = (arguments.model, arguments.token_limit);
         if let Some(name) = arguments.agent {
-            let kind =
-                Kind::parse(&name).ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
+            let kind = AgentChoice::parse(&name)
+                .ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
             args.session.agent = Some(kind);
         }
         (args.session.branch, args.session.profile) = (arguments.branch, arguments.profile);

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{ListAttemptsRequest, Session};
 use stratavore_settings::project::ProjectFile;
 
@@ -68,7 +68,7 @@ pub(crate) struct RunArgs {
     detach: bool,
     /// The coding agent; by default the project's.
     #[arg(long, value_parser = value::coding_agent_parser())]
-    agent: Option<Kind>,
+    agent: Option<AgentChoice>,
     /// The model that it should use.
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,

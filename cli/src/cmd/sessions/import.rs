@@ -53,7 +53,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
         (conversation.kind, args.project.map_or_else(|| new::project_name_for_dir(&dir), Ok)?);
     // The session will need one runner, so a new project's quota must allow at least one.
     let min_runners = 1;
-    new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind)).await?;
+    new::create_project_if_missing(app, &project, &dir, min_runners, Some(kind.into())).await?;
     if conversation.files.iter().any(|(_, text)| String::from_utf8_lossy(text).contains("/tool-results/")) {
         view::print_message(
             "long tool outputs that Claude Code saved beside the conversation are not imported; the model has their beginnings",

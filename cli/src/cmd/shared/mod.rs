@@ -3,6 +3,7 @@
 pub(super) mod chat;
 pub(super) mod follow;
 pub(super) mod next_start;
+mod own_provider;
 pub(super) mod preflight;
 pub(super) mod questions;
 pub(super) mod report;

@@ -1,6 +1,6 @@
 //! Names what would make a task fail before anything starts. At a terminal it offers to start the local cluster and to store a key.
 
-use stratavore_adapter::Kind;
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{
     HostState, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse, SetSecretRequest,
 };
@@ -66,19 +66,19 @@ pub(crate) async fn complete(app: &App, launch: &mut LaunchArgs) -> Result<()> {
     let mut request = ResolveLaunchRequest {
         project: launch.project.clone(),
         profile: launch.session.profile.clone().unwrap_or_default(),
-        agent: launch.session.agent.map(Kind::name).unwrap_or_default().into(),
+        agent: launch.session.agent.map(AgentChoice::name).unwrap_or_default().into(),
         isolation: isolation::to_proto(launch.isolation.isolation),
         ..Default::default()
     };
     let resolved = resolve(app, &request).await?;
-    launch.session.agent = Kind::parse(&resolved.agent);
+    launch.session.agent = AgentChoice::parse(&resolved.agent);
     launch.isolation.isolation = isolation::from_proto(resolved.isolation());
     launch.isolation.unattended = resolved.unattended;
     let attempts = launch.workflow.attempts.iter().flat_map(|attempts| &attempts.0);
     let mut agents = std::collections::BTreeSet::from_iter(
         attempts.map(|attempt| if attempt.agent.is_empty() { &resolved.agent } else { &attempt.agent }),
     );
-    if agents.is_empty() && !resolved.obstacles.is_empty() {
+    if agents.is_empty() {
         agents.insert(&resolved.agent);
     }
     for agent in agents {
@@ -90,7 +90,10 @@ pub(crate) async fn complete(app: &App, launch: &mut LaunchArgs) -> Result<()> {
 
 /// Names all obstacles at once, so that nobody finds them one by one.
 pub(crate) async fn check(app: &App, request: &ResolveLaunchRequest) -> Result<()> {
-    let resolved = resolve(app, request).await?;
+    let mut resolved = resolve(app, request).await?;
+    if Box::pin(super::own_provider::offer_to_store(app, &resolved)).await? {
+        resolved = resolve(app, request).await?;
+    }
     if let [Obstacle { what, secret: Some(secret), .. }] = &resolved.obstacles[..]
         && can_ask(app)
     {

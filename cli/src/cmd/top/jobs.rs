@@ -180,7 +180,7 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
 /// settings for the coding agent.
 async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRunnersRequest> {
     let LaunchValues { project, program, workspace, command, message } = form;
-    let session = SessionArgs { agent: Some(program), workspace, message, ..SessionArgs::default() };
+    let session = SessionArgs { agent: Some(program.into()), workspace, message, ..SessionArgs::default() };
     let args = launch::LaunchArgs { project, session, command, detach: true, ..Default::default() };
     Box::pin(launch::build_request(feed.app, &args)).await
 }

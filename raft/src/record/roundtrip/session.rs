@@ -167,15 +167,27 @@ pub(super) fn sample_rows() -> [Row; 5] {
             secret_value,
             set_at: Millis(5),
             is_plain: true,
+            is_scoped: true,
+            provider: Some(provider()),
         }
         .into(),
     ]
+}
+
+fn provider() -> model::identity::secret::ProviderSettings {
+    model::identity::secret::ProviderSettings { url: "u".into(), model: Some("m".into()), uses_bearer: true }
 }
 
 #[test]
 fn every_session_command_round_trips() {
     let notes = vec![SessionNote { session: SESSION_ID, epoch: EPOCH, summary: session_record().summary }];
     for command in [
+        Command::SetProvider(model::command::SetProvider {
+            project: "web".parse().ok(),
+            api: "openai".into(),
+            settings: Some(provider()),
+            key: Some(SecretBytes::new(vec![1])),
+        }),
         Command::SetSecret(SetSecret {
             project: None,
             name: "N".into(),

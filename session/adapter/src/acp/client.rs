@@ -69,6 +69,12 @@ pub(super) fn record_and_show(role: &str, text: &str) -> Vec<Effect> {
     }
 }
 
+/// The model in the response that opens a conversation.
+pub(super) fn model_of(result: &Value) -> &Value {
+    let option = result["configOptions"].list().iter().find(|option| option["category"] == "model");
+    option.map_or_else(|| &result["models"]["currentModelId"], |option| &option["currentValue"])
+}
+
 fn describe_tool_call(call: &Value) -> Option<String> {
     call["rawInput"]["command"]
         .as_str()
@@ -114,7 +120,7 @@ impl Client {
         let result = &line["result"];
         let lacks_credentials = line["error"]["code"] == AUTHENTICATION_REQUIRED;
         let advice = if lacks_credentials {
-            ". To give all hosts the credentials, run `stratavore secrets set NAME`."
+            ". To give all hosts the credentials, run `stratavore providers set` or `stratavore secrets set NAME`."
         } else {
             ""
         };
@@ -142,10 +148,7 @@ impl Client {
             ("session/new" | "session/load", None) => {
                 let id =
                     self.conversation_id.get_or_insert_with(|| result["sessionId"].text().to_owned()).clone();
-                let model_option =
-                    result["configOptions"].list().iter().find(|option| option["category"] == "model");
-                let model = model_option
-                    .map_or_else(|| &result["models"]["currentModelId"], |option| &option["currentValue"]);
+                let model = model_of(result);
                 self.is_conversation_open = true;
                 let line = json!({"type": "session", "id": id, "session": self.session, "model": model});
                 // `Ready` says that the agent can take the next message. It holds the error of the last turn, if there was one.

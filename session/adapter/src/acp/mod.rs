@@ -2,7 +2,9 @@
 //! transcript, so Stratavore writes one in its own format.
 
 mod client;
+mod gemini;
 mod opencode;
+mod opencode_model;
 
 use serde_json::Value;
 
@@ -24,6 +26,7 @@ impl Adapter for Acp {
             name: "acp",
             // The directory that holds the transcript.
             transcripts: Some("acp"),
+            checkpointed: &[gemini::CHATS_FOLDER],
             ..Properties::default()
         }
     }
@@ -67,11 +70,17 @@ impl Adapter for Acp {
         let last_session_line = last_session_line.unwrap_or_default();
         // The first of the directories that the user trusts is the working directory.
         let cwd = host.trusted_dirs.first().cloned().unwrap_or_default();
-        let mut client = Client::new(start.session.clone(), cwd, last_session_line["id"].as_identifier());
+        let mut client =
+            Client::new(start.session.clone(), cwd.clone(), last_session_line["id"].as_identifier());
         client.allows_everything = start.unattended;
+        let program = start.command.first().map(|program| files::base_name(program));
         // `launch.dialogue` is the object that talks to the coding agent once it has started.
-        if start.command.first().is_some_and(|program| files::base_name(program) == "opencode") {
+        if program == Some("opencode") {
             launch.dialogue = Some(Box::new(opencode::prepare(start, host, launch, client)?));
+        } else if program == Some("gemini") && gemini::has_provider(host) {
+            gemini::prepare(start, host, launch, &cwd)?;
+            client.can_load_conversation = true;
+            launch.dialogue = Some(Box::new(client));
         } else {
             // Only the session that wrote the line may load the conversation. A fork must not. Coding agents other than
             // OpenCode keep all conversations in the home directory of the Unix user, which sessions share, so the fork's

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::TRANSCRIPT_PATH;
-use super::client::{Client, PROMPT_METHOD, record, record_and_show};
+use super::client::{Client, PROMPT_METHOD, model_of, record, record_and_show};
+use super::{TRANSCRIPT_PATH, opencode_model};
 use crate::adapter::{Host, Launch};
 use crate::arguments::Grammar;
 use crate::dialogue::{Dialogue, Effect};
@@ -66,7 +66,7 @@ pub(super) fn prepare(
         ("OPENCODE_DB", files::join_to_string(&start.dir, "run/opencode.db")),
         ("OPENCODE_DISABLE_AUTOUPDATE", "1".into()),
     ]);
-    // Only `--port` matters here, so the parser (`Grammar`) needs no lists of OpenCode's other options.
+    // Only `--port` and `--model` matter here, so the parser (`Grammar`) needs no lists of OpenCode's other options.
     let mut user_args = Grammar { switches: "", texts: "", lists: "" }.parse(&start.command);
     let port = match user_args.remove_option_value("--port").and_then(|port| port.parse().ok()) {
         Some(port @ 1..) => port,
@@ -75,6 +75,11 @@ pub(super) fn prepare(
             .map_err(program_error)?
             .port(),
     };
+    let model = user_args.remove_option_value("--model -m");
+    launch.env.extend(
+        opencode_model::configuration(model.as_deref(), host.env)?
+            .map(|config| (opencode_model::CONFIG_VARIABLE, config.to_string())),
+    );
     launch.arguments = user_args.positionals.clone();
     launch.add_arguments(user_args.option_words().chain(["--port", &port.to_string()]));
 
@@ -116,10 +121,14 @@ fn write_export(dir: &Path, id: Option<&str>, file: &Path) -> io::Result<Value> 
 
 impl OpenCode {
     fn get(&self, path: &str) -> io::Result<Value> {
+        self.request(&format!("session/{path}"))
+    }
+
+    fn request(&self, path: &str) -> io::Result<Value> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))?;
         stream.set_read_timeout(Some(Duration::from_secs(30)))?;
         // HTTP/1.0 is used because it has no chunked encoding, so the body can be parsed directly.
-        let header = format!("GET /session/{path} HTTP/1.0\r\nhost: 127.0.0.1:{}", self.port);
+        let header = format!("GET /{path} HTTP/1.0\r\nhost: 127.0.0.1:{}", self.port);
         stream.write_all(
             format!("{header}\r\nauthorization: Basic {}\r\n\r\n", self.authorization).as_bytes(),
         )?;
@@ -212,6 +221,13 @@ impl Dialogue for OpenCode {
     }
 
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
+        if matches!(line["id"].text(), "session/new" | "session/load")
+            && let Some(model) = model_of(&line["result"]).as_str()
+            && let Some(objection) =
+                opencode_model::objection(model, &self.request("config").unwrap_or_default())
+        {
+            return vec![Effect::Abort(objection)];
+        }
         // Any output might announce a new message.
         self.polls_left = self.polls_left.max(4);
         // The client uses each request's method name as its id. So a line with the id `PROMPT_METHOD` is the response to the

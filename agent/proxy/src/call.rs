@@ -1,0 +1,97 @@
+//! What a request's path means in each model API, and the URL that it is sent to.
+
+use percent_encoding::percent_decode_str;
+use stratavore_proto::model_api::ModelApi;
+
+/// The operations that cost model tokens.
+const METERED_OPERATIONS: [&str; 13] = [
+    "messages",
+    "responses",
+    "compact",
+    "completions",
+    "embeddings",
+    "generateContent",
+    "streamGenerateContent",
+    "embedContent",
+    "batchEmbedContents",
+    "invoke",
+    "invoke-with-response-stream",
+    "converse",
+    "converse-stream",
+];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Call {
+    pub(crate) operation: String,
+    /// Gemini and Bedrock name the model in the path, and the others in the body.
+    pub(crate) model: Option<String>,
+}
+
+impl Call {
+    pub(crate) fn parse(api: ModelApi, path: &str) -> Self {
+        let path = percent_decode_str(path.trim_end_matches('/')).decode_utf8_lossy();
+        let (resource, operation) = path.rsplit_once(['/', ':']).unwrap_or_else(|| ("", &path));
+        let model = match api {
+            ModelApi::Gemini => resource.split_once("models/").map(|(_, model)| model),
+            ModelApi::Bedrock => resource.strip_prefix("model/"),
+            ModelApi::Anthropic | ModelApi::OpenAi => None,
+        };
+        Self { operation: operation.into(), model: model.map(Into::into) }
+    }
+
+    pub(crate) fn is_metered(&self) -> bool {
+        METERED_OPERATIONS.contains(&self.operation.as_str())
+    }
+}
+
+/// Some coding agents expect the API's version in the base URL, and others add it to the path. One stored URL serves both.
+pub(crate) fn provider_url(api: ModelApi, base: &str, path: &str, query: Option<&str>) -> String {
+    let base = base.trim_end_matches('/');
+    let is_version =
+        |segment: &str| segment.strip_prefix('v').is_some_and(|number| number.parse::<u8>().is_ok());
+    let path = match path.strip_prefix("v1/") {
+        Some(rest) if base.ends_with("/v1") => rest,
+        None if api == ModelApi::Anthropic
+            && path == "messages"
+            && !base.rsplit('/').next().is_some_and(is_version) =>
+        {
+            "v1/messages"
+        }
+        _ => path,
+    };
+    format!("{base}/{path}{}", query.map(|query| format!("?{query}")).unwrap_or_default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ModelApi::{Anthropic, Bedrock, Gemini, OpenAi};
+    use super::*;
+
+    #[test]
+    fn the_version_appears_once_wherever_it_was_written() {
+        for base in ["http://h", "http://h/", "http://h/v1", "http://h/v1/"] {
+            for path in ["messages", "v1/messages"] {
+                assert_eq!(provider_url(Anthropic, base, path, Some("a")), "http://h/v1/messages?a");
+            }
+        }
+        assert_eq!(provider_url(Anthropic, "http://h/v2", "messages", None), "http://h/v2/messages");
+        assert_eq!(provider_url(OpenAi, "http://h", "responses", None), "http://h/responses");
+    }
+
+    #[test]
+    fn the_model_and_the_operation_are_read_from_the_path() {
+        for (api, path, model, is_metered) in [
+            (Anthropic, "messages", None, true),
+            (Anthropic, "v1/messages/count_tokens", None, false),
+            (Gemini, "v1beta/models/g-3:streamGenerateContent", Some("g-3"), true),
+            (Gemini, "v1beta/models/g%3AgenerateContent", Some("g"), true),
+            (Gemini, "v1beta/models/g:countTokens", Some("g"), false),
+            (Bedrock, "model/us.c-v1%3A0/invoke-with-response-stream", Some("us.c-v1:0"), true),
+            (Bedrock, "model/arn:p%2Fx/converse", Some("arn:p/x"), true),
+            (Bedrock, "inference-profiles", None, false),
+        ] {
+            let call = Call::parse(api, path);
+            assert_eq!((call.model.as_deref(), call.is_metered()), (model, is_metered), "{path}");
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The `providers` command.
+
+use std::process::ExitCode;
+
+use clap::builder::PossibleValuesParser;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use stratavore_adapter::CodingAgent;
+use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, ModelApi};
+use stratavore_proto::v1::{
+    ModelProvider, RemoveProviderRequest, SetPricesRequest, SetProviderRequest, SetProviderResponse,
+    SetSecretRequest,
+};
+use url::Url;
+
+use super::secrets;
+use crate::app::App;
+use crate::errors::{Failure, OK, Result};
+use crate::filter::one_line;
+use crate::view::json::non_empty;
+use crate::view::table::Table;
+use crate::view::time;
+use crate::{client, complete, view};
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct ProvidersArgs {
+    /// Manage this project's providers, which everybody uses there. The default is your own, which you use in every project.
+    #[arg(long, global = true, value_name = "PROJECT", add = complete::projects())]
+    project: Option<String>,
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Clone, Subcommand)]
+enum Action {
+    /// Test a provider from a host, and store it. The key is read from a hidden prompt or stdin.
+    #[command(after_help = "Examples:\n  \
+        stratavore providers set gemini\n  \
+        stratavore providers set openai --url https://llm.example.com --model qwen3 --project web <key.txt\n  \
+        stratavore providers set anthropic --url http://127.0.0.1:8080 --model qwen3 --no-key --price 0,0")]
+    Set(SetArgs),
+    /// Show the providers.
+    #[command(after_help = "Example:\n  stratavore providers list --project web")]
+    List,
+    /// Let the model keys among your secrets go to a URL that somebody else chose, such as a project's gateway.
+    #[command(after_help = "Example:\n  stratavore providers allow https://llm.example.com")]
+    Allow {
+        #[arg(value_parser = parse_url)]
+        url: Url,
+    },
+    /// Remove a provider and its key. Running sessions keep it until they restart.
+    #[command(after_help = "Example:\n  stratavore providers remove openai")]
+    Remove {
+        #[arg(value_parser = api_parser(), ignore_case = true)]
+        api: String,
+    },
+}
+
+#[derive(Debug, Clone, Args)]
+struct SetArgs {
+    /// The API that the server implements.
+    #[arg(value_parser = api_parser(), ignore_case = true)]
+    api: String,
+    /// The server's URL, as the hosts reach it. The default is the official service.
+    #[arg(long)]
+    url: Option<String>,
+    /// The model that sessions use unless they name another.
+    #[arg(long)]
+    model: Option<String>,
+    /// The model's price in dollars per million tokens. It applies to the whole cluster, and needs the admin role.
+    #[arg(long, value_name = "INPUT,OUTPUT[,CACHED]", requires = "model", value_parser = parse_price)]
+    price: Option<Price>,
+    /// The server needs no key.
+    #[arg(long)]
+    no_key: bool,
+    /// Store no key, because each person uses their own.
+    #[arg(long, conflicts_with = "no_key")]
+    personal_keys: bool,
+    /// Send the key as a bearer token, as some gateways for the Anthropic API require.
+    #[arg(long)]
+    bearer: bool,
+    /// The host that makes the test request.
+    #[arg(long, add = complete::hosts())]
+    host: Option<String>,
+    /// Store the provider without a test request.
+    #[arg(long, conflicts_with = "host")]
+    no_test: bool,
+}
+
+#[derive(Debug, Clone, Copy, Serialize)]
+struct Price {
+    input: f64,
+    output: f64,
+    cache_read: f64,
+}
+
+#[derive(Debug, Serialize)]
+struct ProviderJson {
+    api: String,
+    project: Option<String>,
+    url: String,
+    model: Option<String>,
+    bearer: bool,
+    personal_keys: bool,
+    set_at: Option<String>,
+}
+
+fn api_parser() -> PossibleValuesParser {
+    PossibleValuesParser::new(ModelApi::ALL.map(ModelApi::name))
+}
+
+fn parse_url(text: &str) -> std::result::Result<Url, &'static str> {
+    let is_usable =
+        |url: &Url| matches!(url.scheme(), "http" | "https") && !url.as_str().contains([',', '@', '?']);
+    Url::parse(text).ok().filter(is_usable).ok_or("write it like https://llm.example.com")
+}
+
+fn parse_price(text: &str) -> std::result::Result<Price, &'static str> {
+    let dollars =
+        |part: &str| part.trim().trim_start_matches('$').parse().ok().filter(|usd| (0.0..=1e6).contains(usd));
+    match text.split(',').map(dollars).collect::<Option<Vec<f64>>>().as_deref() {
+        Some(&[input, output]) => Ok(Price { input, output, cache_read: input }),
+        Some(&[input, output, cache_read]) => Ok(Price { input, output, cache_read }),
+        _ => Err("write the dollars for a million input and output tokens, like 0.5,2 or 0,0"),
+    }
+}
+
+pub(crate) async fn run(app: &App, args: ProvidersArgs) -> Result<ExitCode> {
+    let client = app.client()?;
+    let project = args.project.unwrap_or_default();
+    match args.action {
+        Some(Action::Set(args)) => Box::pin(set(app, &project, args)).await?,
+        Some(Action::Allow { url }) => Box::pin(allow(app, &project, &url)).await?,
+        Some(Action::Remove { api }) => {
+            let call = async |channel, request_id| {
+                client::secrets(channel)
+                    .remove_provider(RemoveProviderRequest {
+                        request_id,
+                        project: project.clone(),
+                        api: api.clone(),
+                    })
+                    .await
+            };
+            client.mutate("remove the provider", None, call).await?;
+        }
+        Some(Action::List) | None => {}
+    }
+    print(app, &secrets::list(app, &project).await?.providers)?;
+    OK
+}
+
+async fn set(app: &App, project: &str, args: SetArgs) -> Result<()> {
+    let key = match (args.personal_keys, args.no_key) {
+        (true, _) if project.is_empty() => {
+            return Err(Failure::usage("--personal-keys needs a project")
+                .cause("your own provider uses your own key")
+                .advise("add --project PROJECT"));
+        }
+        (true, _) => None,
+        (_, true) => Some(String::new()),
+        _ => Some(secrets::read_value("API key").await.map_err(|failure| {
+            failure.advise("type the key or pipe it in, or add --no-key if the server needs none")
+        })?),
+    };
+    let api = args.api.to_lowercase();
+    let request = SetProviderRequest {
+        request_id: String::new(),
+        project: project.into(),
+        api: api.clone(),
+        url: args.url,
+        key,
+        model: args.model.clone(),
+        bearer: args.bearer,
+        skip_test: args.no_test,
+        host: args.host,
+    };
+    let stored = store(app, request).await?;
+    if let Some((model, price)) = args.model.zip(args.price) {
+        set_price(app, model.trim(), price).await?;
+    } else if stored.is_unpriced {
+        view::print_message(
+            "warning: the model has no price, so budgets are charged the highest listed prices; an admin can add --price INPUT,OUTPUT",
+        );
+    }
+    if args.personal_keys {
+        view::print_message(&format!(
+            "each person agrees to send their key there with `stratavore providers allow {}`",
+            stored.url
+        ));
+    }
+    let agents = Vec::from_iter(CodingAgent::for_api(&api).map(|agent| format!("--agent {}", agent.program)));
+    view::print_message(&format!("`stratavore run` uses it with {}", agents.join(" or ")));
+    Ok(())
+}
+
+/// Tests and stores a provider, and prints what the test has found.
+pub(super) async fn store(app: &App, request: SetProviderRequest) -> Result<SetProviderResponse> {
+    let call = async |channel, request_id| {
+        client::secrets(channel).set_provider(SetProviderRequest { request_id, ..request.clone() }).await
+    };
+    app.client()?.be_patient();
+    let stored = app.client()?.mutate("set up the provider", None, call).await?;
+    view::print_message(&stored.tested_on.as_ref().map_or_else(
+        || format!("stored {} without a test", stored.url),
+        |host| format!("{} answered a test request from host {host}", stored.url),
+    ));
+    stored
+        .warnings
+        .iter()
+        .for_each(|warning| view::print_message(&format!("warning: {}", one_line(warning))));
+    Ok(stored)
+}
+
+async fn set_price(app: &App, model: &str, price: Price) -> Result<()> {
+    let now = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
+    let text = serde_json::json!({"date": now.split('T').next(), "models": {model: price}}).to_string();
+    let call = async |channel, request_id| {
+        client::budgets(channel)
+            .set_prices(SetPricesRequest { request_id, text: text.clone(), add: true })
+            .await
+    };
+    let result = app.client()?.mutate("set the model's price", None, call).await;
+    view::print_message(&match result {
+        Ok(_) => format!(
+            "in the whole cluster, {model} now costs ${} for a million input tokens and ${} for output",
+            price.input, price.output
+        ),
+        Err(_) => "the provider is stored, but its price is not".into(),
+    });
+    result.map(drop)
+}
+
+async fn allow(app: &App, project: &str, url: &Url) -> Result<()> {
+    let url = url.as_str().trim_end_matches('/');
+    let stored = secrets::list(app, project).await?.secrets;
+    let before = match stored
+        .into_iter()
+        .find(|secret| secret.name == ALLOWED_URLS_VARIABLE && secret.project == project)
+    {
+        Some(secret) => secret.plain_value.ok_or_else(|| {
+            Failure::usage("the list of allowed URLs cannot be extended")
+                .cause(format!("{ALLOWED_URLS_VARIABLE} is stored as a secret, so it cannot be read"))
+                .advise("remove it with `stratavore secrets remove`, and allow each URL again")
+        })?,
+        None => String::new(),
+    };
+    let all = Vec::from_iter(before.split_whitespace().filter(|known| *known != url).chain([url])).join(" ");
+    secrets::set(
+        app,
+        SetSecretRequest {
+            project: project.into(),
+            name: ALLOWED_URLS_VARIABLE.into(),
+            value: Some(all),
+            plain: true,
+            ..Default::default()
+        },
+    )
+    .await?;
+    let owner = non_empty(project)
+        .map_or_else(|| "your secrets".into(), |project| format!("the secrets of {project}"));
+    view::print_message(&format!(
+        "the model keys among {owner} may now go to {url}; `stratavore secrets` lists that under {ALLOWED_URLS_VARIABLE}"
+    ));
+    Ok(())
+}
+
+fn print(app: &App, providers: &[ModelProvider]) -> Result<()> {
+    let to_json = |provider: &ModelProvider| ProviderJson {
+        api: provider.api.clone(),
+        project: non_empty(&provider.project),
+        url: provider.url.clone(),
+        model: provider.model.clone(),
+        bearer: provider.bearer,
+        personal_keys: !provider.has_key,
+        set_at: time::format_rfc3339(provider.set_at_unix_ms),
+    };
+    view::print_list(app.output(), "ProviderList", providers.iter().map(to_json).collect(), || {
+        let mut table = Table::new(&["API", "FOR", "URL", "MODEL", "AGE"]);
+        for provider in providers {
+            let keys = if provider.has_key { "" } else { " (personal keys)" };
+            let owner = non_empty(&provider.project)
+                .map_or_else(|| "you".into(), |project| format!("project {project}{keys}"));
+            table.add_row(vec![
+                provider.api.as_str().into(),
+                owner.into(),
+                provider.url.as_str().into(),
+                one_line(provider.model.as_deref().unwrap_or("-")).into(),
+                time::format_age(provider.set_at_unix_ms).into(),
+            ]);
+        }
+        table
+    })
+}

@@ -1,0 +1,141 @@
+//! The calls of `SecretService` that test, store and remove model providers.
+
+use std::time::Duration;
+
+use stratavore_model::command::SetProvider;
+use stratavore_model::identity::secret::holder_key;
+use stratavore_model::state::query;
+use stratavore_model::{
+    Actor, Command, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9,
+};
+use stratavore_proto::v1::{self, host_stream_reply, stream_header};
+
+use crate::api::Api;
+use crate::api::caller::{Authorized, Operate};
+use crate::convert::credentials::binding_for_test;
+use crate::convert::{id, provider};
+use crate::error::ApiError;
+use crate::peer::terminal::HostRoute;
+use crate::spending::prices;
+
+/// A little longer than a host allows the provider.
+const TEST_TIMEOUT: Duration = Duration::from_secs(25);
+
+impl Api {
+    pub(crate) async fn set_provider(
+        &self,
+        caller: Authorized<Operate>,
+        request: v1::SetProviderRequest,
+    ) -> Result<v1::SetProviderResponse, ApiError> {
+        self.check_project_permission(&caller, &request.project)?;
+        self.check_cluster_version(VERSION_9, "a model provider").await?;
+        let project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        let api = provider::parse_api(&request.api)?;
+        let mut settings = provider::settings_from_proto(api, &request)?;
+        let key = provider::key_from_proto(&request)?;
+        self.prepare_read(None).await?;
+        if let Some(project) = &project {
+            self.raft.read(|state| query::require_project(state, project).map(drop))?;
+        }
+        let mut response = v1::SetProviderResponse::default();
+        if let Some(key) = key.clone().filter(|_| !request.skip_test) {
+            let holder = holder_key(caller.actor(), project.as_ref());
+            let binding =
+                self.raft.read(|state| binding_for_test(state, holder, &settings.url, settings.uses_bearer));
+            let test = v1::ProviderTestStream {
+                api: api.name().into(),
+                url: settings.url.clone(),
+                key,
+                model: settings.model.clone(),
+                binding: binding.encode(),
+            };
+            let (host, reply) =
+                Box::pin(self.test_provider(caller.actor(), request.host.as_deref(), test)).await?;
+            // The host may correct the version in the path, and nothing else.
+            if reply.url.trim_end_matches("/v1") == settings.url.trim_end_matches("/v1") {
+                settings.url = reply.url;
+            }
+            response.tested_on = Some(host);
+            response.warnings = reply.warnings;
+        }
+        let list = prices::parse(&self.raft.read(prices::current_text))?;
+        response.is_unpriced = settings.model.as_ref().is_some_and(|model| list.listed_name(model).is_none());
+        response.url.clone_from(&settings.url);
+        let command = SetProvider {
+            project,
+            api: api.name().into(),
+            settings: Some(settings),
+            key: key.map(|key| SecretBytes::new(key.into_bytes())),
+        };
+        self.propose_and_respond(&caller, &request.request_id, Ok(Command::SetProvider(command)), |_, _| {
+            Some(response)
+        })
+        .await
+    }
+
+    pub(crate) async fn remove_provider(
+        &self,
+        caller: Authorized<Operate>,
+        request: v1::RemoveProviderRequest,
+    ) -> Result<v1::RemoveProviderResponse, ApiError> {
+        self.check_project_permission(&caller, &request.project)?;
+        let command = SetProvider {
+            project: id::parse_optional("project", &request.project)?,
+            api: provider::parse_api(&request.api)?.name().into(),
+            settings: None,
+            key: None,
+        };
+        self.propose_and_respond(&caller, &request.request_id, Ok(Command::SetProvider(command)), |_, _| {
+            Some(v1::RemoveProviderResponse {})
+        })
+        .await
+    }
+
+    /// Returns the name of the host and its reply, if the test has passed.
+    async fn test_provider(
+        &self,
+        person: &Actor,
+        host: Option<&str>,
+        test: v1::ProviderTestStream,
+    ) -> Result<(String, v1::ProviderTestReply), Rejected> {
+        let untested = |message: String| {
+            Rejected::bad_argument(
+                "host",
+                message,
+                "check `stratavore hosts`, or store the provider untested with --no-test",
+            )
+        };
+        let links = &self.project_files;
+        let (id, name, route) = self.raft.read(|state| {
+            let wanted = host.map(|name| query::resolve_host(state, name)).transpose()?;
+            let can_test = |host: &&HostRecord| {
+                host.state == HostState::Ready
+                    && provider::is_supported_by(host)
+                    && wanted.map_or(!host.cordoned, |wanted| wanted.id == host.id)
+            };
+            let found = state.hosts().filter(can_test).find_map(|host| {
+                let (route, _) = HostRoute::for_host(host, links.node, &links.hub, &links.channels)?;
+                Some((host.id, host.name.to_string(), route))
+            });
+            found.ok_or_else(|| untested("no host of this release is ready to make the test request".into()))
+        })?;
+        let call = async {
+            let (_requests, mut replies) =
+                route.open(id, person, stream_header::Request::ProviderTest(test)).await?;
+            replies.next().await
+        };
+        let Ok(Ok(Some(host_stream_reply::Reply::ProviderTest(reply)))) =
+            tokio::time::timeout(TEST_TIMEOUT, call).await
+        else {
+            return Err(untested(format!("host {name} did not report the result of the test request")));
+        };
+        match &reply.failure {
+            Some(failure) => Err(Rejected::bad_argument(
+                "provider",
+                format!("the test request from host {name} failed, so nothing was stored: {failure}"),
+                reply.advice,
+            )),
+            None => Ok((name, reply)),
+        }
+    }
+}

@@ -1,0 +1,277 @@
+//! Chooses the endpoint of one model API, and then the keys that may go there.
+
+use stratavore_model::identity::secret::{ProviderSettings, SecretRecord};
+use stratavore_model::{Actor, Millis};
+use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, Binding, ModelApi};
+use url::Url;
+
+use super::{Run, binding_of};
+
+/// Where a value comes from, from the lowest precedence to the highest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Scope {
+    Project,
+    Person,
+    Launch,
+}
+
+impl Scope {
+    fn describe(self, run: &Run<'_>) -> String {
+        match (self, run.person) {
+            (Self::Project, _) => format!("project {}", run.project),
+            (Self::Person, Actor::User(name)) => format!("user {name}"),
+            (Self::Person, other) => other.to_string(),
+            (Self::Launch, _) => "the launch".into(),
+        }
+    }
+
+    /// The scope whose stored settings speak for a key of this scope.
+    fn holder(self) -> Self {
+        self.min(Self::Person)
+    }
+}
+
+/// A variable, or a provider with its key as the value.
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    pub(super) scope: Scope,
+    pub(super) name: &'a str,
+    pub(super) value: &'a str,
+    pub(super) row: Option<&'a SecretRecord>,
+}
+
+impl<'a> Entry<'a> {
+    pub(super) fn stored(scope: Scope, row: &'a SecretRecord) -> Self {
+        let api = row.as_provider().and_then(|(api, _)| ModelApi::parse(api));
+        let name = api.map_or(row.name.as_str(), |api| api.key_variable());
+        Self {
+            scope,
+            name,
+            value: str::from_utf8(row.secret_value.reveal()).unwrap_or_default(),
+            row: Some(row),
+        }
+    }
+
+    pub(super) fn provider(&self) -> Option<&'a ProviderSettings> {
+        self.row?.provider.as_ref()
+    }
+
+    pub(super) fn is_plain(&self) -> bool {
+        self.row.is_some_and(|row| row.is_plain)
+    }
+
+    fn is_scoped(&self) -> bool {
+        self.row.is_some_and(|row| row.is_scoped)
+    }
+
+    fn rank(&self) -> (Scope, bool) {
+        (self.scope, self.provider().is_some())
+    }
+
+    fn describe_key(&self, run: &Run<'_>) -> String {
+        let name = if self.provider().is_some() { "the provider key" } else { self.name };
+        format!("{name} of {}", self.scope.describe(run))
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Consent {
+    Given,
+    /// Release 0.4.0 sent the key there, so it still goes, with a warning.
+    Assumed,
+    Missing,
+}
+
+pub(super) struct Pairing<'a> {
+    pub(super) api: ModelApi,
+    /// `None` stands for the API's official service.
+    endpoint: Option<Entry<'a>>,
+    /// From the lowest precedence to the highest.
+    pub(super) keys: Vec<Entry<'a>>,
+    pub(super) binding: Option<Binding>,
+    unconfirmed: Vec<Entry<'a>>,
+    /// A key that its owner might expect to be used.
+    withheld: Option<Entry<'a>>,
+}
+
+impl<'a> Pairing<'a> {
+    pub(super) fn decide(
+        api: ModelApi,
+        entries: &[Entry<'a>],
+        is_visible: impl Fn(&Entry<'_>) -> bool,
+    ) -> Self {
+        let visible = || entries.iter().copied().filter(|entry| is_visible(entry));
+        let is_endpoint = |entry: &Entry<'_>| {
+            entry.name == api.url_variable()
+                || (entry.provider().is_some() && entry.name == api.key_variable())
+        };
+        let endpoint = visible().filter(is_endpoint).max_by_key(Entry::rank);
+        let mut pairing =
+            Self { api, endpoint, keys: Vec::new(), binding: None, unconfirmed: Vec::new(), withheld: None };
+
+        let is_key = |entry: &Entry<'_>| {
+            api.is_login_variable(entry.name) && !(entry.value.is_empty() && entry.provider().is_some())
+        };
+        let mut candidates = Vec::from_iter(visible().filter(is_key));
+        candidates.sort_by_key(Entry::rank);
+        let mut keys = Vec::from_iter(
+            candidates.iter().copied().filter(|key| pairing.consent(key, entries) != Consent::Missing),
+        );
+        let best = keys.iter().rfind(|key| !key.value.is_empty()).copied();
+        // A provider's key stands alone. Variables are merged by name.
+        match best.filter(|key| key.provider().is_some()) {
+            Some(best) => keys.retain(|key| key.rank() >= best.rank()),
+            None => keys.retain(|key| key.provider().is_none()),
+        }
+        let is_overridden = |key: &Entry<'_>| {
+            best.is_some_and(|best| best.scope == Scope::Launch && key.scope != Scope::Launch)
+                || keys.iter().any(|other| other.name == key.name && other.scope > key.scope)
+        };
+        pairing.unconfirmed = keys
+            .iter()
+            .copied()
+            .filter(|key| pairing.consent(key, entries) == Consent::Assumed && !is_overridden(key))
+            .collect();
+        pairing.withheld = candidates.into_iter().rfind(|key| {
+            keys.iter().all(|kept| kept.rank() != key.rank() || kept.name != key.name)
+                && best.is_none_or(|best| key.scope >= best.scope)
+        });
+        let provider = best.and_then(|key| key.provider()).or_else(|| pairing.provider());
+        pairing.binding = provider.zip(best).map(|(provider, key)| {
+            binding_of(entries, key.scope.holder(), &provider.url, provider.uses_bearer)
+        });
+        Self { keys, ..pairing }
+    }
+
+    fn consent(&self, key: &Entry<'_>, entries: &[Entry<'_>]) -> Consent {
+        // An empty variable only switches a stored key off.
+        let Some(endpoint) = self.endpoint.filter(|_| !key.value.is_empty()) else { return Consent::Given };
+        if let Some(provider) = key.provider() {
+            return if is_same(&provider.url, self.url()) { Consent::Given } else { Consent::Missing };
+        }
+        let setting = |name: &str| {
+            entries
+                .iter()
+                .find(|entry| entry.scope == key.scope.holder() && entry.name == name)
+                .map(|entry| entry.value)
+        };
+        let own_url = setting(self.api.url_variable()).unwrap_or_else(|| self.api.default_url());
+        let mut allowed =
+            setting(ALLOWED_URLS_VARIABLE).unwrap_or_default().split(|c: char| c == ',' || c.is_whitespace());
+        if is_same(own_url, self.url())
+            || allowed.any(|entry| covers(entry, self.url()))
+            || (key.scope == Scope::Launch && endpoint.scope >= Scope::Person)
+        {
+            Consent::Given
+        } else if endpoint.scope == Scope::Launch || !(key.is_scoped() || endpoint.is_scoped()) {
+            Consent::Assumed
+        } else {
+            Consent::Missing
+        }
+    }
+
+    pub(super) fn provider(&self) -> Option<&'a ProviderSettings> {
+        self.endpoint?.provider()
+    }
+
+    pub(super) fn scope(&self) -> Option<Scope> {
+        Some(self.endpoint?.scope)
+    }
+
+    /// Decides between APIs. Within a scope, the newest provider wins.
+    pub(super) fn precedence(&self) -> Option<((Scope, bool), Option<Millis>)> {
+        self.endpoint.map(|endpoint| (endpoint.rank(), endpoint.row.map(|row| row.set_at)))
+    }
+
+    fn url(&self) -> &'a str {
+        let url = self.endpoint.map(|endpoint| {
+            endpoint.provider().map_or_else(|| endpoint.value.trim(), |provider| provider.url.as_str())
+        });
+        url.filter(|url| !url.is_empty()).unwrap_or_else(|| self.api.default_url())
+    }
+
+    /// A URL that is a secret or belongs to a launch can hold a token, so only its origin is shown.
+    pub(super) fn shown_url(&self) -> String {
+        match Url::parse(self.url()) {
+            Ok(url)
+                if self
+                    .endpoint
+                    .is_some_and(|endpoint| endpoint.is_plain() || endpoint.provider().is_some()) =>
+            {
+                format!("{}{}", url.origin().ascii_serialization(), url.path().trim_end_matches('/'))
+            }
+            Ok(url) if url.has_host() => url.origin().ascii_serialization(),
+            _ => format!("the invalid URL in {}", self.api.url_variable()),
+        }
+    }
+
+    fn destination(&self, run: &Run<'_>) -> String {
+        let chooser = self.scope().map(|scope| format!(", the endpoint of {}", scope.describe(run)));
+        self.shown_url() + &chooser.unwrap_or_default()
+    }
+
+    fn allow_command(&self, key: &Entry<'_>, run: &Run<'_>) -> String {
+        let project = (key.scope == Scope::Project).then(|| format!(" --project {}", run.project));
+        format!("`stratavore providers allow {}{}`", self.url_argument(), project.unwrap_or_default())
+    }
+
+    /// Somebody else has written the URL, and the reader may paste it into a shell.
+    fn url_argument(&self) -> String {
+        stratavore_adapter::shell::quote(&self.shown_url())
+    }
+
+    pub(super) fn refusal(&self, run: &Run<'_>) -> Option<(String, String)> {
+        if self.keys.iter().any(|key| !key.value.is_empty()) {
+            return None;
+        }
+        let destination = self.destination(run);
+        let store = format!(
+            "store a key for that endpoint with `stratavore providers set {} --url {}`",
+            self.api.name(),
+            self.url_argument()
+        );
+        let Some(key) = self.withheld else {
+            return self.provider().map(|_| (format!("you have no key for {destination}"), store));
+        };
+        let next = match key.provider() {
+            Some(_) => store,
+            None => format!("allow it with {}, or {store}", self.allow_command(&key, run)),
+        };
+        Some((format!("{} is not allowed to go to {destination}", key.describe_key(run)), next))
+    }
+
+    pub(super) fn warnings(&self, run: &Run<'_>) -> Vec<String> {
+        let warning = |key: &Entry<'_>| {
+            format!(
+                "{} is sent to {}; if that is intended, confirm it with {}",
+                key.describe_key(run),
+                self.destination(run),
+                self.allow_command(key, run)
+            )
+        };
+        self.unconfirmed.iter().map(warning).collect()
+    }
+
+    pub(super) fn withheld_note(&self, run: &Run<'_>) -> Option<String> {
+        let key = self.withheld?.describe_key(run);
+        let instead = self.keys.last().map(|used| format!("; it gets {}", used.describe_key(run)));
+        Some(format!("{key} is not sent to {}{}", self.destination(run), instead.unwrap_or_default()))
+    }
+
+    pub(super) fn description(&self, run: &Run<'_>) -> Option<String> {
+        self.provider().filter(|_| self.withheld.is_none())?;
+        Some(format!("{} requests go to {}", self.api.name(), self.destination(run)))
+    }
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    one.trim().trim_end_matches('/') == other.trim().trim_end_matches('/')
+}
+
+/// Whether `url` is `allowed` or a path below it.
+fn covers(allowed: &str, url: &str) -> bool {
+    let (Ok(allowed), Ok(url)) = (Url::parse(allowed), Url::parse(url)) else { return false };
+    let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/'));
+    allowed.origin() == url.origin()
+        && rest.is_some_and(|rest| rest.is_empty() || (rest.starts_with('/') && !rest.contains('%')))
+}
