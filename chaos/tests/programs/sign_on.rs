@@ -144,7 +144,7 @@ fn a_colleague_with_only_gitea_and_a_browser_pays_for_a_pull_request_until_they_
     site.drive(
         &farm,
         "gitea",
-        json!({"password": PASSWORD, "key": OWN_KEY, "webhook": slack.url, "others": people[1..]}),
+        json!({"password": PASSWORD, "key": OWN_KEY, "model_url": farm.stub.url(), "webhook": slack.url, "others": people[1..]}),
     );
     assert_eq!(farm.request_with("a second picture").matches(r#""type":"image""#).count(), 2);
 

@@ -11,6 +11,7 @@ use super::{PREFIX, openapi};
 const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetConversation GetDiff GetOverview GetQuestion
     GetRunner GetScreen GetSession GetSessionCosts ListTests GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
+    SetProvider RemoveProvider
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
     ClearEnvironments ListEnvironments ListPools ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";

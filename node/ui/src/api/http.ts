@@ -113,11 +113,12 @@ export async function change<M extends keyof Answers>(
   method: M,
   body: Sparse<Requests[M]>,
   id = uuid(),
+  timeout = RETRY_MS,
 ): Promise<Answers[M]> {
   const giveUp = Date.now() + RETRY_MS;
   for (;;) {
     try {
-      return await request(`rpc/${method}`, { ...body, request_id: id }, { timeout: RETRY_MS });
+      return await request(`rpc/${method}`, { ...body, request_id: id }, { timeout });
     } catch (error) {
       if (!Failure.of(error).passing) throw error;
       await sleep(500);

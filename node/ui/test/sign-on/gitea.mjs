@@ -34,6 +34,16 @@ async function settle(page) {
   await page.getByLabel("Key", { exact: true }).fill(` ${facts.key} `);
   await press(page, "Store key");
   await sees(page, "Replace key");
+  await press(page, "Set up a provider");
+  await page.getByLabel("Server URL").fill("http://127.0.0.1:1");
+  await page.getByLabel("Default model").fill("claude-opus-5");
+  await page.getByLabel("API key").fill(facts.key);
+  await press(page, "Store provider");
+  await sees(page, "cannot be reached");
+  await inspect(page, "settings-new-provider");
+  await page.getByLabel("Server URL").fill(facts.model_url);
+  await press(page, "Store provider");
+  await sees(page, "answered a test request");
   await press(page, "New channel");
   await page.getByLabel("Service").first().selectOption("slack");
   await page.getByLabel("Address of the incoming webhook").fill(facts.webhook);

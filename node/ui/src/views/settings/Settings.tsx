@@ -8,6 +8,7 @@ import { isDeveloper, me } from "../../state/me";
 import { useAction, useQuery } from "../../state/query";
 import { Field, VERBATIM } from "../start/Field";
 import { Channels } from "./Channels";
+import { Providers } from "./Providers";
 import { Remove } from "./Remove";
 import "../../style/settings.css";
 
@@ -30,6 +31,7 @@ export function Settings() {
       {isDeveloper() ? (
         <>
           <Secrets />
+          <Providers />
           <Channels />
         </>
       ) : (

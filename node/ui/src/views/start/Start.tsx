@@ -164,7 +164,7 @@ function What({ form, farm, set, bind, images }: Part & { images: ReturnType<typ
               <input
                 type="radio"
                 name="agent"
-                checked={it.agent === form.agent}
+                checked={it.agent === form.agent || it.command[0] === form.agent}
                 onChange={() => set({ agent: it.agent, command: undefined })}
               />
               {it.label}
