@@ -90,6 +90,17 @@ impl SessionFarm {
     }
 
     /// The stub's address is stored as a secret, so every runner gets it in its environment.
+    /// A farm with the real coding agents, in which nobody has stored a key or any other variable.
+    #[must_use]
+    pub fn without_logins(plan: Plan) -> Self {
+        let mut farm = Self { has_real_agents: true, ..Self::around(plan.agents(0).start()) };
+        farm.laptop(
+            "git config --global user.name Tester; git config --global user.email tester@example.invalid",
+        );
+        farm.add_host();
+        farm
+    }
+
     fn start_with(plan: Plan, hosts: usize, has_real_agents: bool) -> Self {
         let mut farm = Self { has_real_agents, ..Self::around(plan.agents(0).start()) };
         for (name, value) in farm.login() {
@@ -138,7 +149,7 @@ impl SessionFarm {
             .iter()
             .for_each(|dir| fs::create_dir_all(disk.join(dir)).expect("make a host's directories"));
         let programs = match self.has_real_agents {
-            true => ["claude", "codex", "opencode"].map(|it| (it, real_agent(it))).into(),
+            true => ["claude", "codex", "opencode", "gemini"].map(|it| (it, real_agent(it))).into(),
             false => vec![("claude", Binaries::scripted())],
         };
         for (name, program) in programs {

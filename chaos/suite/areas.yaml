@@ -316,6 +316,14 @@ tooling:
     - "programs/harness::top_looks"
     - "programs/harness::vim_looks"
 
+providers:
+  gate:
+    - "programs/providers::keys::x9_"
+    - "programs/providers::setup::each_mistake"
+    - "programs/providers::agents::claude_code_on_bedrock"
+  rest:
+    - "programs/providers::"
+
 unattended:
   gate:
     - "programs/unattended::limits::a_task_asks"

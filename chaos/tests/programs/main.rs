@@ -51,6 +51,7 @@ mod placement;
 mod planned_stop;
 mod pools;
 mod power_cut;
+mod providers;
 mod queue;
 mod quotas;
 mod releases;
