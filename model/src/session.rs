@@ -268,7 +268,7 @@ impl Summary {
             copy.steps = 0;
             copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_9());
             copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_9());
-            copy.report.iter_mut().for_each(|report| report.setup_failure.clear());
+            copy.report.iter_mut().for_each(|report| report.reset_fields_of_version_9());
         }
         if let Some(outage) = &mut copy.outage {
             outage.error.truncate(outage.error.floor_char_boundary(SHORT_TEXT_BYTES_MAX));

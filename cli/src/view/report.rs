@@ -20,6 +20,7 @@ const FILES_MAX: usize = 10;
 pub(crate) struct Report {
     pub(crate) session: Session,
     pub(crate) answer: Option<String>,
+    pub(crate) later_replies: Vec<String>,
     pub(crate) changes: Result<GetDiffResponse>,
     pub(crate) cost: Result<Cost>,
     pub(crate) attempts: usize,
@@ -41,6 +42,7 @@ pub(crate) struct Cost {
 struct ReportJson<'a> {
     session: SessionJson,
     answer: Option<&'a str>,
+    later_replies: &'a [String],
     /// These two are `null` if they could not be read.
     files: Option<Vec<FileJson<'a>>>,
     cost: Option<&'a Cost>,
@@ -120,6 +122,7 @@ impl Report {
         let fields = ReportJson {
             session: (&self.session).into(),
             answer: self.answer.as_deref(),
+            later_replies: &self.later_replies,
             files,
             cost: self.cost.as_ref().ok(),
         };
@@ -138,9 +141,10 @@ impl Report {
         };
         let mut text = format!("{}\n\n", paint(style, &one_line(&format!("{}: {headline}", session.name))));
         if let Some(answer) = &self.answer {
+            let said = stratavore_adapter::answer::report(answer.trim(), &self.later_replies, usize::MAX);
             // The bar keeps the model's words from passing for ours.
             text.extend(
-                sanitized(answer.trim().as_bytes())
+                sanitized(said.as_bytes())
                     .lines()
                     .map(|line| format!("  | {line}").trim_end().to_owned() + "\n"),
             );

@@ -1,7 +1,7 @@
 //! Shows a task's result. The cluster has decided it, and nothing here judges again.
 
 use serde::Serialize;
-use stratavore_adapter::Kind;
+use stratavore_adapter::{Kind, answer};
 use stratavore_proto::v1::{Session, TaskResult};
 
 use super::assessment::{self, EvidenceJson, OpinionJson};
@@ -19,6 +19,7 @@ pub(crate) struct ResultJson {
     remarks: Vec<String>,
     answer: Option<String>,
     answer_is_cut: bool,
+    later_replies: Vec<String>,
     /// These three are `null` if the host has not said.
     denied: Option<Vec<String>>,
     left_running: Option<Vec<String>>,
@@ -59,6 +60,7 @@ impl From<&TaskResult> for ResultJson {
             remarks: result.remarks.clone(),
             answer: report.and_then(|report| non_empty(&report.answer)),
             answer_is_cut: report.is_some_and(|report| report.answer_is_cut),
+            later_replies: report.map(|report| report.later_replies.clone()).unwrap_or_default(),
             denied: report.map(|report| report.denied.clone()),
             left_running: report.map(|report| report.left_running.clone()),
             edited_tests: report.map(|report| report.edited_tests.clone()),
@@ -145,12 +147,13 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     rows
 }
 
-/// The task's answer, to follow the rows of `sessions show`.
+/// The task's answer and later replies, to follow the rows of `sessions show`.
 pub(super) fn answer_text(session: &Session) -> Option<String> {
     let report = session.result.as_ref()?.report.as_ref().filter(|report| !report.answer.is_empty())?;
     let rest = if report.answer_is_cut { "… (--transcript shows the rest)" } else { "" };
-    let text = super::session::sanitized(report.answer.as_bytes());
-    Some(format!("\nanswer\n  {}{rest}\n", text.trim_end().replace('\n', "\n  ")))
+    let text = answer::report(&[report.answer.trim_end(), rest].concat(), &report.later_replies, usize::MAX);
+    let text = super::session::sanitized(text.as_bytes());
+    Some(format!("\nanswer\n  {}\n", text.trim_end().replace('\n', "\n  ")))
 }
 
 /// Tells the result on stderr, if there is one.

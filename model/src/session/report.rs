@@ -6,6 +6,8 @@ use super::SHORT_TEXT_BYTES_MAX;
 
 /// Every node keeps the answers of all tasks in memory. The conversation has the whole text.
 const ANSWER_BYTES_MAX: usize = 2048;
+const REPLIES_BYTES_MAX: usize = 4096;
+const REPLIES_MAX: usize = 32;
 const ENTRIES_MAX: usize = 8;
 /// A longer answer that ends with a question is a report with an offer to do more.
 const QUESTION_BYTES_MAX: usize = 600;
@@ -30,13 +32,25 @@ pub struct TaskReport {
     pub assessment: Option<Box<super::assessment::Assessment>>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub setup_failure: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub later_replies: Vec<String>,
 }
 
 impl TaskReport {
+    pub(super) fn reset_fields_of_version_9(&mut self) {
+        self.setup_failure.clear();
+        self.later_replies.clear();
+    }
+
     pub(super) fn truncate(&mut self) {
         let shorten = |text: &mut String| text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
         self.answer_is_cut |= self.answer.len() > ANSWER_BYTES_MAX;
         self.answer.truncate(self.answer.floor_char_boundary(ANSWER_BYTES_MAX));
+        // A host cuts them to fit, so this only guards the state.
+        let bytes: usize = self.later_replies.iter().map(String::len).sum();
+        if bytes > REPLIES_BYTES_MAX || self.later_replies.len() > REPLIES_MAX {
+            self.later_replies = vec!["[… more replies are in the transcript …]".into()];
+        }
         self.problem.iter_mut().for_each(shorten);
         self.assessment.iter_mut().for_each(|assessment| assessment.truncate());
         for list in [

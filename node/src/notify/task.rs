@@ -1,5 +1,7 @@
 //! The words for a task's result.
 
+use stratavore_adapter::answer;
+use stratavore_model::session::Summary;
 use stratavore_model::{SessionRecord, State};
 
 use super::text;
@@ -21,7 +23,43 @@ pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
         .collect();
     let first =
         result.reason.as_ref().map_or_else(|| outcome.clone(), |reason| format!("{outcome}: {reason}"));
-    let answer = task.summary.report.as_ref().map_or(&task.summary.last_sentence, |report| &report.answer);
-    let lines = [vec![first], tests, task.remarks(&result), vec![answer.clone()]].concat();
-    text::truncate_with_ellipsis(&text::escape_hidden(&lines.join("\n")), BYTES_MAX)
+    with_report(&[vec![first], tests, task.remarks(&result)].concat().join("\n"), &task.summary)
+}
+
+/// The model's report may take half of the room, and whatever `facts` leave.
+fn with_report(facts: &str, summary: &Summary) -> String {
+    let facts = text::escape_hidden(facts);
+    let report = summary.report.as_deref();
+    let mut first = text::escape_hidden(report.map_or(&summary.last_sentence, |report| &report.answer));
+    if report.is_some_and(|report| report.answer_is_cut) {
+        first.push('…');
+    }
+    let replies = report.into_iter().flat_map(|report| &report.later_replies);
+    let replies = Vec::from_iter(replies.map(|reply| text::escape_hidden(reply)));
+    let said = answer::report(&first, &replies, BYTES_MAX.saturating_sub(facts.len() + 1).max(BYTES_MAX / 2));
+    format!("{}\n{said}", text::truncate_with_ellipsis(&facts, BYTES_MAX.saturating_sub(said.len() + 1)))
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_model::session::report::TaskReport;
+
+    use super::*;
+
+    #[test]
+    fn nothing_pushes_a_correction_out_of_a_notification() {
+        for (facts, answer, is_cut) in
+            [(10, 10, false), (10, 2000, true), (2000, 10, true), (2000, 2000, true)]
+        {
+            let later_replies = vec!["Correction".into()];
+            let report = TaskReport { answer: "a".repeat(answer), later_replies, ..TaskReport::default() };
+            let summary = Summary { report: Some(Box::new(report)), ..Summary::default() };
+            let text = with_report(&"f".repeat(facts), &summary);
+            assert!(
+                text.len() <= BYTES_MAX && text.starts_with('f') && text.ends_with("a\n\nCorrection"),
+                "{text}"
+            );
+            assert_eq!(text.contains('…'), is_cut, "{text}");
+        }
+    }
 }

@@ -1,5 +1,5 @@
 //! Gives a successor what its predecessors have left (rule W2 in docs/internals/protocol.md): journal 0 gets the files of the first, and a
-//! [`Handover`] with everybody's last answer and with what its host needs to merge the others.
+//! [`Handover`] with everybody's report and with what its host needs to merge the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,7 +31,7 @@ struct Legacy {
     last: CheckpointRecord,
     /// See [`Handover::root`].
     root: Checkpoint,
-    answer: String,
+    answer: Answer,
     pinned: Option<Box<Pinned>>,
     terms: Option<Box<Terms>>,
 }
@@ -118,15 +118,15 @@ impl Sessions {
         let mut tips = Vec::new();
         for (one, named) in handed.iter().zip(session.predecessors()) {
             let legacy = Box::pin(self.legacy(one, &named.name)).await?;
-            let answer = legacy.answer[..legacy.answer.floor_char_boundary(ANSWERS_BYTES_MAX / handed.len())]
-                .to_owned();
-            let (is_cut, lacks) = (answer.len() < legacy.answer.len(), &legacy.last.checkpoint);
+            let answer = legacy.answer.report(ANSWERS_BYTES_MAX / handed.len()).unwrap_or_default();
+            let lacks = &legacy.last.checkpoint;
             let left_out = lacks.left_out.iter().take(lacks.unsaved as usize).cloned().collect();
             predecessors.push(Predecessor {
                 name: named.name.clone(),
                 accepted_despite: one.accepted_despite.clone(),
                 answer,
-                is_cut,
+                // A report keeps its end, and marks its own cuts.
+                is_cut: false,
                 left_out,
             });
             tips.push(Tip { name: named.name.clone(), at: ancestry.range(..key_of(one)).count() });
@@ -202,7 +202,6 @@ impl Sessions {
         let last =
             last.ok_or_else(|| Error::Unavailable(format!("the store lacks the last files of {name}")))?;
         let root = root.or(first).unwrap_or_else(|| last.checkpoint.clone());
-        let answer = answer.text().unwrap_or_default().into();
         Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms })
     }
 }

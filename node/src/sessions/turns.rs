@@ -69,7 +69,9 @@ impl TurnLog {
         // A model may take the description for the text of its review.
         let review =
             statement.description.take().filter(|text| self.lasting.description.as_ref() != Some(text));
-        let parts = Vec::from_iter(review.as_deref().into_iter().chain(self.answer.text()));
+        // It is cut for the forge later, when its secrets have been hidden.
+        let said = self.answer.report(usize::MAX);
+        let parts = Vec::from_iter(review.into_iter().chain(said));
         statement.title = None;
         statement.update(self.lasting);
         Turn { answer: (!parts.is_empty()).then(|| parts.join("\n\n")), report: self.report }

@@ -21,7 +21,7 @@ scalar!(Concern as String: |concern: &Self| concern.as_str().to_owned(), |word: 
 });
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
-    withheld_from_start, by_products, ignored, assessment, setup_failure
+    withheld_from_start, by_products, ignored, assessment, setup_failure, later_replies
 });
 message!(Assessment as Assessment { commit, base, evidence, opinion });
 message!(Evidence as Evidence { change, new_tests, old_tests });

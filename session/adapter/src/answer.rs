@@ -1,4 +1,5 @@
 //! Finds a session's *answer*: what the model has said last to a person's request. Its replies to Stratavore do not replace that.
+//! They can correct it, so people and successors get the *report*: the answer, followed by those later replies.
 
 use crate::mail::is_slash_command;
 
@@ -11,6 +12,13 @@ pub const REVIEW_MARK: &str = "[Stratavore] A reviewer has read your change.";
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
 /// Begins the request to go on with an interrupted turn.
 const CONTINUE_MARK: &str = "Continue. The session was ";
+/// Tells the model in a round what becomes of its reply.
+pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, so say what you have changed, and what in that answer no longer holds.";
+
+const SEPARATOR: &str = "\n\n";
+const CUT_NOTE: &str = " [… cut; the transcript has the rest …] ";
+/// A part of a report says too little in less room than this.
+const PART_BYTES_MIN: usize = 160;
 
 /// Whether a message is about failed checks or a second opinion.
 pub fn is_feedback(message: &str) -> bool {
@@ -21,39 +29,165 @@ pub fn is_feedback(message: &str) -> bool {
 #[derive(Debug, Clone, Default)]
 pub struct Answer {
     text: Option<String>,
-    /// The person has been answered, and the model now talks to Stratavore.
-    is_settled: bool,
+    later_replies: Vec<String>,
+    phase: Phase,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+enum Phase {
+    #[default]
+    Answering,
+    /// The person has been answered, and Stratavore has written to the model since.
+    Prompted {
+        heading: &'static str,
+    },
+    Replying,
+}
+
+/// The heading for the reply to `message`, if Stratavore has written that.
+fn reply_heading(message: &str) -> Option<&'static str> {
+    if message.lines().any(|line| line.starts_with(REVIEW_MARK)) {
+        Some("After a second opinion:")
+    } else if is_feedback(message) {
+        Some("After a failed check:")
+    } else {
+        // A notice can also stand before a person's words.
+        let last_line = message.lines().next_back()?;
+        last_line.starts_with(OVERLAP_MARK).then_some("After a notice of conflicting work:")
+    }
+}
+
+/// Puts a report together. Its parts share `bytes_max` as in [`fit`].
+pub fn report(answer: &str, later_replies: &[String], bytes_max: usize) -> String {
+    fit([&[answer.to_owned()][..], later_replies].concat(), bytes_max).join(SEPARATOR)
+}
+
+/// Cuts the longest parts until all fit, so that a long answer does not push out its correction. Of too many parts, the first and
+/// the newest stay. Each gap is marked, for which `bytes_max` must be at least 256.
+pub fn fit(mut parts: Vec<String>, bytes_max: usize) -> Vec<String> {
+    if parts.iter().map(|part| part.len() + SEPARATOR.len()).sum::<usize>() <= bytes_max {
+        return parts;
+    }
+    let excess = parts.len().saturating_sub((bytes_max / PART_BYTES_MIN).max(3));
+    if excess > 0 {
+        parts.drain(1..=excess);
+        parts[1] = "[… more replies are in the transcript …]".into();
+    }
+    let mut room = bytes_max.saturating_sub(parts.len() * SEPARATOR.len());
+    let mut longest_first = Vec::from_iter(&mut parts);
+    longest_first.sort_by_key(|part| std::cmp::Reverse(part.len()));
+    while let Some(part) = longest_first.pop() {
+        cut_middle(part, room / (longest_first.len() + 1));
+        room = room.saturating_sub(part.len());
+    }
+    parts
+}
+
+/// Conclusions, warnings and questions tend to stand at the end.
+fn cut_middle(text: &mut String, bytes_max: usize) {
+    if text.len() > bytes_max {
+        let half = bytes_max.saturating_sub(CUT_NOTE.len()) / 2;
+        let middle = text.floor_char_boundary(half)..text.ceil_char_boundary(text.len() - half);
+        text.replace_range(middle, CUT_NOTE);
+    }
 }
 
 impl Answer {
     pub fn see(&mut self, role: &str, text: &str) {
         match role {
             "person" => self.see_message(text),
-            "agent" if !self.is_settled => self.text = Some(text.into()),
+            "agent" => self.see_reply(text),
             _ => {}
+        }
+    }
+
+    fn see_reply(&mut self, text: &str) {
+        match self.phase {
+            Phase::Answering => *self = Self { text: Some(text.into()), ..Self::default() },
+            _ if text.trim().is_empty() => {}
+            Phase::Prompted { heading } => {
+                self.later_replies.push([heading, SEPARATOR, text.trim_end()].concat());
+                self.phase = Phase::Replying;
+            }
+            Phase::Replying => {
+                if let Some(reply) = self.later_replies.last_mut() {
+                    reply.extend([SEPARATOR, text.trim_end()]);
+                }
+            }
         }
     }
 
     fn see_message(&mut self, text: &str) {
         let last_line = text.lines().next_back().unwrap_or_default();
-        // A notice can also stand before a person's words.
-        if last_line.starts_with(OVERLAP_MARK) || is_feedback(text) {
-            self.is_settled = self.text.is_some();
+        if let Some(heading) = reply_heading(text) {
+            self.phase = if self.text.is_some() { Phase::Prompted { heading } } else { Phase::Answering };
         } else if !last_line.starts_with(CONTINUE_MARK) {
-            self.is_settled = false;
+            self.phase = Phase::Answering;
             // A command like `/compact` gets no answer.
-            self.text.take_if(|_| !is_slash_command(text));
+            if !is_slash_command(text) {
+                *self = Self::default();
+            }
         }
     }
 
     pub fn text(&self) -> Option<&str> {
         self.text.as_deref()
     }
+
+    /// All that the model has said in each round since the answer, under a heading that names the occasion.
+    pub fn later_replies(&self) -> &[String] {
+        &self.later_replies
+    }
+
+    pub fn report(&self, bytes_max: usize) -> Option<String> {
+        self.text().map(|answer| report(answer, &self.later_replies, bytes_max))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_report_has_the_answer_and_all_that_was_said_in_later_rounds() {
+        // The model's words are the single letters.
+        for (conversation, expected) in [
+            (&["a", "b"][..], "b"),
+            (&["a", ROUND_MARK], "a"),
+            (&[ROUND_MARK, "a"], "a"),
+            (&["a", ROUND_MARK, "b", CONTINUE_MARK, "c"], "a|After a failed check:|b|c"),
+            (
+                &["a", ROUND_MARK, "b", REVIEW_MARK, "c"],
+                "a|After a failed check:|b|After a second opinion:|c",
+            ),
+            (&["a", ROUND_MARK, " ", REVIEW_MARK, "b", "/compact"], "a|After a second opinion:|b"),
+            (&["a", OVERLAP_MARK, "b"], "a|After a notice of conflicting work:|b"),
+            (&["a", ROUND_MARK, "b", "Now the docs", "c"], "c"),
+            (&["a", ROUND_MARK, "b", "/review", "c"], "c"),
+        ] {
+            let mut answer = Answer::default();
+            for text in conversation {
+                answer.see(if text.len() == 1 { "agent" } else { "person" }, text);
+            }
+            assert_eq!(answer.report(usize::MAX), Some(expected.replace('|', SEPARATOR)), "{conversation:?}");
+        }
+    }
+
+    #[test]
+    fn a_cut_report_says_so_and_keeps_its_last_correction() {
+        let long = format!("Begin {} end.", "ü".repeat(3000));
+        for (rounds, bytes_max) in [(0, 256), (1, 601), (3, 4096), (100, 256), (100, 4096)] {
+            let mut replies = vec![long.clone(); rounds];
+            replies.push("Correction".into());
+            let text = report(&long, &replies, bytes_max);
+            assert!(text.len() <= bytes_max && text.contains(CUT_NOTE), "{text}");
+            assert!(
+                text.starts_with("Begin") && text.contains("end.") && text.ends_with("Correction"),
+                "{text}"
+            );
+            assert_eq!(text.contains("more replies"), rounds == 100);
+        }
+    }
 
     #[test]
     fn only_a_reply_to_a_person_replaces_the_answer() {

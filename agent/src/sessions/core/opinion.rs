@@ -1,7 +1,7 @@
 //! What a reviewer is asked, how its answer is read, and what the author is told of it.
 
 use serde_json::Value;
-use stratavore_adapter::answer::REVIEW_MARK;
+use stratavore_adapter::answer::{REPLY_ADVICE, REVIEW_MARK};
 use stratavore_adapter::mail::quoted;
 use stratavore_checkpoint::{REVIEW_GUIDE, REVIEW_PATCH, REVIEW_TASK};
 
@@ -78,7 +78,8 @@ pub fn message(history: &History) -> Option<String> {
     (!findings.is_empty() && !history.is_opinion_sent && history.reviews_sent < ROUNDS_MAX).then(|| {
         format!(
             "{REVIEW_MARK} It is another model, has not seen this conversation, and can be wrong. Mend what is right, leave the rest, and \
-             end your turn. What remains is shown to people. This is round {} of {ROUNDS_MAX}.\n\n{}",
+             end your turn. What remains is shown to people, so say why you leave it. {REPLY_ADVICE} \
+             This is round {} of {ROUNDS_MAX}.\n\n{}",
             history.reviews_sent + 1,
             Vec::from_iter(findings.iter().map(|finding| quoted(finding))).join("\n\n")
         )

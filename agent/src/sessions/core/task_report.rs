@@ -1,5 +1,6 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
+use stratavore_adapter::answer::fit;
 use stratavore_journal::Verdict;
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
 use stratavore_proto::CheckState;
@@ -9,6 +10,8 @@ use super::{History, JournalFacts, evidence, verdict};
 
 /// More than the cluster keeps, so that it sees that an answer is cut.
 const ANSWER_BYTES_MAX: usize = 4096;
+/// Of all later replies together. The cluster keeps this much.
+const REPLIES_BYTES_MAX: usize = 4096;
 
 /// What the run of a task has to show.
 #[derive(Debug, Clone, Default)]
@@ -32,6 +35,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
     TaskReport {
         answer: answer[..answer.floor_char_boundary(ANSWER_BYTES_MAX)].into(),
         answer_is_cut: answer.len() > ANSWER_BYTES_MAX,
+        later_replies: fit(history.answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
         was_blocked: facts.was_blocked(),
         problem: facts.error,
         denied: facts.denied.into(),

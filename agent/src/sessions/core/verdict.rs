@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
-use stratavore_adapter::answer::ROUND_MARK;
+use stratavore_adapter::answer::{REPLY_ADVICE, ROUND_MARK};
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::{CheckState, v1};
 use stratavore_test_report::{Judgement, Report, Summary, TestVerdict};
@@ -78,7 +78,7 @@ pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<
     );
     if !quotes.is_empty() && round < rounds {
         let message = format!(
-            "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. This is round {} of {rounds}.{quotes}",
+            "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. {REPLY_ADVICE} This is round {} of {rounds}.{quotes}",
             round + 1
         );
         return (Verdict { state: CheckState::Fixing, round: round + 1, ..verdict }, Some(message));

@@ -78,6 +78,22 @@ fn the_last_screen_and_the_exit_code_are_the_result() {
 }
 
 #[test]
+fn a_correction_follows_the_answer_wherever_that_goes() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    farm.stub.teach("People read your reply", "run: mv bad good ;; say: It is a medlar.");
+    let parts = ["It is a quince.", "After a failed check:", "It is a medlar."];
+    assert_screen(farm.cli(&["run", "run: touch bad ;; say: It is a quince."]), 0, &parts);
+    for line in ["run -c web-1", "run -c web-1 -o json", "sessions show web-1"] {
+        assert_screen(farm.cli(&words(line)), 0, &parts);
+    }
+    assert_eq!(farm.session("web-1")["result"]["answer"], parts[0]);
+    farm.cli(&words("launch web --after web-1 --isolation sandbox -d --name next --task hello")).ok();
+    farm.cli(&words("wait next")).ok();
+    let briefing = farm.said("next", "transcript", "person").concat();
+    assert!(parts.iter().all(|part| briefing.contains(part)), "{briefing}");
+}
+
+#[test]
 fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
     let Some(farm) = with_check(SessionFarm::real_when_long) else { return };
     let mut terminal = farm.terminal(&["run", WAITS], 40, 200);

@@ -47,6 +47,8 @@ fn g8_a_reviewer_gets_the_task_without_the_reasoning_and_is_heard_twice_at_most(
         json!({"profile": "second", "findings": ["`app:1`: Why two?"], "problem": null, "rounds": 2});
     assert_eq!(ended["second_opinion"], expected, "{}", farm.cli(&words("logs work")));
     assert!(ended["succeeded"] == true && ended["answer"] == "My reasoning", "{ended}");
+    let reply = "After a second opinion:\n\nMy reasoning again";
+    assert_eq!(ended["later_replies"], json!([reply, reply]));
     assert_eq!(farm.beside("work", "cat app notes"), "echo 2\nx\nx\n");
     for review in reviews(&farm) {
         for part in ["> Print two", "> +echo 2", "> Mind the quinces.", "Sternly", "\"model\":\"claude-haiku"]

@@ -237,11 +237,15 @@ async fn conclude(app: &App, all: &[Followed]) -> Result<ExitCode> {
     let session = with_pull_request(app, chosen.session.clone()).await?;
     let mut report = report::gather(app, &session, &Vec::from_iter(all.iter().map(|one| &one.session))).await;
     // A result has only the beginning of a long answer, and a chat has no result.
-    let whole = chosen.last_words.as_ref().filter(|words| match &report.answer {
-        Some(beginning) => words.starts_with(beginning.as_str()),
-        None => session.result.is_none(),
-    });
-    report.answer = whole.cloned().or(report.answer);
+    if session.result.is_none() {
+        report.answer.clone_from(&chosen.last_words);
+    } else if let Some(whole) = chosen.answer.text()
+        && report.answer.as_deref().is_some_and(|beginning| whole.starts_with(beginning))
+        && chosen.answer.later_replies().len() >= report.later_replies.len()
+    {
+        report.answer = Some(whole.into());
+        report.later_replies = chosen.answer.later_replies().to_vec();
+    }
     view::print_message("");
     report.print(app.output())?;
     let was_answered =

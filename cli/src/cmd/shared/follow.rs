@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use stratavore_adapter::answer::Answer;
 use stratavore_proto::CheckState;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
@@ -36,6 +37,7 @@ pub(crate) struct Followed {
     pub(crate) turn: Option<Turn>,
     /// What the model has said last.
     pub(crate) last_words: Option<String>,
+    pub(crate) answer: Answer,
     cursor: String,
     messages_seen: usize,
     status: Option<String>,
@@ -102,6 +104,7 @@ impl Followed {
         }
         self.cursor = cursor;
         self.messages_seen = position;
+        all.iter().for_each(|message| self.answer.see(&message.role, &message.text));
         if let Some(last) = all.iter().rfind(|message| ["agent", "person"].contains(&message.role.as_str())) {
             self.last_words = (last.role == "agent").then(|| last.text.clone());
         }

@@ -20,11 +20,11 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The cost is that of all `attempts`, of which `session` is one. A part that cannot be read is shown as unknown.
 pub(crate) async fn gather(app: &App, session: &Session, attempts: &[&Session]) -> Report {
     let (changes, cost) = tokio::join!(Box::pin(changes(app, session)), Box::pin(cost(app, attempts)));
-    let answer =
-        session.result.as_ref().and_then(|result| result.report.as_ref()).map(|report| report.answer.clone());
+    let report = session.result.as_ref().and_then(|result| result.report.as_ref());
     Report {
         session: session.clone(),
-        answer: answer.filter(|text| !text.is_empty()),
+        answer: report.map(|report| report.answer.clone()).filter(|text| !text.is_empty()),
+        later_replies: report.map(|report| report.later_replies.clone()).unwrap_or_default(),
         changes,
         cost,
         attempts: attempts.len(),

@@ -7,6 +7,7 @@ import { Loaded, Problem, Prose } from "../../parts/small";
 import { kept } from "../../state/kept";
 import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
+import { reportText } from "../../text/report";
 import { resume } from "../session/relaunch";
 import { Field } from "../start/Field";
 
@@ -30,7 +31,7 @@ export function Continue({ row, close }: { row: OverviewRow; close(): void }) {
     close();
   };
   const result = session?.result;
-  const question = asks && result?.report?.answer.split("\n").map(plain).join("\n");
+  const question = asks && result?.report && reportText(result.report).split("\n").map(plain).join("\n");
   return (
     <Dialog title={`${verb} ${row.name}`} onClose={close}>
       <Loaded query={query}>
