@@ -1,4 +1,4 @@
-//! The `pull` command, which fetches a session's work to this machine without changing any existing file. The command takes the
+//! The `pull` command, which fetches a session's work to this machine. The command takes the
 //! session's newest checkpoint and turns it into a Git branch or, outside a repository, a new directory.
 
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use crate::errors::{OK, Result};
 use crate::session::content::Content;
 use crate::session::tree::{self, TempVault};
 use crate::session::{self, content, env_variable, failed_to};
+use crate::suggested_commands::shell_quote;
 use crate::view::result::ResultJson;
 use crate::{complete, filter, view};
 
@@ -244,6 +245,14 @@ pub(crate) async fn pull_into_branch(
         Err(Error::NoRepository { .. }) => Ok(None),
         Err(error @ Error::CannotSetBranch { .. }) => Err(failed_to(action)(error)
             .advise(format!("stratavore pull {} --branch ANOTHER_NAME", session.name))),
+        Err(Error::BranchCheckedOut { branch, obstacle }) => {
+            let other = shell_quote(&format!("{branch}.new"));
+            let next = format!(
+                "run `stratavore pull {} --branch {other}`, and then, on {branch} with your own work committed, `git merge --no-overwrite-ignore {other}`",
+                session.name
+            );
+            Err(failed_to(action)(Error::BranchCheckedOut { branch, obstacle }).advise(next))
+        }
         Err(error) => Err(failed_to(action)(error)),
     }
 }

@@ -36,6 +36,8 @@ pub enum Error {
     DirectoryNotEmpty { path: PathBuf },
     #[error("cannot set the branch {branch}: {why}")]
     CannotSetBranch { branch: String, why: &'static str },
+    #[error("cannot set the branch {branch}: it is checked out, and {obstacle}")]
+    BranchCheckedOut { branch: String, obstacle: CheckoutObstacle },
     #[error(
         "the session's commits are in another object format than this repository's; pull into a repository made by \
          `git init --object-format={format}`"
@@ -56,6 +58,25 @@ pub enum Error {
     /// The settings file `.stratavore.yaml` cannot be read or is invalid.
     #[error(transparent)]
     InvalidSettings(#[from] stratavore_settings::project::InvalidSettings),
+}
+
+/// Why a pull leaves a checked-out branch where it is.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckoutObstacle {
+    #[error("its files are in another worktree")]
+    OtherWorktree,
+    #[error("a merge, rebase or similar operation is unfinished")]
+    Operation,
+    #[error("it has commits that the session lacks")]
+    Diverged,
+    #[error("one of your git filters could run a script that the session has written")]
+    Filter,
+    #[error("the session has changed a submodule")]
+    Submodule,
+    #[error("you have uncommitted changes")]
+    Uncommitted,
+    #[error("git does not move it forward ({0})")]
+    Git(String),
 }
 
 pub(crate) fn damaged_error(why: impl Into<String>) -> Error {

@@ -73,7 +73,7 @@ pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
 pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};
-pub use error::{Error, Result};
+pub use error::{CheckoutObstacle, Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
 pub use location::{Baseline, WorkLocation, locate_work, work_directory};
 pub use merge::{

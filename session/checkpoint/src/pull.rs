@@ -7,6 +7,7 @@
 
 mod branch;
 mod changes;
+mod checkout;
 mod commit;
 mod other_work;
 
@@ -88,7 +89,7 @@ struct Pull<'a> {
 
 impl Vault {
     /// Sets a branch to the session's commits, plus one commit for its uncommitted work. It leaves the user's work tree, index
-    /// and HEAD unchanged.
+    /// and HEAD unchanged, unless that branch is checked out there and can safely move forward.
     pub fn pull(
         &self,
         checkpoint: &Checkpoint,

@@ -107,7 +107,11 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
     farm.beside("web-1", "touch /tmp/go");
     assert_screen(farm.cli(&words("run -c web-1")), 0, &["second  +0"]);
     farm.laptop("git branch taken; git switch -q taken");
-    farm.cli(&words("pull web-1 --branch taken")).refused(1, &["checked out", "--branch another_name"]);
+    farm.cli(&words("pull web-1 --branch taken"))
+        .refused(1, &["checked out", "--branch taken.new", "git merge"]);
+    farm.laptop("rm .stratavore.yaml");
+    farm.cli(&words("pull web-1 --branch taken")).ok().says(&["its files have moved forward"]);
+    farm.laptop("test -e second");
 
     farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();
     assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks have run"]);

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::{PULLED_REF_PREFIX, Pull};
+use super::{PULLED_REF_PREFIX, Pull, checkout};
 use crate::error::{Error, Result};
-use crate::git::split_at_nul;
 use crate::repository::Repository;
 
 /// `SESSION/BRANCH` below this says that the branch was pulled from that session.
@@ -63,7 +62,7 @@ impl Pull<'_> {
         })
     }
 
-    /// Returns a note if it has moved a branch that no pull had made.
+    /// Returns a note if it has moved a branch that is checked out, or that no pull had made.
     pub(super) fn set_branch(&self, local: &Repository, commit: &str) -> Result<Option<String>> {
         let name = local.branch_ref(self.branch)?;
         let pulled_ref = format!("{PULLED_REF_PREFIX}{}", self.branch);
@@ -75,12 +74,14 @@ impl Pull<'_> {
             Some(_) if self.is_taken(local, self.branch, commit)? => {
                 return refuse("an earlier pull has put other work there");
             }
+            Some(current) if checkout::advance(local, self.branch, commit)? => {
+                note = Some(format!(
+                    "{} is checked out, so its files have moved forward too, from {current:.12}.",
+                    self.branch
+                ));
+                String::new()
+            }
             Some(current) => {
-                let worktrees = local.query("worktree list --porcelain -z").run()?;
-                if split_at_nul(&worktrees).any(|line| line.strip_prefix(b"branch ") == Some(name.as_bytes()))
-                {
-                    return refuse("it is checked out, and a pull does not update checked-out files");
-                }
                 let last_pulled = local.resolve(&pulled_ref)?;
                 note = last_pulled.is_none().then(|| {
                     format!("Your branch {} existed, and has moved forward from {current:.12}.", self.branch)

@@ -185,9 +185,9 @@ impl Pull<'_> {
                 pulled.notes.push(format!("The session's {what} {name} is in the branch {branch}."));
                 pulled.others.push(branch);
             }
-            Err(error @ (Error::CannotSetBranch { .. } | Error::Git { .. })) => {
-                pulled.notes.push(format!("The session's {what} {name} is not pulled: {error}"))
-            }
+            Err(
+                error @ (Error::CannotSetBranch { .. } | Error::BranchCheckedOut { .. } | Error::Git { .. }),
+            ) => pulled.notes.push(format!("The session's {what} {name} is not pulled: {error}")),
             Err(error) => return Err(error),
         }
         Ok(())

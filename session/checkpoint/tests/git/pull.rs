@@ -17,7 +17,7 @@ fn session_elsewhere(script: &str, from: &str, work: &str) -> World {
 }
 
 #[test]
-fn pull_updates_the_branch_until_the_user_checks_it_out_or_commits_to_it() {
+fn pull_updates_the_branch_until_the_user_commits_to_it() {
     let script = format!(
         "echo .env >.gitignore; touch .env; echo 'workspace: {{carry: [.env]}}' >.stratavore.yaml; {SMALL}"
     );
@@ -35,10 +35,46 @@ fn pull_updates_the_branch_until_the_user_checks_it_out_or_commits_to_it() {
     assert_eq!(world.pull("a").unwrap().commit, world.sh("b", "git rev-parse HEAD"));
     world.sh("", "echo 3 >b/f; git -C a checkout s");
     world.take("b");
-    assert!(world.pull("a").unwrap_err().to_string().contains("checked out"));
+    assert_eq!(world.pull("a").unwrap().commit, world.sh("a", "git rev-parse HEAD"));
     world.sh("a", "touch mine; save mine; git checkout main; git fsck");
     assert!(world.pull("a").unwrap_err().to_string().contains("did not come from the session"));
     assert!(matches!(world.pull("store"), Err(Error::NoRepository { .. })));
+}
+
+#[test]
+fn a_checked_out_branch_moves_forward_only_if_nothing_can_be_lost() {
+    for (mine, obstacle) in [
+        ("touch unrelated", None),
+        ("git config branch.s.mergeOptions --squash", None),
+        ("git config merge.autoStash true; echo mine >f", Some("uncommitted")),
+        ("touch staged; git add staged", Some("uncommitted")),
+        ("git update-index --assume-unchanged f; echo mine >f", Some("overwritten")),
+        ("echo mine >new", Some("overwritten")),
+        ("echo new >.gitignore; echo mine >new", Some("overwritten")),
+        ("touch mine; save mine", Some("commits that the session lacks")),
+        ("git checkout -q main; git worktree add -q ../other s", Some("another worktree")),
+        ("git rebase --exec false main || true", Some("unfinished")),
+        ("git bisect start; git checkout -q --detach", Some("unfinished")),
+        ("git revert --no-commit HEAD", Some("unfinished")),
+        ("git config filter.up.smudge 'sh new'", Some("filters")),
+    ] {
+        let mut world = session_elsewhere(SMALL, "a", "echo 2 >f");
+        world.pull("a").unwrap();
+        world.sh("a", &format!("git checkout -q s; {mine}"));
+        world.sh("b", "echo 3 >f; echo n >new");
+        world.take("b");
+        let describe = || world.files("a") + &world.sh("a", "git for-each-ref; git ls-files --stage");
+        let before = describe();
+        let pulled = world.pull("a");
+        if let Some(obstacle) = obstacle {
+            let error = pulled.expect_err(mine).to_string();
+            assert!(error.contains(obstacle), "{mine}: {error}");
+            assert_eq!(describe(), before, "{mine}");
+        } else {
+            let found = world.sh("a", "git rev-parse s; cat f new; git status --porcelain -uno");
+            assert_eq!(found, pulled.unwrap().commit + "\n3\nn", "{mine}");
+        }
+    }
 }
 
 #[test]
