@@ -55,6 +55,9 @@ pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
 
 async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
+    if session.pull.is_none() {
+        Box::pin(uncommitted::warn_for_session(app, &session)).await;
+    }
     let call = async |channel, request_id| {
         client::forges(channel)
             .publish_session(PublishSessionRequest { request_id, session_id: session.id.clone() })
@@ -64,9 +67,6 @@ async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
         .await?
         .pull
         .unwrap_or_default();
-    if session.pull.is_none() {
-        Box::pin(uncommitted::warn_for_session(app, &session)).await;
-    }
     let mut said = String::new();
     while pull.state == "working" && !detach {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -235,6 +235,13 @@ fn a_later_pr_names_what_was_uncommitted_when_the_work_began() {
         farm.cli(&["wait", name]).ok();
     }
     for (name, _, _, named) in cases {
+        if named.is_some() {
+            let mut terminal = farm.terminal(&["pr", name], 40, 200);
+            terminal.shows("press Ctrl-C");
+            terminal.type_bytes(b"\x03");
+            assert!(!terminal.wait().success());
+            assert!(farm.session(name)["pull"].is_null());
+        }
         let ran = farm.cli(&["pr", "-d", name]).ok();
         let warning = ran.stderr.lines().find(|line| line.contains("uncommitted"));
         assert_eq!(warning.and_then(|line| line.rsplit(": ").next()), named, "{ran}");

@@ -2,6 +2,7 @@
 //! `.env` is easily forgotten.
 
 use std::path::Path;
+use std::time::Duration;
 
 use stratavore_proto::v1::Session;
 
@@ -13,6 +14,7 @@ use crate::term::prompt::{Usually, can_ask, offer};
 use crate::{filter, view};
 
 const NAMES_MAX: usize = 8;
+const TIME_TO_INTERRUPT: Duration = Duration::from_secs(15);
 
 /// What a launch does about such work.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -43,15 +45,23 @@ pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnU
 }
 
 /// For a session that was launched without a pull request. Scripts rely on `pr` asking nothing.
+/// So a person at a terminal gets time to interrupt it instead.
 pub(crate) async fn warn_for_session(app: &App, session: &Session) {
     let began = format!("was uncommitted when {} began", session.name);
     match report::uncommitted_at_start(app, session).await {
-        Ok(Some(work)) if work.files == 0 => {}
+        Ok(Some(work)) if work.files == 0 => return,
         Ok(Some(work)) => {
             let names = view::name_first_of(&work.paths, NAMES_MAX, work.files as usize);
             warn(&format!("what {began}, unless it has undone that: {names}"));
         }
         Ok(None) | Err(_) => warn(&format!("anything that {began}, which cannot be listed now")),
+    }
+    if can_ask(app) {
+        view::print_message(&format!(
+            "publishing in {} seconds; press Ctrl-C to publish nothing",
+            TIME_TO_INTERRUPT.as_secs()
+        ));
+        tokio::time::sleep(TIME_TO_INTERRUPT).await;
     }
 }
 
