@@ -44,6 +44,9 @@ pub struct SessionRepository {
     pub url: String,
     pub branch: String,
     pub base_branch: String,
+    /// The session is a successor whose own launch has named `branch`. Since version 9.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_named: bool,
 }
 
 impl ProjectRepository {
@@ -210,6 +213,7 @@ pub(crate) fn complete(
             url: url.clone(),
             branch: if asked.branch.is_empty() { branch.clone() } else { asked.branch },
             base_branch: branch.clone(),
+            is_named: asked.is_named,
         })),
         None => {
             let resumed = spec.session.as_ref().filter(|session| session.resumes);

@@ -218,6 +218,10 @@ impl<'task> Launcher<'_, '_, 'task> {
         if session.workspace == Workspace::Auto || !after.is_empty() {
             session.workspace = Workspace::Worktree;
         }
+        if let Some(asked) = &mut session.repository {
+            asked.is_named =
+                !after.is_empty() && !asked.branch.is_empty() && state.is_version_at_least(crate::VERSION_9);
+        }
         for source in after.iter().flat_map(|predecessor| predecessor.sessions(state)) {
             if source.spec.isolation.is_sandboxed() && !is_sandboxed {
                 let message =

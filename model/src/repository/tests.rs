@@ -106,8 +106,12 @@ fn only_a_launch_without_files_of_its_own_starts_from_the_repository() {
     for (spec, branch) in [(RunnerSpec::default(), "main"), (on_branch("fix", RunnerSpec::default()), "fix")]
     {
         let session = launch(&mut lab, "web", spec).unwrap();
-        let expected =
-            SessionRepository { url: URL.into(), branch: branch.into(), base_branch: "main".into() };
+        let expected = SessionRepository {
+            url: URL.into(),
+            branch: branch.into(),
+            base_branch: "main".into(),
+            is_named: false,
+        };
         assert_eq!((*session.repository.unwrap(), session.workspace), (expected, Workspace::Worktree));
     }
     let works_in = |workspace| spec_with(SessionSpec { workspace, ..Default::default() });

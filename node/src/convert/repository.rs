@@ -24,7 +24,7 @@ pub(crate) fn change_from_proto(message: v1::RepositoryChange) -> Result<Box<Rep
 }
 
 pub(crate) fn of_session_to_proto(repository: &SessionRepository) -> v1::SessionRepository {
-    let SessionRepository { url, branch, base_branch } = repository.clone();
+    let SessionRepository { url, branch, base_branch, is_named: _ } = repository.clone();
     v1::SessionRepository { url, branch, base_branch }
 }
 
@@ -35,7 +35,7 @@ pub(crate) fn of_session_from_proto(
     if !url.is_empty() {
         check_url(&url)?;
     }
-    Ok(Box::new(SessionRepository { url, branch, base_branch }))
+    Ok(Box::new(SessionRepository { url, branch, base_branch, is_named: false }))
 }
 
 /// The project's login, or else the launcher's. A name is never paired with the other one's token.

@@ -93,9 +93,30 @@ fn names_own_branch(state: &State, session: &SessionRecord) -> bool {
     let repository = |row: &SessionRecord| row.spec.session.as_ref()?.repository.clone();
     let theirs = Vec::from_iter(session.handed().filter_map(|run| repository(state.session(run.session)?)));
     repository(session).is_some_and(|own| {
+        if own.is_named {
+            return !inherits_branch(state, session, &own.branch);
+        }
+        // A launch before cluster version 9 has not recorded whether it named the branch.
         theirs.iter().all(|other| other.branch != own.branch)
             && (!theirs.is_empty() || own.branch != own.base_branch)
     })
+}
+
+/// Whether a task that it builds on has fetched the branch. A successor that has named none has a branch in its spec all the same.
+fn inherits_branch(state: &State, session: &SessionRecord, branch: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut open = Vec::from_iter(session.handed());
+    while let Some(run) = open.pop() {
+        let Some(row) = state.session(run.session).filter(|row| seen.insert(row.id)) else { continue };
+        let repository = row.spec.session.as_ref().and_then(|spec| spec.repository.as_ref());
+        if repository
+            .is_some_and(|from| from.branch == branch && (from.is_named || row.predecessors().is_empty()))
+        {
+            return true;
+        }
+        open.extend(row.handed());
+    }
+    false
 }
 
 impl Sessions {

@@ -114,7 +114,7 @@ message!(model::workflow::Handed as Handed { session, epoch, checkpoint, accepte
 message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_chosen });
 message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
-message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch });
+message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch, is_named });
 message!(model::session::start::Start as SessionStart {
     phases, waits_for, notes, inputs, cost_limit, tools, shortfalls
 });

@@ -92,6 +92,27 @@ fn the_branches_of_a_shallow_repository_are_merged_also_for_the_successor_itself
 }
 
 #[test]
+fn the_base_branch_is_merged_into_uploaded_work_only_if_a_successor_names_it() {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.laptop(
+        "echo 1 >newer; git add .; git commit -qm newer
+        git clone -q --bare file://$PWD ../disk-0/web.git; git reset -q --hard HEAD^",
+    );
+    let url = format!("file://{}", farm.path("web.git").display());
+    farm.cli(&["new", "web", "--repo", &url, "--branch", "main"]).ok();
+    for (name, flags, script) in [
+        ("sent", "--from .", "touch sent"),
+        ("plain", "--after sent", "test -e sent -a ! -e newer"),
+        ("still", "--after plain", "test -e sent -a ! -e newer"),
+        ("named", "--after sent --branch main", "test -e sent -a -e newer"),
+        ("later", "--after plain --branch main", "test -e sent -a -e newer"),
+    ] {
+        task(&farm, name, flags, script, 0);
+    }
+}
+
+#[test]
 fn each_pull_adds_one_branch_also_when_a_name_is_used_again() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();

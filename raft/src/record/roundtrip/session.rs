@@ -36,6 +36,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
             url: "u".into(),
             branch: "b".into(),
             base_branch: "m".into(),
+            is_named: true,
         })),
         inputs: "i".into(),
         environments: vec!["e".into()],
