@@ -40,6 +40,7 @@ impl CommandHandler for ChargeUsage {
             let spent_before = cost_limit::spent(tx.state(), report.session);
             effects.rows.into_iter().for_each(|row| tx.put(row.into()));
             cost_limit::announce_threshold(tx, report.session, spent_before);
+            crate::forge::outcome::update_attempts(tx, report.session);
             // `scope` identifies the budget that the event is about.
             for (scope, kind, reason) in effects.events {
                 Budget::emit_event(&scope, tx, kind, &reason);

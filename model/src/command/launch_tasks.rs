@@ -11,7 +11,7 @@ use crate::command::{
     BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_7, hash_request,
 };
 use crate::event::audit::Arguments;
-use crate::forge::require_forge;
+use crate::forge::{outcome, require_forge};
 use crate::id::{RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::spec_bytes;
@@ -165,6 +165,7 @@ impl<'task> Launcher<'_, '_, 'task> {
         let publishes = spec.session.as_mut().and_then(|session| session.publishing.take()).is_some();
         if publishes {
             require_forge(self.tx.state(), &self.task.project)?;
+            outcome::begin_attempts(self.tx, &self.task.project, task);
         }
         let attempt =
             Attempt { task, name: name.to_string(), rule: self.task.rule, publishes, is_chosen: false };

@@ -1,10 +1,12 @@
 //! What has become of each contribution. These rows are small, and outlive the contribution's own, its sessions and their meters.
 
 use serde::Serialize;
+use uuid::Uuid;
 
 use super::{ContributionRecord, ContributionState, ReviewSummary};
 use crate::apply::tx::Tx;
 use crate::id::ProjectName;
+use crate::spending::{self, Usage};
 use crate::state::row::RowKey;
 use crate::time::Millis;
 
@@ -24,7 +26,7 @@ pub struct Measures {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct OutcomeRecord {
-    /// That of the contribution.
+    /// That of the contribution, or one of its own for attempts that have none yet.
     pub id: String,
     pub project: ProjectName,
     pub profile: Option<String>,
@@ -91,6 +93,63 @@ pub(crate) fn record(tx: &mut Tx<'_>, contribution: &ContributionRecord, measure
         None => make_room(tx, &contribution.project),
     }
     tx.put(outcome.into());
+}
+
+fn id_of_attempts(project: &ProjectName, task: Uuid) -> String {
+    format!("{project}/attempts:{task}")
+}
+
+/// Attempts get a contribution only when one has won. Until then this row counts them, and it stays if none wins.
+pub(crate) fn begin_attempts(tx: &mut Tx<'_>, project: &ProjectName, task: Uuid) {
+    let id = id_of_attempts(project, task);
+    if !tx.state().is_version_at_least(crate::VERSION_9) || tx.state().outcome(&id).is_some() {
+        return;
+    }
+    make_room(tx, project);
+    let outcome = OutcomeRecord {
+        id,
+        project: project.clone(),
+        profile: None,
+        model: None,
+        state: ContributionState::Working,
+        is_opened: false,
+        is_timed: true,
+        began_at: tx.now(),
+        ready_at: None,
+        reviewed_at: None,
+        measures: Measures::default(),
+    };
+    tx.put(outcome.into());
+}
+
+/// Brings the row of [`begin_attempts`] up to date, if `session` is one of its attempts.
+pub(crate) fn update_attempts(tx: &mut Tx<'_>, session: Uuid) {
+    let state = tx.state();
+    let Some(session) = state.session(session) else { return };
+    let Some(attempt) = session.attempt() else { return };
+    let id = id_of_attempts(&session.project, attempt.task);
+    let Some(earlier) = state.outcome(&id) else { return };
+    let attempts = state.attempts(attempt.task);
+    // A contribution's outcome has the cost of all attempts.
+    if attempts.iter().any(|one| one.spec.publishing().is_some()) {
+        return remove(tx, &id);
+    }
+    let mut usage = Usage::default();
+    for key in attempts.iter().map(|one| one.id.to_string()) {
+        let readings = spending::meters(state, Some(&key)).flat_map(|meter| &meter.readings);
+        usage = readings.fold(usage, |sum, reading| sum.plus(reading.usage));
+    }
+    let mut outcome = earlier.clone();
+    // Deleting an attempt does not undo its cost.
+    outcome.measures.tokens = usage.tokens().max(earlier.measures.tokens);
+    outcome.measures.micro_usd = usage.micro_usd.max(earlier.measures.micro_usd);
+    let profile = session.spec.session.as_ref().map(|spec| &spec.profile);
+    let model = attempts.iter().map(|one| &one.summary.model).find(|name| !name.is_empty());
+    outcome.profile = outcome.profile.or_else(|| profile.filter(|name| !name.is_empty()).cloned());
+    outcome.model = model.cloned().or(outcome.model);
+    if outcome != *earlier {
+        tx.put(outcome.into());
+    }
 }
 
 pub(crate) fn remove(tx: &mut Tx<'_>, id: &str) {

@@ -315,5 +315,6 @@ pub(crate) fn advance(tx: &mut Tx<'_>) {
         changed.extend(successors.into_iter().filter(|successor| gate::update(tx, *successor)));
         // After the successors have their files, since publishing wakes the session.
         task.into_iter().for_each(|task| attempts::publish(tx, task));
+        crate::forge::outcome::update_attempts(tx, id);
     }
 }

@@ -249,6 +249,27 @@ fn a_later_pr_names_what_was_uncommitted_when_the_work_began() {
 }
 
 #[test]
+fn attempts_at_a_pull_request_count_once_among_the_outcomes_also_if_all_fail() {
+    let farm = ForgeFarm::start(
+        SessionFarm::start(Plan::default(), 1),
+        TestForge::github(),
+        &[("README", "first\n")],
+    );
+    let mut spent = 0;
+    for (task, begun, opened) in [("run: touch bad", 1, 0), ("run: touch good", 2, 1)] {
+        let line = ["run", "--project", "web", "--pr", "--attempts", "2", "--check", "test ! -e bad", task];
+        let ran = farm.cli(&line);
+        let counted = farm.cli(&words("outcomes -o json")).items("OutcomeList").remove(0);
+        let tokens = counted["tokens"].as_u64().unwrap();
+        assert!(
+            counted["begun"] == begun && counted["opened"] == opened && tokens > spent,
+            "{counted}\n{ran}"
+        );
+        spent = tokens;
+    }
+}
+
+#[test]
 fn a_continued_task_names_the_checks_that_it_does_not_have() {
     let Some(farm) = with_check(SessionFarm::start) else { return };
     farm.cli(&words("run --check ls hello")).ok();
