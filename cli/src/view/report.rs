@@ -24,6 +24,7 @@ pub(crate) struct Report {
     pub(crate) changes: Result<GetDiffResponse>,
     pub(crate) cost: Result<Cost>,
     pub(crate) attempts: usize,
+    pub(crate) billing_note: Option<String>,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -201,6 +202,7 @@ impl Report {
         let of_all =
             if self.attempts > 1 { format!(", in all {} attempts", self.attempts) } else { String::new() };
         rows.push(("cost", self.cost_text() + &of_all));
+        rows.extend(self.billing_note.iter().map(|note| ("cost", note.clone())));
         rows.extend(
             self.next_commands()
                 .iter()

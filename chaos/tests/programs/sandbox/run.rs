@@ -121,6 +121,23 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
 }
 
 #[test]
+fn a_message_to_a_colleagues_live_chat_says_who_pays() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();
+    let line = words("run -c talk hello");
+    let colleague = crate::roles::person(&farm, "colleague", "--as developer --project web");
+    for (ran, is_told) in [(farm.cli(&line), false), (run(&mut farm.cli_command_as(&colleague, &line)), true)]
+    {
+        let ran = ran.ok();
+        assert_eq!(
+            [&ran.stdout, &ran.stderr].map(|text| text.contains("is billed to")),
+            [is_told; 2],
+            "{ran}"
+        );
+    }
+}
+
+#[test]
 fn a_question_is_answered_at_the_terminal_and_an_outage_is_waited_out() {
     let Some(mut farm) = with_check(SessionFarm::start) else { return };
     farm.web_server(80);

@@ -8,13 +8,13 @@ use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, Res
 use super::checks;
 use super::prompt::Prompt;
 use crate::app::App;
-use crate::cmd::resume;
 use crate::cmd::shared::chat::{self, Turn};
 use crate::cmd::shared::follow::{Followed, OnInterrupt};
 use crate::cmd::shared::preflight;
+use crate::cmd::{describe, resume};
 use crate::errors::{Exit, Failure, Result};
 use crate::suggested_commands::shell_quote;
-use crate::{client, session, view};
+use crate::{client, cluster_reads, session, view};
 
 const PAUSE: Duration = Duration::from_millis(300);
 const ECHO_LOOKS_MAX: usize = 30;
@@ -66,11 +66,35 @@ pub(super) async fn begin(
             .advise(format!("run `stratavore kill {name}`, and then this command again")));
     }
     let mut followed = Followed::from_now_on(app, session).await?;
+    if followed.session.live {
+        // Not knowing who pays is no reason to hold the message back.
+        followed.billing_note = Box::pin(billing_note(app, &followed.session)).await.unwrap_or_else(|_| {
+            Some("a live session is billed to whoever has started it, which cannot be looked up now".into())
+        });
+        followed.billing_note.iter().for_each(|note| view::print_message(&format!("note: {note}")));
+    }
     followed.turn =
         Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?, max_runtime)).await?;
-    followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    let now = chat::get_with_retries(app, &followed.session.id).await?;
+    // It has ended meanwhile, and the message has resumed it at the caller's expense.
+    followed.billing_note.take_if(|_| now.runner != followed.session.runner);
+    followed.session = now;
     Box::pin(checks::warn_of_new(app, &followed.session)).await;
     Ok(vec![followed])
+}
+
+/// Says who pays for a live session, unless that is the caller.
+async fn billing_note(app: &App, session: &Session) -> Result<Option<String>> {
+    let payer = describe::fetch_runner(app, &session.runner).await?.runner.unwrap_or_default().created_by;
+    let allow_stale = true;
+    let caller = cluster_reads::fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?.whoami;
+    let name = payer.strip_prefix("user/").unwrap_or(&payer);
+    Ok((payer != caller).then(|| {
+        format!(
+            "{} runs with the keys that {name} has started it with, and is billed to {name}",
+            session.name
+        )
+    }))
 }
 
 /// The session, or all attempts at the task of that name.

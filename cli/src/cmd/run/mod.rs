@@ -246,6 +246,7 @@ async fn conclude(app: &App, all: &[Followed]) -> Result<ExitCode> {
         report.answer = Some(whole.into());
         report.later_replies = chosen.answer.later_replies().to_vec();
     }
+    report.billing_note.clone_from(&chosen.billing_note);
     view::print_message("");
     report.print(app.output())?;
     let was_answered =

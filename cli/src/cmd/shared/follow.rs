@@ -38,6 +38,8 @@ pub(crate) struct Followed {
     /// What the model has said last.
     pub(crate) last_words: Option<String>,
     pub(crate) answer: Answer,
+    /// Says that somebody else pays for the caller's message.
+    pub(crate) billing_note: Option<String>,
     cursor: String,
     messages_seen: usize,
     status: Option<String>,

@@ -28,6 +28,7 @@ pub(crate) async fn gather(app: &App, session: &Session, attempts: &[&Session]) 
         changes,
         cost,
         attempts: attempts.len(),
+        billing_note: None,
     }
 }
 
