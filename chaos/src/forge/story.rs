@@ -119,6 +119,7 @@ impl Story {
             "{pull:#?}"
         );
         assert!(!pull.body.contains(QUESTION) && !pull.body.contains("One paragraph"), "{pull:#?}");
+        farm.await_comment(pull.number, "The name is an argument now.");
         self.say(&self.host(), &format!("mends what a hook refuses, opens draft #{}: {TITLE}", pull.number));
         let mend = "head -1 /run/stratavore/forge/job-1-*.log; echo 'echo Hello \"$1\"' >greet.sh";
         farm.stub.teach(
@@ -245,7 +246,7 @@ impl Story {
             (repo.file("main", "greet.sh").as_deref(), repo.files("main").len()),
             (Some(LAST_TEXT), 9)
         );
-        assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [4, 4]);
+        assert_eq!([issue, pull.number].map(|thread| farm.comments_of_bot(thread).len()), [4, 5]);
 
         let requests = farm.stub.requests();
         let bodies = requests.iter().filter_map(|request| serde_json::from_str::<Value>(&request.body).ok());

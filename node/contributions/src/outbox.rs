@@ -31,6 +31,8 @@ pub(crate) struct Outbox {
     known_screenshots: Vec<String>,
     /// A comment that waits for the pull request, since there is no other thread.
     pub(crate) opening_note: Option<String>,
+    /// The agent's last messages that wait for the pull request, each with its key.
+    pub(crate) opening_answers: Vec<(String, String)>,
     /// When a leader last set out to create something, until that is known to exist.
     claimed_at_ms: Option<u64>,
     /// The key of what it set out to create.
@@ -337,6 +339,7 @@ impl Contribution {
         if let Some(note) = outbox.opening_note.take() {
             self.say(self.pull_request(), "opening".into(), note);
         }
+        self.say_opening_answers();
     }
 
     pub(crate) fn wrote(&mut self, write: &Write, receipt: &Receipt, setting: &Setting, now_ms: u64) {

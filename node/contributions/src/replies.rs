@@ -122,6 +122,11 @@ impl Contribution {
         self.take_assessment(session);
         let is_reworded = self.describe(session, turn, has_pushed);
         let message = self.notes.answering.take();
+        let is_task = message.is_none() && !session.is_live;
+        let opens = self.status.number == 0 && (is_task || message.is_some());
+        if has_pushed && (opens || (is_task && self.is_scheduled)) {
+            self.tell_reviewers(turn);
+        }
         let replaced = self.notes.replaced.take();
         let refusal = self.notes.refused_rewrite.take().map(|why| for_forge::not_rewritten(&why));
         // The run that has undone it had no message, so the model still believes in its rewrite.
@@ -149,7 +154,7 @@ impl Contribution {
                 self.reply(Some(notice), turn, "", outcome);
                 self.block(ObstacleKind::Head, &messages::unmended(self), turn.text());
             }
-            // The description says it.
+            // The pull request says it.
             Some(first)
                 if self.status.number == 0
                     && is_new
@@ -172,6 +177,24 @@ impl Contribution {
                 &messages::checks_failed(session),
                 &question.unwrap_or_default(),
             );
+        }
+    }
+
+    /// Puts the turn's last message on the pull request, unless the description has it.
+    fn tell_reviewers(&mut self, turn: &Turn) {
+        let text = for_forge::prose(turn.text());
+        if self.notes.report.story.contains(&text) {
+            return;
+        }
+        let key = format!("answer-{}", digest(&text));
+        self.notes.outbox.opening_answers.push((key, text));
+        self.say_opening_answers();
+    }
+
+    pub(crate) fn say_opening_answers(&mut self) {
+        let Some(thread) = self.pull_request() else { return };
+        for (key, text) in std::mem::take(&mut self.notes.outbox.opening_answers) {
+            self.say(Some(thread), key, text);
         }
     }
 

@@ -56,3 +56,21 @@ fn a_spent_budget_is_named_and_a_raised_one_lets_the_work_go_on() {
     scene.session().budget.micro_usd = Some(9_000_000);
     assert!(scene.step().run.is_some());
 }
+
+#[test]
+fn the_message_that_opens_a_pull_request_is_posted_once_unless_the_description_has_it() {
+    for (is_launched, description, count) in [
+        (false, Some("It takes lists."), 1),
+        (true, Some("It takes lists."), 1),
+        (false, Some("It takes lists. Some formats now fail."), 0),
+        (false, None, 0),
+    ] {
+        let mut scene = Scene::labelled();
+        scene.row.notes.answering.take_if(|_| is_launched);
+        for _ in 0..2 {
+            let said = turn("Some formats now fail.", json!({"description": description}));
+            scene.end_turn(Outcome::Published("c1".into()), said);
+        }
+        assert_eq!(scene.comments.concat().matches("now fail").count(), count, "{description:?}");
+    }
+}
