@@ -106,6 +106,8 @@ pub struct Notes {
     /// The budget that has run out. Any other lets the work go on.
     pub(crate) spent_budget: Option<Budget>,
     pub(crate) relayed: Option<Relayed>,
+    /// The keys of the comments that end in a question which holds up nothing, until a person speaks.
+    pub(crate) closing_questions: BTreeSet<String>,
     /// Why the last attempt at git or at a write has failed. It is tried again.
     pub(crate) problem: String,
 
@@ -375,6 +377,7 @@ impl Contribution {
         if message.cause.is_person() {
             (self.notes.obstacle, self.notes.rounds, self.notes.attempts) = (None, 0, 0);
             self.notes.rest = None;
+            self.notes.closing_questions.clear();
             self.notes.relayed.iter_mut().for_each(|question| question.is_answered = true);
         }
         // Nobody passes on what their question did not show. What is wrong with the head holds up no other work on it.

@@ -22,6 +22,23 @@ impl Turn {
     }
 }
 
+/// Whether the last paragraph asks something outside code and quotes. A list of choices may follow it.
+fn ends_in_question(markdown: &str) -> bool {
+    let prose = String::from_iter(text::plain(markdown).split('`').step_by(2));
+    for paragraph in prose.rsplit("\n\n").map(str::trim).filter(|paragraph| !paragraph.is_empty()) {
+        let mut words =
+            paragraph.lines().filter(|line| !line.starts_with(['>', '#'])).flat_map(str::split_whitespace);
+        if words.any(|word| word.trim_end_matches(['*', '_', ')']).ends_with(['?', '？', '؟'])) {
+            return true;
+        }
+        let start = paragraph.trim_start_matches(|c: char| c.is_ascii_digit());
+        if !["- ", "* ", ". ", ") "].iter().any(|bullet| start.starts_with(bullet)) {
+            break;
+        }
+    }
+    false
+}
+
 fn place_of(remark: &LineRemark) -> Place {
     let other = remark.start_line.unwrap_or(remark.line);
     Place {
@@ -180,15 +197,23 @@ impl Contribution {
         }
     }
 
-    /// Puts the turn's last message on the pull request, unless the description has it.
+    /// Puts the turn's last message on the pull request, unless the description has it and it needs no answer.
     fn tell_reviewers(&mut self, turn: &Turn) {
         let text = for_forge::prose(turn.text());
-        if self.notes.report.story.contains(&text) {
+        let asks = turn.report.statement.kind == Some(TurnKind::Question) || ends_in_question(turn.text());
+        if text.is_empty() || (self.notes.report.story.contains(&text) && !asks) {
             return;
         }
         let key = format!("answer-{}", digest(&text));
-        self.notes.outbox.opening_answers.push((key, text));
+        let hint = if asks { self.await_answer(&key) } else { "" };
+        self.notes.outbox.opening_answers.push((key, paragraphs([text, hint.into()])));
         self.say_opening_answers();
+    }
+
+    /// Lets a plain reply to the comment with this key wake the session. Returns the line that says so.
+    fn await_answer(&mut self, key: &str) -> &'static str {
+        self.notes.closing_questions.insert(key.into());
+        for_forge::ANSWER_HERE
     }
 
     pub(crate) fn say_opening_answers(&mut self) {
@@ -308,6 +333,14 @@ impl Contribution {
         }
         let key = format!("reply-{}", if commit.is_some() { &stated } else { &message.id });
         let placement = commit.map_or(Placement::Thread, |commit| Placement::Review { commit, comments });
-        self.say_at(thread, key, paragraphs([for_forge::prose(&paragraphs(words)), own]), placement);
+        let hint = if !ends_in_question(answer) {
+            ""
+        } else if self.notes.began_closed && thread == self.origin() {
+            for_forge::ANSWER_BY_MENTION
+        } else {
+            self.await_answer(&key)
+        };
+        let text = paragraphs([for_forge::prose(&paragraphs(words)), own, hint.into()]);
+        self.say_at(thread, key, text, placement);
     }
 }

@@ -234,6 +234,14 @@ impl<'a> EventReader<'a> {
 
     fn answers_question(&self, event: &Event) -> bool {
         let Some(row) = &self.row else { return false };
+        if row.is_open()
+            && !row.is_stopped()
+            && !event.by.is_bot
+            && !self.is_noted(event)
+            && row.notes.closing_questions.iter().any(|key| self.follows_comment(event, row, key))
+        {
+            return true;
+        }
         let key = match (&row.notes.relayed, &row.notes.obstacle) {
             (Some(question), _) if !question.is_permission => format!("question-{}", question.id),
             (_, Some(obstacle)) if obstacle.reason == messages::HAS_QUESTION => {

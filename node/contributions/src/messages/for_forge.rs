@@ -13,7 +13,10 @@ use crate::outbox::{Comment, Placement};
 
 /// A forge takes 65,536 characters, and the cluster adds its own.
 const PROSE_BYTES_MAX: usize = 40_000;
-const ANSWER_HERE: &str = "<sub>The next comment of somebody with write access is taken as the answer.</sub>";
+pub(crate) const ANSWER_BY_MENTION: &str =
+    "<sub>This thread is closed, so mention the bot in your answer.</sub>";
+pub(crate) const ANSWER_HERE: &str =
+    "<sub>The next comment of somebody with write access is taken as the answer.</sub>";
 
 /// A model's Markdown.
 pub(crate) fn prose(text: &str) -> String {

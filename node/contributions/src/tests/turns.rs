@@ -23,7 +23,7 @@ fn a_turn_without_a_change_needs_a_person_only_if_it_asks_or_fails_to_say_why() 
         assert!(matches!(&scene.comments[..], [only] if only.contains(answer)), "{:?}", scene.comments);
         assert_eq!(
             scene.act("writer", comment("this one")).run.is_some(),
-            state == "stuck" && answer != "Done."
+            answer.ends_with('?') || kind == Some("question")
         );
     }
 }
@@ -72,5 +72,32 @@ fn the_message_that_opens_a_pull_request_is_posted_once_unless_the_description_h
             scene.end_turn(Outcome::Published("c1".into()), said);
         }
         assert_eq!(scene.comments.concat().matches("now fail").count(), count, "{description:?}");
+    }
+}
+
+#[test]
+fn g1_a_writers_plain_reply_to_a_closing_question_wakes_the_session_once() {
+    for (answer, asks) in [
+        ("Done. Do you want `b` too?", true),
+        ("Done.\n\n**Shall I go on?** It is little work.", true),
+        ("Which is next?\n\n1. docs\n\n2. tests", true),
+        ("Why did it fail? A typo.\n\nIt is fixed.", false),
+        ("It calls `read()? ` now:\n\n```\nread()?\n```", false),
+        ("> Is it safe?\nYes.", false),
+    ] {
+        for mut scene in [Scene::labelled(), Scene::with_pull_request()] {
+            if scene.row.status.number > 0 {
+                scene.act("writer", comment("@bot more"));
+            }
+            scene.end_turn(Outcome::Published("c2".into()), turn(answer, json!({})));
+            assert_eq!(scene.comments.concat().contains(for_forge::ANSWER_HERE), asks, "{answer}");
+            assert_eq!(scene.state(), "draft");
+            for (login, words) in [("reader", "no"), ("writer", "@owner what do you think?")] {
+                assert_eq!(scene.act(login, comment(words)).run, None, "{answer}");
+            }
+            assert_eq!(scene.act("writer", comment("yes")).messages.len(), usize::from(asks), "{answer}");
+            scene.end_turn(Outcome::Published("c2".into()), turn("Done.", json!({})));
+            assert_eq!(scene.act("writer", comment("thanks")).run, None, "{answer}");
+        }
     }
 }
