@@ -7,6 +7,7 @@ use stratavore_model::forge::ContributionState;
 use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, Rest};
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
+use crate::outbox::{Comment, Placement};
 
 impl Contribution {
     /// With the same facts, a second call changes and orders nothing, except to stop a run. `refusal` is the cluster's answer to
@@ -92,18 +93,22 @@ impl Contribution {
         if question.map(|question| &question.id) == self.notes.relayed.as_ref().map(|relayed| &relayed.id) {
             return;
         }
-        self.notes.relayed = question.map(|question| Relayed {
-            id: question.id.clone(),
-            is_permission: question.is_permission,
-            is_answered: false,
+        self.notes.outbox.edits.extend(self.notes.relayed.take().and_then(|ended| ended.ending));
+        let Some(question) = question else { return };
+        let key = format!("question-{}", question.id);
+        let ending = self.thread().map(|thread| Comment {
+            thread,
+            key: key.clone(),
+            text: for_forge::ended_question(question, setting),
+            placement: Placement::Thread,
         });
-        if let Some(question) = question {
-            self.say(
-                self.thread(),
-                format!("question-{}", question.id),
-                for_forge::question(question, setting),
-            );
-        }
+        self.notes.relayed = Some(Relayed {
+            id: question.id.clone(),
+            is_permission: question.permission.is_some(),
+            is_answered: false,
+            ending,
+        });
+        self.say(self.thread(), key, for_forge::question(question, setting));
     }
 
     fn take_answer(&mut self, answer: &Answer) {

@@ -16,7 +16,7 @@ use crate::facts::{Budget, Cost, Setting, dialect_of};
 use crate::marker::digest;
 use crate::measures::StuckCause;
 use crate::messages;
-use crate::outbox::Outbox;
+use crate::outbox::{Comment, Outbox};
 use crate::statuses::Assessed;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
@@ -138,6 +138,9 @@ pub(crate) struct Relayed {
     pub(crate) id: String,
     pub(crate) is_permission: bool,
     pub(crate) is_answered: bool,
+    /// What its comment says once it has ended.
+    #[serde(default)]
+    pub(crate) ending: Option<Comment>,
 }
 
 /// The newest commit of the pull request, and what is known about it.

@@ -87,8 +87,18 @@ pub struct Budget {
 pub struct OpenQuestion {
     pub id: String,
     pub asked: Question,
-    /// It asks to be allowed something.
-    pub is_permission: bool,
+    /// Set if it asks to be allowed something.
+    pub permission: Option<Permission>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Permission {
+    /// To reach this destination.
+    Network(String),
+    /// To use the tool of this name.
+    Tool(String),
+    Plan,
+    Other,
 }
 
 /// What a session has said about its last turn, without secrets. Title, description and `closes_issue` last from earlier turns.

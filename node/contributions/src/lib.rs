@@ -25,7 +25,8 @@ pub mod warnings;
 
 pub use contribution::{Contribution, Notes};
 pub use facts::{
-    Act, Activity, Answer, Budget, Cost, Facts, OpenQuestion, Orders, Question, Run, Session, Setting, Turn,
+    Act, Activity, Answer, Budget, Cost, Facts, OpenQuestion, Orders, Permission, Question, Run, Session,
+    Setting, Turn,
 };
 pub use marker::{Memo, splice, webhook_secret};
 pub use migration::NotesFormat;

@@ -25,6 +25,8 @@ pub(crate) const DESCRIPTION: &str = "description";
 #[serde(default)]
 pub(crate) struct Outbox {
     comments: Vec<Comment>,
+    /// New texts, without their markers, for the comments with these keys.
+    pub(crate) edits: Vec<Comment>,
     updates: Vec<Update>,
     screenshots: Vec<Screenshot>,
     /// The ids of the last turn's screenshots.
@@ -86,6 +88,7 @@ pub(crate) struct Screenshot {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
     Comment(Comment),
+    EditComment(Comment),
     Open(NewPullRequest),
     EditStatus {
         thread: ThreadId,
@@ -122,7 +125,7 @@ pub(crate) struct Receipt {
 impl Write {
     /// Whether an ordinary comment takes its place if the forge refuses it.
     pub(crate) fn has_fallback(&self) -> bool {
-        matches!(self, Self::Update(_) | Self::Upload(..))
+        matches!(self, Self::Update(_) | Self::Upload(..) | Self::EditComment(_))
             || matches!(self, Self::Comment(comment) if comment.placement != Placement::Thread)
     }
 
@@ -234,7 +237,8 @@ impl Contribution {
         if let Some(reaction) = outbox.updates.iter().find(|update| matches!(update, Update::React(_))) {
             return Some(Write::Update(reaction.clone()));
         }
-        let comment = || outbox.comments.first().cloned().map(Write::Comment);
+        let edit = || outbox.edits.first().cloned().map(Write::EditComment);
+        let comment = || outbox.comments.first().cloned().map(Write::Comment).or_else(edit);
         if outbox.is_sealed {
             return comment();
         }
@@ -353,6 +357,7 @@ impl Contribution {
                 outbox.status = written(text);
             }
             Write::Comment(comment) => outbox.comments.retain(|other| other.key != comment.key),
+            Write::EditComment(edit) => outbox.edits.retain(|other| other != edit),
             Write::EditStatus { text, .. } => outbox.status = digest(text),
             Write::EditDescription { text, prose } => {
                 outbox.description = digest(text);
@@ -455,11 +460,11 @@ impl Contribution {
                     .filter(|other| *other == comment)
                     .for_each(|other| other.clone_from(&plain));
             }
-            Write::Update(Update::React(_) | Update::Resolve { .. }) if is_gone => {
+            Write::Update(Update::React(_) | Update::Resolve { .. }) | Write::EditComment(_) if is_gone => {
                 return self.wrote(write, &Receipt::default(), setting, now_ms);
             }
             // The work can go on without it.
-            Write::Update(_) | Write::Upload(..) => {
+            Write::Update(_) | Write::Upload(..) | Write::EditComment(_) => {
                 self.wrote(write, &Receipt::default(), setting, now_ms);
                 return self.say(
                     self.thread(),

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use stratavore_contributions::{
-    Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Question, Session,
+    Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Permission, Question, Session,
 };
 use stratavore_journal::publishing::NOT_COMMITTED;
-use stratavore_model::inbox::OPTIONS;
+use stratavore_model::inbox::{NETWORK, OPTIONS, PLAN, TOOL};
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Period, Unit, Usage};
@@ -89,14 +89,25 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
 
 fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion> {
     let owner = session.owning_runner(state)?;
-    let row =
-        state.pending_questions_of(owner.id).find(|row| row.is_open() && Some(row.epoch) == owner.epoch)?;
+    // The oldest, so that none gives way to another before it has ended.
+    let row = state
+        .pending_questions_of(owner.id)
+        .filter(|row| row.is_open() && Some(row.epoch) == owner.epoch)
+        .min_by_key(|row| row.asked_at.0)?;
     let secrets = Secrets::of(state, session);
     let asked = Question {
         text: secrets.hide(&row.asked.text),
         choices: row.asked.choices.iter().map(|choice| secrets.hide(choice)).collect(),
     };
-    Some(OpenQuestion { id: row.id.clone(), asked, is_permission: row.asked.kind != OPTIONS })
+    let permission = match row.asked.kind.as_str() {
+        OPTIONS => None,
+        // The other lines explain the choices of the inbox.
+        NETWORK => Some(Permission::Network(asked.text.lines().next().unwrap_or_default().into())),
+        TOOL => Some(Permission::Tool(secrets.hide(&row.asked.tool))),
+        PLAN => Some(Permission::Plan),
+        _ => Some(Permission::Other),
+    };
+    Some(OpenQuestion { id: row.id.clone(), asked, permission })
 }
 
 /// The scheduler's own summary counts seconds, and each change of this text edits a comment on the forge.

@@ -180,6 +180,13 @@ async fn send(
                 forge.reply(thread.number, first, text).await?;
             }
         },
+        Write::EditComment(Comment { thread, key, text, .. }) => {
+            let marker = marker(&contribution.id, key);
+            let found = marker::find(&forge.thread(*thread).await?, &project.setting.forge, &marker)
+                .map(|event| event.id);
+            let id = found.ok_or_else(|| Error::Gone("the comment does not exist".into()))?;
+            forge.edit_comment(*thread, id, &format!("{text}\n\n{marker}")).await?;
+        }
         Write::Open(new) => (receipt.id, receipt.url) = forge.open_pull_request(new).await?,
         Write::EditStatus { thread, id, text } => forge.edit_comment(*thread, *id, text).await?,
         Write::EditDescription { text, .. } => {

@@ -8,7 +8,7 @@ use super::{
     ANSWER_BYTES_MAX, DUPLICATE, HAS_QUESTION, REASON_BYTES_MAX, capitalised, cut, dollars, paragraphs,
 };
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
-use crate::facts::{Cost, OpenQuestion, Session, Setting};
+use crate::facts::{Cost, OpenQuestion, Permission, Session, Setting};
 use crate::outbox::{Comment, Placement};
 
 /// A forge takes 65,536 characters, and the cluster adds its own.
@@ -288,19 +288,42 @@ pub(crate) fn stopped(setting: &Setting) -> String {
     )
 }
 
-pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
+fn asked(question: &OpenQuestion, verb: &str) -> String {
     let text = &question.asked.text;
-    if question.is_permission {
-        let next = format!(
+    let (what, shown) = match &question.permission {
+        Some(Permission::Network(destination)) => {
+            ("network access to a destination that is not on its list".into(), destination)
+        }
+        Some(Permission::Tool(name)) => (format!("permission to use the tool {}", code(name)), text),
+        Some(Permission::Plan) => ("permission to carry out this plan".into(), text),
+        Some(Permission::Other) => ("a permission".into(), text),
+        None => {
+            let choices = question.asked.choices.iter().map(|choice| format!("- {}", inert_line(choice)));
+            return paragraphs([prose(text), Vec::from_iter(choices).join("\n")]);
+        }
+    };
+    paragraphs([format!("The session {verb} for {what}:"), fenced("", shown)])
+}
+
+pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
+    let next = if question.permission.is_some() {
+        format!(
             "A linked developer allows it with {}. Any other comment with {} refuses it.",
             mention(setting, " approve"),
             mention(setting, "")
-        );
-        return paragraphs(["The session asks for a permission:".into(), fenced("", text), next]);
-    }
-    let choices =
-        Vec::from_iter(question.asked.choices.iter().map(|choice| format!("- {}", inert_line(choice))));
-    paragraphs([prose(text), choices.join("\n"), ANSWER_HERE.into()])
+        )
+    } else {
+        ANSWER_HERE.into()
+    };
+    paragraphs([asked(question, "asks"), next])
+}
+
+pub(crate) fn ended_question(question: &OpenQuestion, setting: &Setting) -> String {
+    let lead = format!(
+        "**This is no longer open.** It was answered, or has expired. A comment with {} reaches the session.",
+        mention(setting, "")
+    );
+    paragraphs([lead, asked(question, "asked")])
 }
 
 pub(super) fn fenced(language: &str, text: &str) -> String {

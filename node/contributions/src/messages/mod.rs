@@ -158,6 +158,7 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
     let what = match write {
         Write::Open(_) => "the pull request could not be opened",
         Write::MarkReady => "the draft could not be marked ready",
+        Write::EditComment(_) => "a question has ended, but its comment could not be updated",
         Write::EditTitle(_) => "the title could not be updated",
         Write::Upload(_, image) => &format!("the screenshot {} could not be published", image.name),
         Write::Update(Update::React(_)) => "the request has been read, but no reaction could be added",

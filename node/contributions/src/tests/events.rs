@@ -189,7 +189,7 @@ fn g4_a_permission_is_shown_and_only_a_linked_writer_grants_it() {
         scene.session().question = Some(crate::OpenQuestion {
             id: "q".into(),
             asked: crate::Question { text: "Run make deploy?".into(), choices: vec![] },
-            is_permission: true,
+            permission: Some(crate::Permission::Tool("Bash".into())),
         });
         scene.step();
         assert!(scene.comments[0].contains("make deploy"));
@@ -199,5 +199,31 @@ fn g4_a_permission_is_shown_and_only_a_linked_writer_grants_it() {
             grants,
             "{login} {words}"
         );
+    }
+}
+
+#[test]
+fn a_request_says_what_it_is_for_and_stops_asking_when_it_ends() {
+    use crate::Permission::{Network, Plan, Tool};
+    for (permission, text, words) in [
+        (Some(Network("example.org".into())), "example.org\nalways: for all", "network access"),
+        (Some(Tool("Bash".into())), "ping example.org", "the tool `Bash`"),
+        (Some(Plan), "Move to example.org", "this plan"),
+        (None, "Which part of `example.org`?", "Which part"),
+    ] {
+        let mut scene = Scene::labelled();
+        let asked = crate::Question { text: text.into(), choices: vec![] };
+        for question in [Some(crate::OpenQuestion { id: "q".into(), asked, permission }), None, None] {
+            let is_open = question.is_some();
+            scene.session().question = question;
+            scene.step();
+            let [shown] = &scene.comments[..] else { panic!("{:?}", scene.comments) };
+            assert!(
+                shown.contains(words) && shown.contains("example.org") && !shown.contains("always"),
+                "{shown}"
+            );
+            assert_eq!(shown.contains("approve") || shown.contains("next comment"), is_open, "{shown}");
+            assert_eq!(shown.contains("no longer open"), !is_open, "{shown}");
+        }
     }
 }

@@ -159,6 +159,11 @@ impl Scene {
                     self.comments.push(new.text.clone());
                     self.add("bot", comment(&new.text));
                 }
+                Write::EditComment(edit) => {
+                    let marker = crate::marker::marker(&self.row.id, &edit.key);
+                    let old = self.comments.iter_mut().find(|text| text.contains(&marker));
+                    old.unwrap().clone_from(&edit.text);
+                }
                 Write::Update(update) => self.updates.push(update.clone()),
                 _ => {}
             }
