@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use stratavore_forge::{StatusState, Update};
+use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks;
 
 use crate::contribution::Contribution;
@@ -119,6 +120,11 @@ impl Contribution {
         self.notes.report.assessed.as_ref().is_some_and(|assessed| !assessed.is_for(&self.notes.head.commit))
     }
 
+    /// The poll can see a push before its result is recorded, and a run tries what people have pushed.
+    pub(crate) fn awaits_assessment(&self) -> bool {
+        self.has_unassessed_head() && self.status.state == ContributionState::Working
+    }
+
     /// Whether a further run could give the head a result that it lacks.
     pub(crate) fn lacks_evidence(&self) -> bool {
         let status = self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status.as_ref());
@@ -143,7 +149,13 @@ impl Contribution {
                 &format!("{verb} the approval of a writer other than the requester"),
             )
         });
-        let evidence = self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status_for(commit));
+        let mut evidence =
+            self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status_for(commit));
+        if self.awaits_assessment()
+            && let Some(Update::Status { summary, .. }) = &mut evidence
+        {
+            *summary = "The session is still at work".into();
+        }
         evidence.into_iter().chain(approval).collect()
     }
 }

@@ -44,6 +44,10 @@ pub(crate) fn section(assessment: &Assessment, commit: &str) -> String {
     paragraphs(of_evidence.into_iter().chain(assessment.opinion.as_ref().map(opinion)))
 }
 
+pub(crate) fn coming(commit: &str) -> String {
+    block(commit, "The session is still at work. This is updated when it has finished.")
+}
+
 pub(crate) fn missing(commit: &str, setting: &Setting) -> String {
     block(
         commit,

@@ -176,6 +176,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     });
     let results = match &notes.report.assessed {
         None => notes.report.checks.clone(),
+        Some(_) if contribution.awaits_assessment() => super::assessment::coming(&notes.head.commit),
         Some(_) if contribution.has_unassessed_head() => {
             super::assessment::missing(&notes.head.commit, setting)
         }

@@ -101,3 +101,22 @@ fn names_outputs_and_findings_fit_into_a_description_and_stay_text() {
         );
     }
 }
+
+#[test]
+fn a_head_that_is_seen_before_its_result_is_not_called_untried() {
+    for (is_working, words) in [(true, "still at work"), (false, "has not been tried")] {
+        let mut scene = published(Some("own"), Some(true), "a quince");
+        if is_working {
+            scene.act("writer", comment("@bot again"));
+            scene.end_run(crate::Activity::Done);
+        }
+        scene.row.saw_head("next", 0);
+        scene.step();
+        expect(&scene, "next", StatusState::Pending, false);
+        let footer = for_forge::footer(&scene.row, &scene.setting);
+        assert!(footer.contains(words) && footer.contains("retry") != is_working, "{footer}");
+        assert!(
+            matches!(scene.updates.last(), Some(Update::Status { summary, .. }) if summary.contains(words))
+        );
+    }
+}
