@@ -101,7 +101,7 @@ impl Contribution {
             message.as_ref(),
             turn,
             turn.text(),
-            paragraphs([for_forge::pushed(commit, None), assessed.markdown]),
+            paragraphs([for_forge::pushed(commit, None), messages::CI_UNWATCHED.into(), assessed.markdown]),
         );
         self.rest_if_done();
     }

@@ -80,6 +80,7 @@ pub(crate) const WITHHELD: &str =
     "The session gets no comments of people without write access. Please quote what it should read.";
 pub(crate) const LEFTOVERS: &str = "[Stratavore] Your last turn has left changed files, which will be published with your next \
     change. Undo those that were only an experiment.";
+pub(crate) const CI_UNWATCHED: &str = "The session does not watch CI on your branch. If a job fails, mention the bot again, and it gets the failed jobs.";
 pub(crate) const RERUN: &str = "The failed jobs run again.";
 pub(crate) const NO_RERUN: &str =
     "The session wants CI to run again, but the forge has no call for that. Please start the jobs there.";

@@ -101,3 +101,14 @@ fn g1_a_writers_plain_reply_to_a_closing_question_wakes_the_session_once() {
         }
     }
 }
+
+#[test]
+fn only_a_push_to_an_authors_branch_says_that_ci_is_not_watched() {
+    for is_to_author in [true, false] {
+        let mut scene = Scene::labelled();
+        scene.row.notes.pushes_to_author = is_to_author;
+        scene.row.notes.sources.insert("c1".into(), "c1".into());
+        scene.end_turn(Outcome::Published("c1".into()), turn("Done.", json!({})));
+        assert_eq!(scene.comments.concat().contains("does not watch CI"), is_to_author);
+    }
+}
