@@ -1,6 +1,6 @@
 //! Says when a project is connected what would otherwise fail at its first pull request.
 
-use stratavore_forge::{BranchRules, Forge, JobKey, Limitation, Result, SigningKey};
+use stratavore_forge::{BranchRules, Forge, JobKey, Limitation, Result, SigningKey, text};
 use stratavore_model::forge::ForgeRules;
 
 use crate::ci::is_named;
@@ -14,6 +14,8 @@ pub struct Survey {
     /// Of a branch that the cluster would make.
     of_branch: BranchRules,
     limitations: Vec<Limitation>,
+    /// Why CI cannot start for the bot.
+    ci_error: Option<String>,
     /// The bot's account does not have the project's signing key.
     lacks_key: bool,
     /// The named reviewers who may not write.
@@ -29,6 +31,7 @@ impl Survey {
             of_base: forge.branch_rules(base).await?,
             of_branch: forge.branch_rules(&format!("{}session", rules.branch_prefix())).await?,
             limitations: forge.limitations().await?,
+            ci_error: forge.ci_definition(base).await?.error,
             ..Self::default()
         };
         if let Some(key) = &rules.signing_key {
@@ -143,6 +146,13 @@ impl Survey {
         let branches = format!("{}*", rules.branch_prefix());
         let all = [self.of_pushes(&set, rules), self.of_merges(&set, rules)].concat();
         let mut warnings = Vec::from_iter(all.into_iter().filter_map(|(holds, text)| holds.then_some(text)));
+        warnings.extend(self.ci_error.iter().map(|error| {
+            format!(
+                "the CI definition of {base} is invalid for the bot, so its pipelines will fail: {:.300}; next: \
+                 fix it, or use an account that can read every project that it includes",
+                text::plain(error).replace('\n', " ")
+            )
+        }));
         for (name, rules) in [(base, of_base), (&branches, of_branch)] {
             warnings.extend(
                 rules.patterns.iter().map(|pattern| format!("on {name}, {pattern}, or the forge refuses")),

@@ -53,6 +53,13 @@ pub enum CiState {
     Unreadable,
 }
 
+/// What the forge makes of a branch's definition of CI, with the rights of the login.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CiDefinition {
+    /// Why no job can start.
+    pub error: Option<String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogSource {
     Job(u64),

@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub use address::{Address, Kind, locate};
-pub use ci::{CiJob, CiState, JobKey, LogSource};
+pub use ci::{CiDefinition, CiJob, CiState, JobKey, LogSource};
 pub use signing::SigningKey;
 pub use thread::{
     Attachment, Audience, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState,
@@ -225,6 +225,10 @@ pub trait Forge: Send + Sync {
     /// The files of a branch that define CI, where a project can choose their paths. A path may have one `*`, which matches anything.
     fn ci_files<'a>(&'a self, _branch: &'a str) -> Call<'a, Vec<String>> {
         Box::pin(async { Ok(Vec::new()) })
+    }
+    /// Says nothing where the forge cannot check a definition, or the branch has none.
+    fn ci_definition<'a>(&'a self, _branch: &'a str) -> Call<'a, CiDefinition> {
+        Box::pin(async { Ok(CiDefinition::default()) })
     }
     /// The commit with which a merge queue has tested this pull request last.
     fn queued_commit(&self, number: u64) -> Call<'_, Option<String>>;

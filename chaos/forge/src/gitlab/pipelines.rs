@@ -17,6 +17,8 @@ const STATUSES: [&str; 6] = ["running", "pending", "manual", "failed", "canceled
 pub struct Pipelines {
     /// Bridges are served only under their newer name, `trigger_jobs`.
     pub has_renamed_bridges: bool,
+    /// What the linter says. `None` if the project has no definition.
+    pub lint: Option<Value>,
     project: u64,
     url: String,
     all: BTreeMap<u64, Value>,
@@ -148,6 +150,10 @@ impl Pipelines {
     pub(super) fn answer(&mut self, call: &Call<'_>, path: &[&str]) -> Outcome {
         let (id, rest) = match *path {
             ["pipelines"] => return Ok(self.list(|pipeline| call.selects(pipeline, &["sha", "ref"]))),
+            ["ci", "lint"] => {
+                let errors = ["Please provide content of .gitlab-ci.yml"];
+                return Ok(self.lint.clone().unwrap_or_else(|| json!({"valid": false, "errors": errors})));
+            }
             ["jobs", id, "trace"] => {
                 let log = self.logs.get(id).ok_or_else(|| not_found("Job"))?;
                 return Err(Reply::new(200, log.as_str()).with("content-type", "text/plain").into());

@@ -59,6 +59,7 @@ POST ~/T/*/notes/*/award_emoji name!
 GET ~/T/*/discussions
 POST ~/T/*/discussions body! position
 POST ~/T/*/discussions/*/notes body!
+GET ~/ci/lint content_ref
 GET ~/pipelines sha ref order_by sort
 GET ~/pipelines/*
 GET ~/pipelines/*/jobs

@@ -263,3 +263,20 @@ fn python_gitlab_works_with_the_fake() {
     assert_eq!(output(forge.gitlab_client(&python).args(["-c", include_str!("python_gitlab.py")])), "");
     assert_eq!((repo.issues().len(), repo.resolved_threads(1)), (25, 1));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_include_that_the_bot_cannot_read_is_named_and_is_no_failure_of_the_commit() {
+    let (Setup { repo, client, .. }, head) = &with_merge_request();
+    assert_eq!(client.ci_definition("main").await.unwrap().error, None);
+    for (error, state) in [
+        ("Project `acme/ci` not found or access denied!", CiState::Unreadable),
+        ("jobs:a is wrong", CiState::Failed),
+    ] {
+        repo.in_gitlab(|project| {
+            project.pipelines.lint = Some(json!({"valid": false, "errors": [error]}));
+            project.pipelines.add(json!({"sha": head, "ref": "fix", "yaml_errors": error}));
+        });
+        assert_eq!(client.ci_definition("main").await.unwrap().error.as_deref(), Some(error));
+        assert_eq!(client.ci_jobs(head).await.unwrap()[0].state, state);
+    }
+}

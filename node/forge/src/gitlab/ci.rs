@@ -10,7 +10,7 @@ use super::wire::{Feature, MergeRequest, Project, State};
 use crate::api::{Api, List, if_allowed};
 use crate::http::escaped;
 use crate::wire::non_empty;
-use crate::{CiJob, CiState, Error, JobKey, Log, LogSource, Result, StatusState};
+use crate::{CiDefinition, CiJob, CiState, Error, JobKey, Log, LogSource, Result, StatusState};
 
 /// The source of a pipeline that only holds statuses, and the stage of those.
 const EXTERNAL: &str = "external";
@@ -51,6 +51,11 @@ struct Job {
 #[derive(Deserialize)]
 struct Commit {
     parent_ids: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct Lint {
+    errors: Vec<String>,
 }
 
 /// A pipeline that has yet to be read, with what its jobs inherit.
@@ -98,6 +103,19 @@ impl Job {
             ..CiJob::default()
         })
     }
+}
+
+pub(super) async fn definition(api: &Api, branch: &str) -> Result<CiDefinition> {
+    let path = format!("/ci/lint?content_ref={}", escaped(branch));
+    let lint = if_allowed(api.get::<Lint>(&path).await)?.unwrap_or_default();
+    // That is GitLab's error for a repository without the file.
+    let error = lint.errors.into_iter().find(|error| !error.starts_with("Please provide content of"));
+    Ok(CiDefinition { error })
+}
+
+/// Whether a definition is invalid because its pipeline's user cannot read what it includes. GitLab says so only in words.
+fn is_denied(error: &str) -> bool {
+    ["not found or access denied", "sufficient permissions"].iter().any(|words| error.contains(words))
 }
 
 /// The newest on `refs/merge-requests/NUMBER/KIND`.
@@ -202,8 +220,12 @@ impl Visit {
         if own.is_empty() && bridges.is_empty() {
             // It is still being made, or its definition is invalid.
             let Pipeline { id, status, yaml_errors, web_url, .. } = api.get(&path).await?;
-            let state =
-                if yaml_errors.is_some() { state("failed", may_fail) } else { state(&status, may_fail) };
+            let state = match &yaml_errors {
+                // No commit can fix that.
+                Some(error) if is_denied(error) && !may_fail => Some(CiState::Unreadable),
+                Some(_) => state("failed", may_fail),
+                None => state(&status, may_fail),
+            };
             let key = JobKey { name: "pipeline".into(), ..key };
             let job = |state| CiJob {
                 key,

@@ -18,8 +18,9 @@ use crate::http::{escaped, escaped_ref};
 use crate::text::strip_prefix_in_any_case;
 use crate::wire::Id;
 use crate::{
-    Access, Account, Attachment, BranchRules, Call, Changes, CiJob, Error, Forge, Limitation, LineComment,
-    Log, LogSource, NewPullRequest, Place, Post, Result, Thread, ThreadId, ThreadKind, Time, Update, Upload,
+    Access, Account, Attachment, BranchRules, Call, Changes, CiDefinition, CiJob, Error, Forge, Limitation,
+    LineComment, Log, LogSource, NewPullRequest, Place, Post, Result, Thread, ThreadId, ThreadKind, Time,
+    Update, Upload,
 };
 
 const DRAFT_PREFIXES: [&str; 3] = ["Draft:", "[Draft]", "(Draft)"];
@@ -242,6 +243,10 @@ impl Forge for GitLab {
 
     fn ci_files<'a>(&'a self, branch: &'a str) -> Call<'a, Vec<String>> {
         Box::pin(ci_files::list(&self.api, branch))
+    }
+
+    fn ci_definition<'a>(&'a self, branch: &'a str) -> Call<'a, CiDefinition> {
+        Box::pin(ci::definition(&self.api, branch))
     }
 
     fn queued_commit(&self, number: u64) -> Call<'_, Option<String>> {
