@@ -40,6 +40,7 @@ fn conclusion(state: CiState) -> Option<&'static str> {
     match state {
         CiState::Running => None,
         CiState::Passed => Some("success"),
+        CiState::Skipped => Some("skipped"),
         CiState::Failed => Some("failure"),
         CiState::Cancelled => Some("cancelled"),
         CiState::Blocked | CiState::Unreadable => Some("action_required"),
@@ -73,6 +74,7 @@ impl Repo {
                 let status = match state {
                     CiState::Running => "running",
                     CiState::Passed => "success",
+                    CiState::Skipped => "skipped",
                     CiState::Failed => "failed",
                     CiState::Cancelled => "canceled",
                     CiState::Blocked | CiState::Unreadable => "manual",

@@ -8,12 +8,14 @@ use stratavore_model::forge::{CiSummary, ForgeRules};
 
 use crate::contribution::{Cause, Contribution, ObstacleKind};
 use crate::marker::digest;
-use crate::messages::{self, for_model};
+use crate::messages::{self, for_forge, for_model};
+use crate::outbox::Write;
 use crate::statuses::OWN_STATUSES;
 
 /// A failure waits this long for the other jobs, so that one message has them all. A job that should run again has as long to begin.
 const PATIENCE_MS: u64 = 10 * 60_000;
 const EXCERPT_BYTES_MAX: usize = 8 << 10;
+const SKIPPED_NAMED_MAX: usize = 10;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum CiOutcome {
@@ -22,6 +24,13 @@ pub(crate) enum CiOutcome {
     Passed,
     /// The model has been told.
     Failed,
+}
+
+/// To *lift* a draft is to mark it ready on the forge before CI has passed, since CI may not run on drafts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Lift {
+    Due { starts_ci: bool },
+    Done { at_ms: u64 },
 }
 
 /// What is known about CI on one commit.
@@ -41,6 +50,9 @@ pub(crate) struct Ci {
     expects_rerun: bool,
     /// A merge queue has tested it, so those jobs count too.
     pub(crate) was_queued: bool,
+    pub(crate) lift: Option<Lift>,
+    /// The names of the first jobs that were skipped, and the number of all, once the others have passed.
+    pub(crate) skipped: (Vec<String>, usize),
 }
 
 /// One reading of CI.
@@ -48,6 +60,10 @@ pub(crate) struct Ci {
 pub(crate) struct CiReading {
     pub(crate) jobs: Vec<CiJob>,
     pub(crate) of_base: Vec<CiJob>,
+    /// Every job that has reported has passed, failed or been skipped.
+    pub(crate) has_ended: bool,
+    /// See [`stratavore_forge::CiDefinition`].
+    pub(crate) depends_on_draft: bool,
     /// The failures to tell now, each with what its log says.
     pub(crate) excerpts: Vec<(CiJob, String)>,
 }
@@ -72,23 +88,27 @@ pub(crate) fn is_named(key: &JobKey, pattern: &str) -> bool {
 impl CiReading {
     /// A required job that has not reported is waited for like one that runs.
     pub(crate) fn new(mut jobs: Vec<CiJob>, required: Vec<String>, rules: &ForgeRules) -> Self {
+        let counts = |job: &CiJob| {
+            !OWN_STATUSES.contains(&job.key.name.as_str())
+                && !rules.ignored_jobs.iter().any(|pattern| is_named(&job.key, pattern))
+        };
+        let has_ended = jobs.iter().all(|job| {
+            !counts(job) || matches!(job.state, CiState::Passed | CiState::Failed | CiState::Skipped)
+        });
         for name in required {
             if !jobs.iter().any(|job| is_named(&job.key, &name)) {
                 jobs.push(CiJob { key: JobKey::named(name), ..CiJob::default() });
             }
         }
-        jobs.retain(|job| {
-            !OWN_STATUSES.contains(&job.key.name.as_str())
-                && !rules.ignored_jobs.iter().any(|pattern| is_named(&job.key, pattern))
-        });
-        Self { jobs, ..Self::default() }
+        jobs.retain(counts);
+        Self { jobs, has_ended, ..Self::default() }
     }
 
     fn with(&self, state: CiState) -> impl Iterator<Item = &CiJob> {
         self.jobs.iter().filter(move |job| job.state == state)
     }
 
-    fn has(&self, state: CiState) -> bool {
+    pub(crate) fn has(&self, state: CiState) -> bool {
         self.with(state).next().is_some()
     }
 
@@ -111,6 +131,14 @@ impl Ci {
 
     pub(crate) fn has_failed(&self) -> bool {
         self.outcome == CiOutcome::Failed
+    }
+
+    /// The write that takes its pull request out of the drafts, if it is time for that.
+    pub(crate) fn end_of_draft(&self) -> Option<Write> {
+        match self.lift {
+            Some(Lift::Due { starts_ci }) if !self.has_failed() => Some(Write::Lift { starts_ci }),
+            _ => self.has_passed().then_some(Write::MarkReady),
+        }
     }
 
     fn own_failures<'a>(&self, reading: &'a CiReading) -> Vec<&'a CiJob> {
@@ -169,7 +197,13 @@ impl Contribution {
         if !self.is_open() || self.notes.outbox.has_rerun() {
             return;
         }
-        let age_ms = now_ms.saturating_sub(self.notes.head.since_ms);
+        let since_ms = match self.notes.head.ci.lift {
+            // It was read while the pull request was a draft.
+            Some(Lift::Done { at_ms }) if now_ms < at_ms => return,
+            Some(Lift::Done { at_ms }) => at_ms.max(self.notes.head.since_ms),
+            _ => self.notes.head.since_ms,
+        };
+        let age_ms = now_ms.saturating_sub(since_ms);
         let ci = &mut self.notes.head.ci;
         let own = ci.own_failures(reading);
         if ci.is_migrated() {
@@ -189,17 +223,27 @@ impl Contribution {
             .collect();
         ci.is_running = reading.has(CiState::Running);
         ci.expects_rerun &= news.is_empty();
-        let (summary, alert) = self.summarize(reading, rules, age_ms);
+        let is_held =
+            own.is_empty() && reading.has_ended && self.hold_for_lift(reading, age_ms >= rules.ci_wait_ms);
+        let (summary, alert) = if is_held {
+            (if reading.jobs.is_empty() { CiSummary::NoResult } else { CiSummary::Pending }, None)
+        } else {
+            self.summarize(reading, rules, age_ms)
+        };
         let outcome = match summary {
+            _ if is_held => CiOutcome::Open,
             CiSummary::Passed | CiSummary::FailsOnBase if alert.is_none() => CiOutcome::Passed,
             // CI may only be slow to begin.
-            CiSummary::NoResult if age_ms >= rules.ci_wait_ms => CiOutcome::Passed,
+            CiSummary::NoResult if alert.is_none() && age_ms >= rules.ci_wait_ms => CiOutcome::Passed,
             _ if own.iter().any(|job| self.notes.head.ci.reported.contains(&attempt_id(job))) => {
                 CiOutcome::Failed
             }
             _ => CiOutcome::Open,
         };
         self.status.ci = summary;
+        let skipped = || reading.with(CiState::Skipped).filter(move |_| outcome == CiOutcome::Passed);
+        self.notes.head.ci.skipped =
+            (skipped().take(SKIPPED_NAMED_MAX).map(messages::job_name).collect(), skipped().count());
         if outcome == CiOutcome::Passed && summary != CiSummary::NoResult && !self.notes.head.conflicts {
             self.notes.rounds = 0;
         }
@@ -212,6 +256,35 @@ impl Contribution {
             self.queue_notice(Cause::Ci, for_model::ci(&news));
         }
         self.alert(alert);
+    }
+
+    /// For CI that has ended without a failure. Returns whether the draft must be lifted first, or what it has skipped may yet begin.
+    fn hold_for_lift(&mut self, reading: &CiReading, has_waited: bool) -> bool {
+        let head = &mut self.notes.head;
+        let has_skipped = reading.has(CiState::Skipped);
+        if self.notes.outbox.is_marked_ready {
+            return head.ci.lift.is_some() && has_skipped && !has_waited;
+        }
+        // What counts as running here is a required job that has not reported.
+        let is_silent = reading.has(CiState::Running) || (reading.jobs.is_empty() && !head.follows_failure);
+        let is_partial = has_skipped || (reading.depends_on_draft && !reading.jobs.is_empty());
+        if is_partial || (is_silent && has_waited) {
+            head.ci.lift.get_or_insert(Lift::Due { starts_ci: reading.depends_on_draft });
+        }
+        head.ci.lift.is_some()
+    }
+
+    /// `refusal` says why the forge has not started CI.
+    pub(crate) fn lifted(&mut self, starts_ci: bool, refusal: Option<&str>, now_ms: u64) {
+        self.notes.outbox.is_marked_ready = true;
+        self.notes.head.ci.lift = Some(Lift::Done { at_ms: now_ms });
+        if let Some(why) = refusal {
+            let text = for_forge::sentence(&format!("the jobs that skip drafts could not be started: {why}"));
+            self.say(self.pull_request(), "lift".into(), text);
+        } else if starts_ci {
+            // The new pipeline lacks them.
+            self.notes.outbox.statuses.clear();
+        }
     }
 
     /// Also returns what a person should be told.
@@ -237,6 +310,8 @@ impl Contribution {
                 CiSummary::FailsOnBase,
                 (!reading.has(CiState::Passed)).then(|| messages::fails_on_base(self.trunk())),
             )
+        } else if reading.has(CiState::Skipped) && !reading.has(CiState::Passed) {
+            (CiSummary::NoResult, alert(CiState::Skipped).filter(|_| age_ms >= rules.ci_wait_ms))
         } else if reading.jobs.is_empty() && self.notes.head.follows_failure {
             if age_ms < rules.ci_timeout_ms() {
                 (CiSummary::Pending, None)

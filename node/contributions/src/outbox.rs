@@ -47,7 +47,7 @@ pub(crate) struct Outbox {
     /// The title that was written last, or that a person's has won against.
     pub(crate) title: Option<String>,
     /// By name, the commit statuses that were written last.
-    statuses: BTreeMap<String, Update>,
+    pub(crate) statuses: BTreeMap<String, Update>,
     pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,
     pub(crate) has_taken_leave: bool,
@@ -103,6 +103,10 @@ pub(crate) enum Write {
     Update(Update),
     Upload(ThreadId, Screenshot),
     MarkReady,
+    /// See [`crate::ci::Lift`].
+    Lift {
+        starts_ci: bool,
+    },
     /// Nothing is left to write.
     Seal,
 }
@@ -120,6 +124,8 @@ pub(crate) struct Receipt {
     /// A person has taken the cluster's part out of the description.
     pub(crate) lacks_footer: bool,
     pub(crate) upload: Option<Upload>,
+    /// Why the forge has not started CI.
+    pub(crate) ci_refusal: Option<String>,
 }
 
 impl Write {
@@ -248,17 +254,15 @@ impl Contribution {
             })
         };
         let head = &self.notes.head;
-        let is_ready = self.status.state == ContributionState::Draft
-            && head.ci.has_passed()
-            && !head.conflicts
-            && !self.is_stopped();
+        let is_settled =
+            self.status.state == ContributionState::Draft && !head.conflicts && !self.is_stopped();
         self.next_text(setting)
             .or_else(comment)
             .or_else(upload)
             .or_else(|| {
                 outbox.updates.first().cloned().or_else(|| self.next_status(setting)).map(Write::Update)
             })
-            .or_else(|| (is_ready && !outbox.is_marked_ready).then_some(Write::MarkReady))
+            .or_else(|| head.ci.end_of_draft().filter(|_| is_settled && !outbox.is_marked_ready))
             .or_else(|| outbox.has_taken_leave.then_some(Write::Seal))
     }
 
@@ -397,6 +401,7 @@ impl Contribution {
             }
             Write::Upload(_, image) => self.uploaded(image, receipt.upload.as_ref()),
             Write::MarkReady => outbox.is_marked_ready = true,
+            Write::Lift { starts_ci } => self.lifted(*starts_ci, receipt.ci_refusal.as_deref(), now_ms),
             Write::Seal if outbox.has_taken_leave => {
                 outbox.is_sealed = true;
                 self.notes.report.story.clear();
@@ -472,7 +477,7 @@ impl Contribution {
                     for_forge::sentence(&what),
                 );
             }
-            Write::Open(_) | Write::MarkReady => self.notes.obstacle = None,
+            Write::Open(_) | Write::MarkReady | Write::Lift { .. } => self.notes.obstacle = None,
             _ => self.wrote(write, &Receipt::default(), setting, now_ms),
         }
         // The comment about an obstacle may be refused too, and must not cause another.

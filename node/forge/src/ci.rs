@@ -43,8 +43,9 @@ pub struct CiJob {
 pub enum CiState {
     #[default]
     Running,
-    /// Also one that was skipped.
     Passed,
+    /// It has not run, because of a condition.
+    Skipped,
     Failed,
     /// On GitHub, also one that has exceeded its time limit.
     Cancelled,
@@ -58,6 +59,8 @@ pub enum CiState {
 pub struct CiDefinition {
     /// Why no job can start.
     pub error: Option<String>,
+    /// It may leave jobs out of a draft without a trace.
+    pub depends_on_draft: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -262,6 +262,10 @@ pub trait Forge: Send + Sync {
     fn edit_title<'a>(&'a self, number: u64, title: &'a str) -> Call<'a, ()>;
     /// Does nothing if it is no draft.
     fn mark_ready(&self, number: u64) -> Call<'_, ()>;
+    /// Starts CI for a pull request, where [`Self::mark_ready`] does not and the forge has a call for it.
+    fn start_ci(&self, _number: u64) -> Call<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq)]

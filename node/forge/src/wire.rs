@@ -238,7 +238,8 @@ impl PullRequest {
 pub(crate) fn ci_state(conclusion: Option<&str>) -> CiState {
     match conclusion {
         None | Some("pending") => CiState::Running,
-        Some("success" | "neutral" | "skipped" | "warning") => CiState::Passed,
+        Some("success" | "neutral" | "warning") => CiState::Passed,
+        Some("skipped") => CiState::Skipped,
         Some("failure" | "error" | "timed_out" | "startup_failure") => CiState::Failed,
         Some("cancelled" | "stale") => CiState::Cancelled,
         Some("action_required") => CiState::Blocked,

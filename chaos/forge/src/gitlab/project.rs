@@ -210,6 +210,13 @@ impl Project {
                 Err(Reply::new(200, content.clone()).with("content-disposition", "attachment").into())
             }
             ["repository", ref rest @ ..] => self.answer_repository(call, rest),
+            ["merge_requests", iid, "pipelines"] if call.method() == "POST" => {
+                self.require(call.user, super::DEVELOPER)?;
+                let iid = iid.parse::<u64>().unwrap_or_default();
+                let request = self.merge_requests.get(&iid).ok_or_else(|| not_found("Merge request"))?;
+                self.pipelines.start(text(&request.fields["sha"]), iid);
+                Ok(self.pipelines.list(|_| true)[0].take())
+            }
             [kind @ ("issues" | "merge_requests"), ref rest @ ..] => self.answer_threads(call, kind, rest),
             ["statuses", sha] => {
                 self.require_feature("builds")?;

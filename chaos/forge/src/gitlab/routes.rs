@@ -47,6 +47,7 @@ GET ~/merge_requests/*/approvals
 GET ~/merge_requests/*/versions
 GET ~/merge_requests/*/versions/*
 GET ~/merge_requests/*/pipelines
+POST ~/merge_requests/*/pipelines
 PUT ~/merge_requests/*/discussions/* resolved!
 GET ~/issues/*
 GET ~/T/*/resource_label_events

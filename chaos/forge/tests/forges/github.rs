@@ -161,7 +161,9 @@ async fn no_result_of_ci_hides_another_and_nothing_unknown_has_passed() {
     use CiState::{Blocked, Cancelled, Failed, Passed, Running, Unreadable};
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     // Each run is a workflow, an event and a conclusion, and has the job `build` if that is named.
-    let cases: [(&[&str], &[CiState]); 9] = [
+    let cases: [(&[&str], &[CiState]); 11] = [
+        (&["a pull_request skipped build"], &[CiState::Skipped]),
+        (&["a pull_request skipped build", "a pull_request success build"], &[Passed]),
         (&["a push failure build", "b push success build"], &[Failed, Passed]),
         (&["a pull_request failure build", "a push success build"], &[Failed, Passed]),
         (&["a push cancelled build", "a push success build"], &[Passed]),

@@ -280,3 +280,20 @@ async fn an_include_that_the_bot_cannot_read_is_named_and_is_no_failure_of_the_c
         assert_eq!(client.ci_jobs(head).await.unwrap()[0].state, state);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_about_drafts_are_noticed_and_a_pipeline_can_be_started() {
+    let (setup, head) = &with_merge_request();
+    for (yaml, expected) in [
+        ("if: $CI_MERGE_REQUEST_DRAFT == 'true'", true),
+        ("if: $CI_MERGE_REQUEST_TITLE =~ /^Draft:/", true),
+        ("if: $CI_MERGE_REQUEST_TITLE =~ /^[Dd]raft/", true),
+        ("script: lint $CI_MERGE_REQUEST_TITLE", false),
+    ] {
+        let lint = json!({"valid": true, "errors": [], "merged_yaml": yaml});
+        setup.repo.in_gitlab(|project| project.pipelines.lint = Some(lint));
+        assert_eq!(setup.client.ci_definition("main").await.unwrap().depends_on_draft, expected, "{yaml}");
+    }
+    setup.client.start_ci(1).await.unwrap();
+    assert_eq!(jobs(setup, head).await, ["prepare (merge_request_event): Running"]);
+}

@@ -172,3 +172,23 @@ fn g7_old_labels_count_however_often_the_catching_up_is_interrupted() {
         assert_eq!(world.times_heard("wish"), 20);
     });
 }
+
+#[test]
+fn g6_skipped_ci_is_reported_once_and_watched_through_new_leaders() {
+    World::run(1, async |world| {
+        world.state().cluster.forge.rules.ci_wait_ms = 3 * STEP_S * 1000;
+        world.wait(STEP_S).await;
+        let issue = published(&world, "wish").await;
+        for _ in 0..6 {
+            report(&world, issue, CiState::Skipped).await;
+            assert_ne!(world.status(issue).state, ContributionState::Ready);
+            let present = world.state().cluster.clone();
+            world.restore(present);
+        }
+        let number = world.status(issue).number;
+        assert!(world.state().threads[&number].0.pull_request.iter().all(|request| !request.is_draft));
+        assert_eq!(world.comments_of_bot(number).concat().matches("CI was skipped").count(), 1);
+        report(&world, issue, CiState::Passed).await;
+        assert_eq!(world.status(issue).state, ContributionState::Ready);
+    });
+}

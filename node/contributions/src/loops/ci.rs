@@ -1,6 +1,6 @@
 //! Reads what the decisions about CI need, and no more.
 
-use stratavore_forge::{CiJob, CiState, Forge};
+use stratavore_forge::{CiJob, Forge};
 
 use super::{Cluster, Project, Result};
 use crate::ci::{CiReading, failed_step};
@@ -21,11 +21,13 @@ pub(super) async fn test(project: &Project<'_, impl Cluster>, contribution: &Con
         reading.of_base = forge.ci_jobs(&forge.branch_head(contribution.trunk()).await?).await?;
     }
     let due = Vec::from_iter(contribution.due_failures(&reading, now_ms).into_iter().cloned());
-    let may_pass = due.is_empty()
-        && reading.jobs.iter().all(|job| matches!(job.state, CiState::Passed | CiState::Failed));
+    let may_pass = due.is_empty() && reading.has_ended;
     if may_pass && !head.ci.has_passed() {
         let required = forge.branch_rules(&contribution.status.base).await?.required_jobs;
         reading.jobs = CiReading::new(jobs, required, &setting.forge.rules).jobs;
+        if !contribution.notes.outbox.is_marked_ready && head.ci.lift.is_none() {
+            reading.depends_on_draft = forge.ci_definition(&contribution.status.base).await?.depends_on_draft;
+        }
     }
     for job in due {
         let excerpt = if reading.excerpts.len() < LOGS_MAX {

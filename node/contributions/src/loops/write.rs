@@ -8,6 +8,7 @@ use stratavore_forge::{CiState, Error, ThreadId, Update, Upload};
 use stratavore_journal::publishing::image_extension;
 
 use super::{Cluster, Failure, Project, Result, Retries};
+use crate::ci::CiReading;
 use crate::contribution::Contribution;
 use crate::marker::{self, Memo, digest, marker, splice};
 use crate::outbox::{BEGIN_MS, Comment, DESCRIPTION, Placement, Receipt, Screenshot, Write};
@@ -210,7 +211,9 @@ async fn send(
             // An earlier attempt may have started it.
             let jobs = forge.ci_jobs(&contribution.notes.head.commit).await?;
             let states = Vec::from_iter(jobs.iter().filter(|job| job.run == Some(*run)).map(|job| job.state));
-            if !states.contains(&CiState::Running) && states.iter().any(|state| *state != CiState::Passed) {
+            if !states.contains(&CiState::Running)
+                && states.iter().any(|state| !matches!(state, CiState::Passed | CiState::Skipped))
+            {
                 forge.update(update).await?;
             }
         }
@@ -218,10 +221,31 @@ async fn send(
         Write::Upload(thread, image) => {
             receipt.upload = Some(upload(project, contribution, *thread, image).await?)
         }
-        Write::MarkReady => forge.mark_ready(number).await?,
+        Write::MarkReady | Write::Lift { starts_ci: false } => forge.mark_ready(number).await?,
+        Write::Lift { starts_ci: true } => {
+            forge.mark_ready(number).await?;
+            receipt.ci_refusal = start_ci(project, contribution).await?;
+        }
         Write::Seal => {}
     }
     Ok(receipt)
+}
+
+/// Returns why the forge refuses, if it does.
+async fn start_ci(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+) -> Result<Option<String>> {
+    let jobs = project.forge.ci_jobs(&contribution.notes.head.commit).await?;
+    // An earlier attempt may have started it.
+    if CiReading::new(jobs, Vec::new(), &project.setting.forge.rules).has(CiState::Running) {
+        return Ok(None);
+    }
+    match project.forge.start_ci(contribution.status.number).await {
+        Ok(()) => Ok(None),
+        Err(Error::Refused(why)) => Ok(Some(why)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// For a write that reads something after its claim.

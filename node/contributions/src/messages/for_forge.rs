@@ -160,6 +160,13 @@ pub(crate) fn description(contribution: &Contribution, setting: &Setting) -> Opt
         .then(|| paragraphs([notes.report.story.clone(), issue.unwrap_or_default()]))
 }
 
+fn skipped_jobs(contribution: &Contribution) -> Option<String> {
+    let (names, count) = &contribution.notes.head.ci.skipped;
+    let more = (*count > names.len()).then(|| format!("and {} more", count - names.len()));
+    let list = Vec::from_iter(names.iter().map(|name| code(name)).chain(more)).join(", ");
+    (*count > 0).then(|| format!("CI has skipped these jobs, so they have not tested this commit: {list}."))
+}
+
 /// What the cluster adds to the description.
 pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     let Contribution { status, notes, .. } = contribution;
@@ -192,6 +199,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
         "---".into(),
         results,
         set_aside.unwrap_or_default(),
+        skipped_jobs(contribution).unwrap_or_default(),
         origin,
     ]))
 }

@@ -158,7 +158,7 @@ pub(crate) fn unguarded(session: &Session) -> String {
 pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
     let what = match write {
         Write::Open(_) => "the pull request could not be opened",
-        Write::MarkReady => "the draft could not be marked ready",
+        Write::MarkReady | Write::Lift { .. } => "the draft could not be marked ready",
         Write::EditComment(_) => "a question has ended, but its comment could not be updated",
         Write::EditTitle(_) => "the title could not be updated",
         Write::Upload(_, image) => &format!("the screenshot {} could not be published", image.name),
@@ -263,6 +263,11 @@ pub(crate) fn ci_alert<'a>(state: CiState, jobs: impl Iterator<Item = &'a CiJob>
     let what = match state {
         CiState::Running => "CI is overdue, with no result of",
         CiState::Cancelled => "CI was cancelled, or has exceeded its time limit, in",
+        CiState::Skipped => {
+            "CI was skipped, so it has not tested this commit. If it skips drafts, a new push starts it, and \
+             on GitHub its workflow should also run on `ready_for_review`. If it need not run, use \
+             `stratavore forge set --ignore-job`. Skipped:"
+        }
         CiState::Blocked => "CI waits for a person to allow",
         _ => "CI cannot be read in",
     };

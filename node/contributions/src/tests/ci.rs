@@ -1,5 +1,5 @@
 use serde_json::json;
-use stratavore_forge::CiState::{self, Blocked, Cancelled, Failed, Passed, Running, Unreadable};
+use stratavore_forge::CiState::{self, Blocked, Cancelled, Failed, Passed, Running, Skipped, Unreadable};
 use stratavore_forge::{CiJob, JobKey, Update};
 
 use super::{Outcome, Scene, comment, told, turn};
@@ -57,7 +57,10 @@ fn g6_only_what_is_known_to_have_passed_is_ready_and_every_wait_ends() {
     for (jobs, required, hours, expected) in cases {
         let mut scene = Scene::with_pull_request();
         scene.setting.forge.rules.ignored_jobs.push("cover*".into());
-        assert!(!report(&mut scene, jobs, required, hours * HOUR_MS).contains("audit"));
+        // The first reading may only lift the draft.
+        for _ in 0..2 {
+            assert!(!report(&mut scene, jobs, required, hours * HOUR_MS).contains("audit"));
+        }
         assert_eq!(
             format!("{} {}", scene.state(), scene.row.status.ci.as_str()),
             expected,
@@ -118,5 +121,41 @@ fn g6_silence_after_a_failure_is_no_success() {
     {
         report(&mut scene, jobs, &[], hours * HOUR_MS);
         assert_eq!(scene.state(), state);
+    }
+}
+
+#[test]
+fn g6_a_draft_that_ci_skips_is_lifted_and_reviewers_wait_for_the_result() {
+    let mixed: Jobs<'_> = &[("a", Skipped), ("b", Passed)];
+    let cases: [(Jobs<'_>, &[&str], Jobs<'_>, u64, _); 8] = [
+        (&[("a", Skipped)], &[], &[("a", Passed)], 0, "ready"),
+        (&[("a", Skipped)], &[], &[("a", Failed)], 0, "working"),
+        (&[("a", Skipped)], &[], &[("a", Skipped)], 0, "draft"),
+        (&[("a", Skipped)], &[], &[("a", Skipped)], 1, "stuck"),
+        (mixed, &[], mixed, 0, "draft"),
+        (mixed, &[], mixed, 1, "ready"),
+        (&[], &["build"], &[("a", Passed)], 0, "ready"),
+        (&[], &[], &[("a", Running)], 1, "draft"),
+    ];
+    let has_asked =
+        |scene: &Scene| scene.updates.iter().any(|update| matches!(update, Update::RequestReview { .. }));
+    for (on_draft, required, later, hours_after_lift, state) in cases {
+        let mut scene = Scene::with_pull_request();
+        report(&mut scene, on_draft, required, HOUR_MS);
+        assert!(scene.row.notes.outbox.is_marked_ready && !has_asked(&scene), "{on_draft:?}");
+        report(&mut scene, later, required, hours_after_lift * HOUR_MS);
+        assert_eq!((scene.state(), has_asked(&scene)), (state, state == "ready"), "{later:?}");
+        assert_eq!(scene.row.status.detail.contains("CI was skipped"), state == "stuck");
+        let footer = crate::messages::for_forge::footer(&scene.row, &scene.setting);
+        assert_eq!(footer.contains("`a / build`"), later == mixed && state == "ready", "{footer}");
+    }
+}
+
+#[test]
+fn a_draft_is_not_lifted_while_a_job_runs_or_has_not_passed() {
+    for other in [Running, Failed, Cancelled] {
+        let mut scene = Scene::with_pull_request();
+        report(&mut scene, &[("a", Skipped), ("b", other)], &[], HOUR_MS);
+        assert!(!scene.row.notes.outbox.is_marked_ready, "{other:?}");
     }
 }

@@ -46,6 +46,10 @@ pub(super) async fn jobs(api: &Api, commit: &str) -> Result<Vec<CiJob>> {
         if job.summary.as_deref() == Some("Has been cancelled") {
             job.state = CiState::Cancelled;
         }
+        // Older versions report it as a success.
+        if job.summary.as_deref() == Some("Has been skipped") {
+            job.state = CiState::Skipped;
+        }
         let Some(page) = job.url.as_deref().and_then(page_of) else { continue };
         if let Some(path) = job.url.as_deref().and_then(|url| api.path_on_site(url)) {
             job.url = Some(format!("{}/{path}", api.site));

@@ -82,8 +82,10 @@ impl Run {
         };
         let mut jobs = newest(jobs.into_iter().map(convert));
         let state = ci_state(self.conclusion.as_deref());
-        let explains =
-            |job: &CiJob| job.state == state || (state != CiState::Running && job.state != CiState::Passed);
+        let explains = |job: &CiJob| match job.state {
+            CiState::Passed | CiState::Skipped => matches!(state, CiState::Passed | CiState::Skipped),
+            other => other == state || state != CiState::Running,
+        };
         if !jobs.iter().any(explains) {
             jobs.push(CiJob {
                 key: self.key("workflow".into()),

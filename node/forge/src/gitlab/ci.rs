@@ -56,6 +56,8 @@ struct Commit {
 #[derive(Default, Deserialize)]
 struct Lint {
     errors: Vec<String>,
+    /// With all that it includes.
+    merged_yaml: Option<String>,
 }
 
 /// A pipeline that has yet to be read, with what its jobs inherit.
@@ -110,7 +112,11 @@ pub(super) async fn definition(api: &Api, branch: &str) -> Result<CiDefinition> 
     let lint = if_allowed(api.get::<Lint>(&path).await)?.unwrap_or_default();
     // That is GitLab's error for a repository without the file.
     let error = lint.errors.into_iter().find(|error| !error.starts_with("Please provide content of"));
-    Ok(CiDefinition { error })
+    let yaml = lint.merged_yaml.unwrap_or_default().to_lowercase();
+    let depends_on_draft = yaml.contains("ci_merge_request_draft")
+        || (yaml.contains("ci_merge_request_title")
+            && ["draft", "]raft"].iter().any(|word| yaml.contains(word)));
+    Ok(CiDefinition { error, depends_on_draft })
 }
 
 /// Whether a definition is invalid because its pipeline's user cannot read what it includes. GitLab says so only in words.

@@ -229,6 +229,12 @@ impl Forge for GitLab {
         })
     }
 
+    fn start_ci(&self, number: u64) -> Call<'_, ()> {
+        in_time(async move {
+            self.api.post(&format!("/merge_requests/{number}/pipelines"), json!({})).await.map(drop)
+        })
+    }
+
     fn ensure_label<'a>(&'a self, name: &'a str) -> Call<'a, bool> {
         in_time(self.api.ensure_start_label(name))
     }
