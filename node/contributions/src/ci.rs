@@ -51,6 +51,8 @@ pub(crate) struct Ci {
     /// A merge queue has tested it, so those jobs count too.
     pub(crate) was_queued: bool,
     pub(crate) lift: Option<Lift>,
+    /// A job has appeared, or none is expected any more.
+    pub(crate) takes_statuses: bool,
     /// The names of the first jobs that were skipped, and the number of all, once the others have passed.
     pub(crate) skipped: (Vec<String>, usize),
 }
@@ -241,6 +243,9 @@ impl Contribution {
             _ => CiOutcome::Open,
         };
         self.status.ci = summary;
+        let awaits_start = self.notes.head.ci.lift == Some(Lift::Due { starts_ci: true });
+        self.notes.head.ci.takes_statuses |=
+            !reading.jobs.is_empty() || (age_ms >= rules.ci_wait_ms && !awaits_start);
         let skipped = || reading.with(CiState::Skipped).filter(move |_| outcome == CiOutcome::Passed);
         self.notes.head.ci.skipped =
             (skipped().take(SKIPPED_NAMED_MAX).map(messages::job_name).collect(), skipped().count());

@@ -1,7 +1,7 @@
 //! The cluster's own commit statuses, and the commit for which evidence is shown (rule G8).
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{StatusState, Update};
+use stratavore_forge::{Kind, StatusState, Update};
 use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks;
 
@@ -135,6 +135,11 @@ impl Contribution {
     pub(crate) fn statuses(&self, setting: &Setting) -> Vec<Update> {
         let commit = &self.notes.head.commit;
         if !self.is_open() || self.status.number == 0 || commit.is_empty() {
+            return Vec::new();
+        }
+        // There a status must join the commit's pipeline, which is made in the background.
+        if Kind::parse(&setting.forge.login.kind) == Some(Kind::GitLab) && !self.notes.head.ci.takes_statuses
+        {
             return Vec::new();
         }
         let approval = setting.forge.rules.wants_second_approval.then(|| {

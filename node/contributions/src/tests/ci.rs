@@ -159,3 +159,21 @@ fn a_draft_is_not_lifted_while_a_job_runs_or_has_not_passed() {
         assert!(!scene.row.notes.outbox.is_marked_ready, "{other:?}");
     }
 }
+
+#[test]
+fn on_gitlab_a_status_waits_for_the_pipeline() {
+    let cases: [(&str, Jobs<'_>, u64, bool); 4] = [
+        ("gitlab", &[], 0, false),
+        ("gitlab", &[("a", Running)], 0, true),
+        ("gitlab", &[], 1, true),
+        ("github", &[], 0, true),
+    ];
+    for (kind, jobs, hours, expected) in cases {
+        let mut scene = Scene::with_pull_request();
+        scene.setting.forge.login.kind = kind.into();
+        scene.setting.forge.rules.wants_second_approval = true;
+        report(&mut scene, jobs, &[], hours * HOUR_MS);
+        let is_set = scene.updates.iter().any(|update| matches!(update, Update::Status { .. }));
+        assert_eq!(is_set, expected, "{kind} {jobs:?} {hours}");
+    }
+}

@@ -270,6 +270,11 @@ pub(super) async fn log(api: &Api, source: &LogSource, bytes_max: usize) -> Resu
     Ok(Log { text: log.text.split_inclusive('\n').filter(is_text).collect(), ..log })
 }
 
+async fn has_pipelines(api: &Api) -> Result<bool> {
+    let recent: Vec<Pipeline> = api.get("/pipelines?per_page=20").await?;
+    Ok(recent.iter().any(|pipeline| !pipeline.is_external()))
+}
+
 /// The status joins the commit's pipeline. Otherwise GitLab would make a new one of it, and judge the merge request by that alone.
 pub(super) async fn set_status(
     api: &Api,
@@ -280,15 +285,16 @@ pub(super) async fn set_status(
 ) -> Result<()> {
     let deadline = tokio::time::Instant::now() + PIPELINE_WAIT;
     let mut pipelines = pipelines_of(api, commit).await?;
-    while pipelines.is_empty() && api.get::<Project>("").await?.requires_pipeline {
-        if tokio::time::Instant::now() > deadline {
-            return Err(Error::Refused(
-                "the commit has no pipeline, and a status would pass for the one that a merge requires"
-                    .into(),
-            ));
-        }
+    let is_required = pipelines.is_empty() && api.get::<Project>("").await?.requires_pipeline;
+    let is_expected = is_required || (pipelines.is_empty() && has_pipelines(api).await?);
+    while pipelines.is_empty() && is_expected && tokio::time::Instant::now() <= deadline {
         tokio::time::sleep(Duration::from_secs(1)).await;
         pipelines = pipelines_of(api, commit).await?;
+    }
+    if pipelines.is_empty() && is_required {
+        return Err(Error::Refused(
+            "the commit has no pipeline, and a status would pass for the one that a merge requires".into(),
+        ));
     }
     // GitLab prefers a merge request's own pipeline to that of its branch.
     let pipeline =
