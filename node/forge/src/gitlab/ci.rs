@@ -265,9 +265,37 @@ impl Visit {
 pub(super) async fn log(api: &Api, source: &LogSource, bytes_max: usize) -> Result<Log> {
     let LogSource::Job(job) = source else { return Err(Error::Gone("GitLab has no such log".into())) };
     let log = api.job_log(*job, bytes_max).await?;
-    // The runner's marks for folding.
-    let is_text = |line: &&str| !["section_start:", "section_end:"].iter().any(|mark| line.starts_with(mark));
-    Ok(Log { text: log.text.split_inclusive('\n').filter(is_text).collect(), ..log })
+    Ok(Log { text: without_marks(&log.text), ..log })
+}
+
+/// Takes off a header such as `2026-01-01T00:00:00.000000Z 01O+`. Also returns whether the line continues the one before it.
+fn without_header(line: &str) -> Option<(bool, &str)> {
+    let (time, rest) = line.split_once("Z ")?;
+    let (code, rest) = rest.split_at_checked(4)?;
+    let is_time =
+        time.get(10..11) == Some("T") && time.chars().all(|c| c.is_ascii_digit() || "-T:.".contains(c));
+    let is_code = matches!(code.as_bytes(), [b'0'..=b'9', _, b'O' | b'E', b' ' | b'+']);
+    (is_time && is_code).then(|| (code.ends_with('+'), rest))
+}
+
+/// Removes the runner's headers, and its marks for folding.
+fn without_marks(log: &str) -> String {
+    let mut text = String::with_capacity(log.len());
+    let mut follows_mark = false;
+    for line in log.split_inclusive('\n') {
+        let (continues, line) = without_header(line).unwrap_or((false, line));
+        // A mark ends in a carriage return, which has become a line end of its own.
+        let is_mark = ["section_start:", "section_end:"].iter().any(|mark| line.starts_with(mark))
+            || (follows_mark && line == "\n");
+        if !is_mark {
+            if continues && !follows_mark && text.ends_with('\n') {
+                text.pop();
+            }
+            text.push_str(line);
+        }
+        follows_mark = is_mark;
+    }
+    text
 }
 
 async fn has_pipelines(api: &Api) -> Result<bool> {
@@ -316,5 +344,25 @@ pub(super) async fn set_status(
             Ok(())
         }
         result => result.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_log_loses_its_marks_with_and_without_times() {
+        for (log, expected) in [
+            ("section_start:1:a\r\x1b[0Kone\nsection_end:2:a\r\x1b[0K", "one\n"),
+            (
+                "@01O one\n@00O section_end:1:a\r\x1b[0K\n@00O+section_start:1:b\r\x1b[0K\n@00O+two\n",
+                "one\ntwo\n",
+            ),
+            ("@01E o\n@01E+ne\n@01O \n@01O two", "one\n\ntwo"),
+            ("@the program's own time\nZ größe", "@the program's own time\nZ größe"),
+        ] {
+            let [log, expected] =
+                [log, expected].map(|text| text.replace('@', "2026-01-01T00:00:00.000000Z "));
+            assert_eq!(super::without_marks(&crate::text::plain(&log)), expected);
+        }
     }
 }
