@@ -36,7 +36,8 @@ impl GitHub {
         Ok(self.api.get::<Ref>(&format!("/git/ref/{}", escaped_ref(name)?)).await?.object.sha)
     }
 
-    /// GitHub has no documented upload. A commit on a ref that is no branch is seen by the repository's readers, and by no clone.
+    /// The upload behind `gh --attach` is not part of GitHub's documented API, and takes only some kinds of token.
+    /// A commit on a ref that is no branch is seen by the repository's readers, and by no clone.
     async fn commit_image(&self, name: &str, image: &[u8]) -> Result<String> {
         let reference = format!("stratavore/images/{name}");
         match self.commit_of(&reference).await {
