@@ -37,7 +37,7 @@ impl<'a> Conversation<'a> {
                 || body["generationConfig"]["responseMimeType"] == "application/json";
         for item in ["messages", "input", "contents"].iter().flat_map(|key| list(&body[key])) {
             found.add_tools(&item["tools"], None);
-            let blocks = list(item.get("parts").unwrap_or(&item["content"]));
+            let blocks = list(item.get("parts").unwrap_or_else(|| &item["content"]));
             found.calls += list(&item["tool_calls"]).len()
                 + blocks
                     .iter()

@@ -92,7 +92,7 @@ impl Reply {
             items.push(item);
         }
         let response = json!({
-            "id": format!("resp_{id}"), "object": "response", "status": "completed", "output": items,
+            "id": format!("resp_{id}"), "object": "response", "created_at": 0, "status": "completed", "output": items,
             "usage": {"input_tokens": input, "output_tokens": output, "total_tokens": input + output},
         });
         let mut events = event("response.created", json!({"response": {"id": response["id"]}}));
