@@ -82,6 +82,8 @@ export interface Answers {
   RestartRunner: RestartRunnerResponse;
   SendInput: SendInputResponse;
   SetSecret: SetSecretResponse;
+  SetProvider: SetProviderResponse;
+  RemoveProvider: RemoveProviderResponse;
   AcceptTask: AcceptTaskResponse;
   ChooseAttempt: ChooseAttemptResponse;
   GetOutcomes: GetOutcomesResponse;
@@ -841,6 +843,7 @@ export interface ListSecretsRequest {
 }
 
 export interface ListSecretsResponse {
+  providers: ModelProvider[];
   secrets: Secret[];
 }
 
@@ -860,6 +863,16 @@ export interface ListUsersRequest {
 
 export interface ListUsersResponse {
   users: User[];
+}
+
+export interface ModelProvider {
+  api: string;
+  bearer: boolean;
+  has_key: boolean;
+  model?: string;
+  project: string;
+  set_at_unix_ms: number;
+  url: string;
 }
 
 export interface Node {
@@ -1202,6 +1215,15 @@ export interface RemoveDeviceRequest {
 export interface RemoveDeviceResponse {
 }
 
+export interface RemoveProviderRequest {
+  api: string;
+  project: string;
+  request_id: string;
+}
+
+export interface RemoveProviderResponse {
+}
+
 export interface RemoveScheduleRequest {
   request_id: string;
   schedule: string;
@@ -1244,6 +1266,8 @@ export interface Requests {
   RestartRunner: RestartRunnerRequest;
   SendInput: SendInputRequest;
   SetSecret: SetSecretRequest;
+  SetProvider: SetProviderRequest;
+  RemoveProvider: RemoveProviderRequest;
   AcceptTask: AcceptTaskRequest;
   ChooseAttempt: ChooseAttemptRequest;
   GetOutcomes: GetOutcomesRequest;
@@ -1285,8 +1309,11 @@ export interface ResolveLaunchRequest {
 export interface ResolveLaunchResponse {
   agent: string;
   command: string[];
+  endpoint?: string;
+  has_providers: boolean;
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   obstacles: Obstacle[];
+  sees_host_login: boolean;
   unattended: boolean;
 }
 
@@ -1539,6 +1566,25 @@ export interface SessionSummary {
   withheld: number;
 }
 
+export interface SetProviderRequest {
+  api: string;
+  bearer: boolean;
+  host?: string;
+  key?: string;
+  model?: string;
+  project: string;
+  request_id: string;
+  skip_test: boolean;
+  url?: string;
+}
+
+export interface SetProviderResponse {
+  is_unpriced: boolean;
+  tested_on?: string;
+  url: string;
+  warnings: string[];
+}
+
 export interface SetSecretRequest {
   name: string;
   plain: boolean;
@@ -1599,6 +1645,7 @@ export interface TaskReport {
   edited_tests: string[];
   elsewhere: string[];
   ignored: string[];
+  later_replies: string[];
   left_running: string[];
   problem?: string;
   rewritten: string[];
