@@ -27,14 +27,18 @@ impl Problem {
 }
 
 /// Null if the body is not JSON, or is too large.
-pub(crate) async fn read_json(mut response: reqwest::Response) -> Value {
+pub(crate) async fn read_json(response: reqwest::Response) -> Value {
+    serde_json::from_slice(&read_body(response).await).unwrap_or_default()
+}
+
+async fn read_body(mut response: reqwest::Response) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES_MAX
         && let Ok(Some(chunk)) = response.chunk().await
     {
         bytes.extend_from_slice(&chunk);
     }
-    serde_json::from_slice(&bytes).unwrap_or_default()
+    bytes
 }
 
 /// The server's own explanation after a colon, if it has one.
@@ -43,6 +47,25 @@ pub(crate) fn error_text(body: &Value) -> String {
         .into_iter()
         .find_map(|path| body.pointer(path)?.as_str());
     message.map(|text| format!(": {}", one_line(text))).unwrap_or_default()
+}
+
+/// Gemini, and LiteLLM without a database, answer a wrong key with 400.
+fn is_wrong_key(body: &Value) -> bool {
+    let mut details = body["error"]["details"].as_array().into_iter().flatten();
+    details.any(|detail| detail["reason"] == "API_KEY_INVALID") || body["error"]["type"] == "no_db_connection"
+}
+
+/// Changes the status of such an answer to 401.
+pub(crate) async fn with_usual_status(response: reqwest::Response) -> reqwest::Response {
+    if response.status() != StatusCode::BAD_REQUEST {
+        return response;
+    }
+    let headers = response.headers().clone();
+    let mut copy = http::Response::new(read_body(response).await);
+    let is_refused = serde_json::from_slice(copy.body()).is_ok_and(|body| is_wrong_key(&body));
+    *copy.status_mut() = if is_refused { StatusCode::UNAUTHORIZED } else { StatusCode::BAD_REQUEST };
+    *copy.headers_mut() = headers;
+    copy.into()
 }
 
 fn one_line(text: &str) -> String {
@@ -76,11 +99,7 @@ impl Answer {
     pub(crate) fn problem(&self, unlisted: Option<Problem>) -> Problem {
         let url = &self.url;
         let said = format!("{}{}", self.status.as_u16(), error_text(&self.body));
-        let mut details = self.body["error"]["details"].as_array().into_iter().flatten();
-        // Gemini, and LiteLLM without a database, answer a wrong key with 400.
-        let is_wrong_key = details.any(|detail| detail["reason"] == "API_KEY_INVALID")
-            || self.body["error"]["type"] == "no_db_connection";
-        match (if is_wrong_key { 401 } else { self.status.as_u16() }, unlisted) {
+        match (if is_wrong_key(&self.body) { 401 } else { self.status.as_u16() }, unlisted) {
             (400..=404 | 422, Some(unlisted)) if self.status != StatusCode::UNAUTHORIZED => {
                 Problem { cause: format!("{} ({said})", unlisted.cause), ..unlisted }
             }

@@ -86,7 +86,7 @@ impl Probe {
                 answer = responses;
             } else if !responses.is_success() {
                 warnings.push(format!(
-                    "the Responses API, which Codex needs, answers with {}; use --agent opencode",
+                    "the Responses API, which Codex needs, answers with {}; if Codex fails too, use --agent opencode",
                     responses.status
                 ));
             }
@@ -168,7 +168,7 @@ impl Probe {
         }
         let response = request.header(self.key_header.0, &self.key_header.1).send().await.map_err(|error| {
 let cause = stratavore_settings::format_error_chain(&error.without_url());
-let advice = if self.url.starts_with("https://") { "check the URL; for a company proxy or a private CA, store HTTPS_PROXY or NODE_EXTRA_CA_CERTS with `stratavore secrets set --plain`" } else { "check that the server runs and that the host can reach it; 127.0.0.1 means the host itself" };
+let advice = if self.url.starts_with("https://") { "check the URL, and whether it should start with http://; for a company proxy or a private CA, store HTTPS_PROXY or NODE_EXTRA_CA_CERTS with `stratavore secrets set --plain`" } else { "check that the server runs and that the host can reach it; 127.0.0.1 means the host itself" };
 Problem::new(format!("{} cannot be reached: {cause}", self.url), advice)
 })?;
         Ok(Answer { url, status: response.status(), body: read_json(response).await })

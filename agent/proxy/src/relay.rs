@@ -306,6 +306,8 @@ impl Exchange {
                     None => continue,
                 },
             };
+            let response =
+                if self.inserted_api_key { diagnosis::with_usual_status(response).await } else { response };
             let (status, is_web_page) =
                 (response.status(), has_content_type(response.headers(), "text/html"));
             if let Some(entry) = &mut entry {
@@ -333,8 +335,11 @@ impl Exchange {
                     || (self.is_metered && self.api == ModelApi::Bedrock && status == StatusCode::FORBIDDEN))
             {
                 // Make this failure final. After a 401, the coding agent would retry with the same key for minutes.
-                let command =
-                    if self.endpoint().is_stored_provider { "providers set" } else { "secrets set" };
+                let command = if self.endpoint().is_stored_provider {
+                    "providers set` or, for a personal key, `stratavore secrets set"
+                } else {
+                    "secrets set"
+                };
                 let scope = if status == StatusCode::FORBIDDEN {
                     format!(" for the model {}", self.pending.item.model)
                 } else {

@@ -82,19 +82,21 @@ impl Cost {
 
     fn text(&self) -> String {
         let bound = if self.is_complete { "" } else { "at least " };
+        let estimated = if self.estimated_tokens > 0 {
+            ", partly estimated because the provider's token counts were not available"
+        } else {
+            ""
+        };
         if self.unpriced_tokens > 0 && !self.is_subscription {
             return format!(
-                "unknown for {bound}{} tokens, because a model has no price. Budgets were charged {} at the highest listed prices; `stratavore prices set --add FILE` adds its price",
+                "unknown for {bound}{} tokens, because a model has no price. Budgets were charged {} at the highest listed prices{estimated}; `stratavore prices set --add FILE` adds its price",
                 abbreviated_count(self.tokens),
                 format_cost(self.micro_usd)
             );
         }
         let remarks = [
             (self.is_subscription, ", covered by the subscription"),
-            (
-                self.estimated_tokens > 0,
-                ", partly estimated because the provider's token counts were not available",
-            ),
+            (true, estimated),
             (self.unpriced_tokens > 0, ", at the highest listed prices because a model has none"),
         ];
         let remarks =

@@ -30,7 +30,7 @@ impl Needs<'_> {
             self.host.is_none() && state.pools().any(|pool| !pool.is_closing && pool.settings.max > 0);
         let mut all = if may_get_hosts { Vec::new() } else { self.missing_on_hosts(state) };
         let refusal =
-            self.credentials.refusal().map(|(what, next)| obstacle(ObstacleKind::Login, what, next));
+            self.credentials.certain_refusal().map(|(what, next)| obstacle(ObstacleKind::Login, what, next));
         all.extend(refusal.or_else(|| self.missing_login(state)));
         all
     }

@@ -57,6 +57,10 @@ impl Api {
             }
             response.tested_on = Some(host);
             response.warnings = reply.warnings;
+        } else if settings.model.is_none() && settings.url != api.default_url() {
+            response
+                .warnings
+                .push("without --model, each coding agent asks for its own default model".into());
         }
         let list = prices::parse(&self.raft.read(prices::current_text))?;
         response.is_unpriced = settings.model.as_ref().is_some_and(|model| list.listed_name(model).is_none());
@@ -131,7 +135,7 @@ impl Api {
         };
         match &reply.failure {
             Some(failure) => Err(Rejected::bad_argument(
-                "provider",
+                "",
                 format!("the test request from host {name} failed, so nothing was stored: {failure}"),
                 reply.advice,
             )),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::Value;
 
 use crate::home::json;
-use crate::{CodingAgent, Env};
+use crate::{CodingAgent, Env, Kind};
 
 /// Names the API of the preferred provider, for a coding agent that can use several.
 pub const DEFAULT_API_VARIABLE: &str = "STRATAVORE_MODEL_API";
@@ -13,6 +13,20 @@ pub const DEFAULT_API_VARIABLE: &str = "STRATAVORE_MODEL_API";
 /// The variable with the default model of the provider for `api`.
 pub fn model_variable(api: &str) -> String {
     format!("STRATAVORE_{}_MODEL", api.to_uppercase())
+}
+
+/// The model of a stored provider, for Claude Code and Codex. It replaces the one in the transcript, which may be that of an earlier
+/// provider, or a name that a gateway answers with but does not accept.
+pub(crate) fn default_model(kind: Kind, env: Env) -> Option<String> {
+    let of_provider = |api| env(&model_variable(api));
+    match kind {
+        // The project file and `-e` can override this variable.
+        Kind::Claude => {
+            of_provider("anthropic").or_else(|| of_provider("bedrock")).and_then(|_| env("ANTHROPIC_MODEL"))
+        }
+        Kind::Codex => of_provider("openai"),
+        Kind::Acp | Kind::Command => None,
+    }
 }
 
 /// The URL behind the model proxy, if `url_variable` was pointed at the proxy.

@@ -206,6 +206,7 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
         start.kind = Kind::Command;
         user_input.mail.refuse();
     }
+    start.model = crate::providers::default_model(start.kind, host.env).or(start.model);
     start.kind.adapter().restore(&mut start, &host)?;
     loop {
         let adapter = start.kind.adapter();

@@ -34,6 +34,14 @@ fn fixes_a_check_and_continues(api: &str, model: &str, flags: &str) {
     );
     assert_eq!(session["result"]["outcome"], "succeeded", "{session}");
 
+    let later = if flags.contains("--model") { model } else { "later" };
+    with_key(
+        &farm,
+        None,
+        &format!("providers set {api} --url {} --model later --no-test", farm.stub.url()),
+        KEY,
+    )
+    .ok();
     // The conversation must not depend on the first host's disk.
     farm.add_host();
     farm.cli(&words("hosts cordon host-0")).ok();
@@ -52,6 +60,7 @@ fn fixes_a_check_and_continues(api: &str, model: &str, flags: &str) {
 
     let requests = farm.stub.requests().split_off(tests);
     for request in requests.iter().filter(|request| request.body.contains("touch")) {
+        let model = if request.body.contains("touch second") { later } else { model };
         assert_eq!((request.key(), request.model().as_deref()), (Some(KEY), Some(model)), "{}", request.path);
     }
     let served: u64 = requests.iter().map(|request| request.input_tokens + request.output_tokens).sum();

@@ -66,7 +66,7 @@ fn a_task_names_a_small_context_window_an_unknown_model_and_missing_usage() {
     farm.stub.omit_usage();
     let shown = report("uncounted", "--agent claude");
     assert!(shown.contains("token counts were not available"), "{shown}");
-    farm.stub.set_context_window(500);
+    farm.stub.set_context_window(3000);
     let mut unexplained = Vec::new();
     for agent in ["claude", "codex", "opencode", "gemini"] {
         for (case, flags, causes) in [
@@ -78,6 +78,9 @@ fn a_task_names_a_small_context_window_an_unknown_model_and_missing_usage() {
         }
     }
     assert!(unexplained.is_empty(), "{}", unexplained.join("\n"));
+    farm.stub.accept_only_key("a newer key");
+    let shown = report("revoked", "--agent gemini");
+    assert!(shown.contains("refuses the key"), "{shown}");
 }
 
 #[test]

@@ -31,13 +31,14 @@ pub(crate) struct Run<'a> {
     /// The variables of the launch.
     pub(crate) env: &'a [(String, String)],
     pub(crate) agent: Option<&'static CodingAgent>,
+    pub(crate) command: &'a [String],
     pub(crate) is_guarded: bool,
 }
 
 impl<'a> Run<'a> {
     /// A run with no coding agent and no variables of its own.
     pub(crate) const fn new(person: &'a Actor, project: &'a ProjectName) -> Self {
-        Self { person, project, env: &[], agent: None, is_guarded: false }
+        Self { person, project, env: &[], agent: None, command: &[], is_guarded: false }
     }
 
     pub(crate) fn of(person: &'a Actor, project: &'a ProjectName, spec: &'a RunnerSpec) -> Self {
@@ -45,7 +46,7 @@ impl<'a> Run<'a> {
             .session
             .as_ref()
             .and_then(|session| AgentChoice::of(&session.agent, &spec.command)?.coding_agent());
-        Self { person, project, env: &spec.env, agent, is_guarded: spec.is_guarded() }
+        Self { person, project, env: &spec.env, agent, command: &spec.command, is_guarded: spec.is_guarded() }
     }
 
     /// The stored values that the run can have been given, also if its keys were chosen differently at its start.
@@ -227,6 +228,28 @@ impl<'a> Credentials<'a> {
             .filter(move |pairing| pairing.scope().is_some() && apis.contains(&pairing.api.name()))
     }
 
+    /// OpenCode's `--model API/NAME` selects among them.
+    fn selected(&self) -> Option<&Pairing<'a>> {
+        let options =
+            self.run.command.iter().filter(|_| self.run.agent.is_some_and(|agent| agent.provider.is_none()));
+        let named = options.filter_map(|word| word.trim_start_matches("--model=").split_once('/')).find_map(
+            |(prefix, _)| {
+                ModelApi::parse(prefix).or_else(|| (prefix == "google").then_some(ModelApi::Gemini))
+            },
+        );
+        let has_key = |pairing: &&Pairing<'a>| pairing.scope().is_some() || !pairing.keys.is_empty();
+        self.pairings
+            .iter()
+            .filter(has_key)
+            .find(|pairing| Some(pairing.api) == named)
+            .or_else(|| self.usable().next())
+    }
+
+    /// The refusal that holds whichever model is chosen.
+    pub(crate) fn certain_refusal(&self) -> Option<(String, String)> {
+        self.refusal().filter(|_| self.usable().all(|pairing| pairing.refusal(&self.run).is_some()))
+    }
+
     pub(crate) fn endpoint(&self) -> Option<String> {
         self.usable().next().map(Pairing::shown_url)
     }
@@ -243,7 +266,7 @@ impl<'a> Credentials<'a> {
                 "resume or launch it to use your own".into(),
             ));
         }
-        self.usable().next()?.refusal(&self.run)
+        self.selected()?.refusal(&self.run)
     }
 
     /// Names the keys that go to an endpoint which their owner did not choose.
@@ -256,7 +279,7 @@ impl<'a> Credentials<'a> {
         if let Some((what, next)) = self.refusal() {
             return vec![format!("warning: {what}; {next}")];
         }
-        let mut notes = Vec::from_iter(self.usable().filter_map(|pairing| pairing.description(&self.run)));
+        let mut notes = Vec::from_iter(self.selected().and_then(|pairing| pairing.description(&self.run)));
         notes.extend(self.pairings.iter().filter_map(|pairing| pairing.withheld_note(&self.run)));
         notes.extend(self.warnings().map(|warning| format!("warning: {warning}")));
         notes

@@ -225,13 +225,23 @@ impl<'a> Pairing<'a> {
             return None;
         }
         let destination = self.destination(run);
+        let model = self
+            .provider()
+            .and_then(|provider| provider.model.as_deref())
+            .map(|model| format!(" --model {}", stratavore_adapter::shell::quote(model)));
         let store = format!(
-            "store a key for that endpoint with `stratavore providers set {} --url {}`",
+            "store a key for that endpoint with `stratavore providers set {} --url {}{}`",
             self.api.name(),
-            self.url_argument()
+            self.url_argument(),
+            model.unwrap_or_default()
         );
         let Some(key) = self.withheld else {
-            return self.provider().map(|_| (format!("you have no key for {destination}"), store));
+            let next = format!(
+                "run `stratavore secrets set {}`, and then `stratavore providers allow {}`",
+                self.api.key_variable(),
+                self.url_argument()
+            );
+            return self.provider().map(|_| (format!("you have no key for {destination}"), next));
         };
         let next = match key.provider() {
             Some(_) => store,
@@ -259,8 +269,8 @@ impl<'a> Pairing<'a> {
     }
 
     pub(super) fn description(&self, run: &Run<'_>) -> Option<String> {
-        self.provider().filter(|_| self.withheld.is_none())?;
-        Some(format!("{} requests go to {}", self.api.name(), self.destination(run)))
+        let model = self.provider()?.model.as_ref().map(|model| format!("; its default model is {model}"));
+        Some(format!("model requests go to {}{}", self.destination(run), model.unwrap_or_default()))
     }
 }
 
@@ -271,7 +281,7 @@ fn is_same(one: &str, other: &str) -> bool {
 /// Whether `url` is `allowed` or a path below it.
 fn covers(allowed: &str, url: &str) -> bool {
     let (Ok(allowed), Ok(url)) = (Url::parse(allowed), Url::parse(url)) else { return false };
-    let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/'));
+    let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/').trim_end_matches("/v1"));
     allowed.origin() == url.origin()
         && rest.is_some_and(|rest| rest.is_empty() || (rest.starts_with('/') && !rest.contains('%')))
 }

@@ -148,3 +148,22 @@ fn claude_code_gets_the_nearest_and_newest_of_anthropic_and_bedrock() {
         }
     }
 }
+
+#[test]
+fn opencode_needs_only_the_key_for_its_model() {
+    let of_project = rows("openai@http://o=O anthropic@http://a=");
+    let project = "web".parse().unwrap();
+    for (option, is_refused) in [("--model=openai/m", false), ("--model=maker/m", true), ("acp", true)] {
+        let run = Run {
+            agent: CodingAgent::of_program("opencode"),
+            command: &[option.into()],
+            ..Run::new(&Actor::System, &project)
+        };
+        let credentials = Credentials::decide(run, of_project.iter(), [].iter());
+        assert_eq!(
+            (credentials.refusal().is_some(), credentials.certain_refusal()),
+            (is_refused, None),
+            "{option}"
+        );
+    }
+}

@@ -27,6 +27,10 @@ use crate::reader::{Tokens, add_increase};
 use crate::transcript_text::LenientJson;
 use crate::{Activity, Error, Result, Start, files, run};
 
+/// OpenCode summarises the conversation when a request is too long. It never stops if its own prompt is too long.
+const FUTILE_SUMMARIES_MAX: u32 = 3;
+const CONTEXT_TOO_SMALL: &str = "The model's context window is too small for OpenCode, even after summarising the conversation. Raise it on the server, or choose another model.";
+
 /// Talks to one OpenCode process. Its [`Dialogue`] methods return *effects*: actions for the caller to carry out, such as
 /// sending a line to OpenCode or appending one to the transcript.
 pub(super) struct OpenCode {
@@ -42,6 +46,8 @@ pub(super) struct OpenCode {
     /// How many more calls of `tick` will poll for new messages. One poll is not enough, because OpenCode stores a message a
     /// moment after announcing it.
     polls_left: u8,
+    /// How often OpenCode has summarised the conversation since the model last answered.
+    futile_summaries: u32,
 }
 
 /// Adds the server's port and password to `launch`, which holds the arguments and environment that OpenCode will be started
@@ -100,7 +106,15 @@ pub(super) fn prepare(
         client.can_load_conversation = true;
     }
     std::fs::remove_file(&file).ok();
-    Ok(OpenCode { client, port, authorization, last_copied_id, counted_tokens: None, polls_left: 0 })
+    Ok(OpenCode {
+        client,
+        port,
+        authorization,
+        last_copied_id,
+        counted_tokens: None,
+        polls_left: 0,
+        futile_summaries: 0,
+    })
 }
 
 /// Writes the conversation `id` from the transcript in `dir` to `file`, in the format of `opencode export`. Returns the id of the
@@ -184,6 +198,13 @@ impl OpenCode {
         });
         let mut effects = Vec::new();
         for message in new {
+            let has_content =
+                message["parts"].list().iter().any(|part| matches!(part["type"].text(), "text" | "tool"));
+            if message["info"]["summary"] == true {
+                self.futile_summaries += 1;
+            } else if message["info"]["role"] == "assistant" && has_content {
+                self.futile_summaries = 0;
+            }
             self.last_copied_id = message["info"]["id"].clone();
             effects.extend(message["info"].get("error").map(Symptom::from_opencode).map(Effect::Diagnose));
             effects.push(record(json!({"type": "opencode", "info": info, "message": message})));
@@ -208,6 +229,7 @@ impl Dialogue for OpenCode {
             Vec::new()
         };
         self.polls_left = 30;
+        self.futile_summaries = 0;
         effects.extend(self.client.send_message(message, images));
         effects
     }
@@ -223,6 +245,8 @@ impl Dialogue for OpenCode {
     fn on_output(&mut self, line: &Value) -> Vec<Effect> {
         if matches!(line["id"].text(), "session/new" | "session/load")
             && let Some(model) = model_of(&line["result"]).as_str()
+// A loaded conversation keeps the model that it had.
+&& (line["id"] == "session/new" || model.starts_with(opencode_model::HOSTED_PREFIX))
             && let Some(objection) =
                 opencode_model::objection(model, &self.request("config").unwrap_or_default())
         {
@@ -241,9 +265,13 @@ impl Dialogue for OpenCode {
         });
         // Only the stop reason is passed on. ACP's token counts are left out, because the tokens have been recorded above.
         let result = json!({"stopReason": line["result"]["stopReason"]});
-        effects.extend(
-            self.client.on_output(&json!({"id": PROMPT_METHOD, "result": result, "error": line["error"]})),
-        );
+        let error = if self.futile_summaries >= FUTILE_SUMMARIES_MAX {
+            json!({"message": CONTEXT_TOO_SMALL})
+        } else {
+            line["error"].clone()
+        };
+        effects
+            .extend(self.client.on_output(&json!({"id": PROMPT_METHOD, "result": result, "error": error})));
         effects
     }
 
@@ -261,6 +289,9 @@ impl Dialogue for OpenCode {
         if self.polls_left > 0 {
             self.polls_left -= 1;
             effects.extend(self.copy_new_messages(true).unwrap_or_default());
+        }
+        if self.futile_summaries >= FUTILE_SUMMARIES_MAX {
+            effects.extend(self.client.interrupt());
         }
         let status = &self.get("status").unwrap_or_default()[id];
         // If a model request has failed and OpenCode waits to retry it, `next` is the time of the retry.

@@ -7,7 +7,7 @@ use crate::providers::{DEFAULT_API_VARIABLE, model_variable, proxied_url};
 use crate::{Env, Error, Result};
 
 pub(super) const CONFIG_VARIABLE: &str = "OPENCODE_CONFIG_CONTENT";
-const HOSTED_PREFIX: &str = "opencode/";
+pub(super) const HOSTED_PREFIX: &str = "opencode/";
 
 /// How OpenCode reaches one model API.
 struct Api {

@@ -65,11 +65,6 @@ pub(super) fn configure_provider(
     // `host.provider` is set when a conversation is resumed, and names the provider with which it began.
     let name = host.provider.as_deref().unwrap_or(name_for_new_conversation);
     let mut settings = vec![format!("model_provider={}", toml_string(name))];
-    let names_model = user_args.has_option("-m --model")
-        || user_args.option_words().any(|word| word.trim_start_matches("--config=").starts_with("model="));
-    let default_model =
-        (host.env)(&crate::providers::model_variable(BUILT_IN_PROVIDER)).filter(|_| !names_model);
-    settings.extend(default_model.map(|model| format!("model={}", toml_string(&model))));
     let is_defined_by_user = configured_provider.as_deref() == Some(name)
         || toml::inline_table_content(user_config, "model_providers", name).is_some();
     if name == BUILT_IN_PROVIDER {
