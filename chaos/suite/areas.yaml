@@ -319,6 +319,7 @@ tooling:
 providers:
   gate:
     - "programs/providers::keys::x9_"
+    - "programs/providers::keys::an_endpoint"
     - "programs/providers::setup::each_mistake"
     - "programs/providers::agents::claude_code_on_bedrock"
   rest:

@@ -241,7 +241,10 @@ impl Sessions {
         key: &RunnerKey,
         start: &mut v1::RunnerStart,
     ) -> Result<Option<u32>, Error> {
-        if let Some(refusal) = start.refusal.clone() {
+        // A session reports it as a failed preparation instead.
+        if let Some(refusal) =
+            start.refusal.clone().filter(|_| start.session.is_none() && start.sandbox.is_none())
+        {
             return Err(Error::Failed(refusal));
         }
         let assessing = work::Assessing::of(start);

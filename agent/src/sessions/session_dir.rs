@@ -109,6 +109,9 @@ pub(super) struct RunPlan {
     pub(super) ready: bool,
     /// The error message, if preparing the run has failed.
     pub(super) failed: Option<String>,
+    /// Why the cluster has no credentials for the run. The preparation then fails.
+    #[serde(default)]
+    pub(super) refusal: Option<String>,
     /// When the run ended, in milliseconds since 1970. It is 0 until the end is recorded in the journal.
     pub(super) ended_ms: u64,
     /// Whether the session store has the complete journal and the last checkpoint.
@@ -204,6 +207,7 @@ impl RunPlan {
             setup: None,
             ready: false,
             failed: None,
+            refusal: request.refusal.clone(),
             ended_ms: 0,
             stored: false,
             priority: request.priority,

@@ -83,6 +83,10 @@ pub(super) async fn prepare(
         merge: None,
     };
     let mut journal = progress.time(Phase::Conversation, preparation.fetch_conversation()).await?;
+    // The cluster shows the reason only for a run that has joined its session, as this one now has.
+    if let Some(refusal) = preparation.plan.refusal.take() {
+        return Err(Error::Failed(refusal));
+    }
     if preparation.plan.after_lack_of_memory {
         preparation.show_and_record_note(
             "the session was stopped because its host ran short of memory, and is now resuming".into(),

@@ -30,7 +30,7 @@ fn ask(farm: &SessionFarm, person: &Path, flags: &str, server: &Stub) -> (String
 fn x9_each_server_records_only_the_keys_meant_for_it() {
     let farm = farm();
     farm.cli(&words("new web --path /tmp --max-runners 20")).ok();
-    let [ann, bob] = ["ann", "bob"].map(|name| person(&farm, name, "--role developer"));
+    let [ann, bob] = ["ann", "bob"].map(|name| person(&farm, name, "--as developer"));
     let as_ann = |line: &str, value: &str| with_key(&farm, Some(&ann), line, value).ok();
     let scopes = [Some("--project web"), Some(""), None];
     // A row for each scope of the key, and a column for each scope of the endpoint: project, person, launch.

@@ -71,7 +71,7 @@ fn a_task_names_a_small_context_window_an_unknown_model_and_missing_usage() {
     for agent in ["claude", "codex", "opencode", "gemini"] {
         for (case, flags, causes) in [
             ("a", "--model mistyped", &["mistyped"][..]),
-            ("b", "", &["context", "too long", "maximum number of tokens"]),
+            ("b", "", &["context window", "context length", "too long", "maximum number of tokens"]),
         ] {
             let shown = report(&format!("{agent}-{case}"), &format!("--agent {agent} {flags}"));
             unexplained.extend((!causes.iter().any(|cause| shown.contains(cause))).then_some(shown));
