@@ -78,7 +78,10 @@ function Secrets() {
       )}
       <form class="card padded form" onSubmit={(event) => (event.preventDefault(), action.run(save))}>
         <div class="pair">
-          <Field label="Name of the variable" hint="Yours wins over a project's of the same name.">
+          <Field
+            label="Name of the variable"
+            hint="Yours wins over a project's of the same name. For a project's gateway, store your key as a provider below."
+          >
             <input
               class="code"
               required
