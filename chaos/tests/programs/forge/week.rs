@@ -78,7 +78,9 @@ fn questions_go_both_ways_and_bad_input_is_named(kind: Kind) {
     repo.comment("writer", issue, "the longer one");
     let pull = farm.await_draft(name);
     assert!(
-        pull.title == "docs: name the digest" && pull.body.contains("It names `sha512`.\n\nPart of #1."),
+        pull.title == "docs: name the digest"
+            && pull.body.contains("It names `sha512`.\n\nAfter")
+            && pull.body.contains("Done.\n\nPart of #1."),
         "{pull:?}"
     );
     farm.await_comment(issue, "is no PNG");
