@@ -5,8 +5,9 @@ use std::path::Path;
 use stratavore_adapter::providers::OwnProvider;
 use stratavore_adapter::shell::quote;
 use stratavore_adapter::{AgentChoice, Kind};
+use stratavore_outbound::is_loopback;
 use stratavore_proto::v1::{Isolation, ResolveLaunchResponse, SetProviderRequest};
-use url::{Host, Url};
+use url::Url;
 
 use super::repository::Repository;
 use crate::app::App;
@@ -107,12 +108,4 @@ fn set_command(own: &OwnProvider, url: &Url) -> String {
         quote(&url),
         if own.uses_bearer { " --bearer" } else { "" }
     )
-}
-
-fn is_loopback(url: &Url) -> bool {
-    match url.host() {
-        Some(Host::Ipv4(address)) => address.is_loopback() || address.is_unspecified(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        host => host == Some(Host::Domain("localhost")),
-    }
 }
