@@ -274,6 +274,17 @@ impl<'a> Credentials<'a> {
         self.pairings.iter().flat_map(|pairing| pairing.warnings(&self.run))
     }
 
+    /// Somebody who has set up their own server may not expect the code to go to the agent's official service.
+    fn unused_provider_note(&self) -> Option<String> {
+        let agent = self.run.agent.filter(|_| self.selected().is_none())?;
+        let api = self.provider_apis().next()?.name();
+        let other = CodingAgent::for_api(api).next()?;
+        Some(format!(
+            "{} cannot use the stored {api} provider, so it uses its default service; `--agent {}` uses that provider",
+            agent.label, other.program
+        ))
+    }
+
     /// Everything that the person who launches should know.
     pub(crate) fn launch_notes(&self) -> Vec<String> {
         if let Some((what, next)) = self.refusal() {
@@ -281,6 +292,7 @@ impl<'a> Credentials<'a> {
         }
         let mut notes = Vec::from_iter(self.selected().and_then(|pairing| pairing.description(&self.run)));
         notes.extend(self.pairings.iter().filter_map(|pairing| pairing.withheld_note(&self.run)));
+        notes.extend(self.unused_provider_note());
         notes.extend(self.warnings().map(|warning| format!("warning: {warning}")));
         notes
     }

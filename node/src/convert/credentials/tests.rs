@@ -63,6 +63,7 @@ fn decide(scopes: [&str; 3], is_guarded: bool) -> Decided {
 /// The project's settings, the person's and the launch's; then the URL, the keys, and a part of the notes.
 const CASES: &str = "
     key=P                 | key=U                           |                    |          | U |
+    openai@http://o=O     | key=U                           |                    |          | U | `--agent codex` uses that provider
     url=http://p key=P    |                                 |                    | http://p | P |
     url=http://p key=P    | key=U                           |                    | http://p | P | of user ann is not sent to http://p
     url=http://p          | key=U                           |                    | http://p |   | providers allow http://p`
