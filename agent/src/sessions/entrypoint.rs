@@ -237,6 +237,7 @@ fn run_program(
     if !descriptions.is_empty() {
         start.add_instructions(&descriptions.join("\n"));
     }
+    start.renew_instructions();
     std::env::set_current_dir(start.working_dir())
         .map_err(|error| format!("{}: {error}", start.subdirectory))?;
     if start.command.is_empty() {

@@ -147,6 +147,21 @@ impl Start {
         *place = format!("{NOTICE_MARK}{text}\n\n{place}").trim_end().into();
     }
 
+    /// Sends the instructions with the next message if a resumed conversation would keep older ones. Call it once they are complete.
+    pub fn renew_instructions(&mut self) {
+        if self.kind != Kind::Claude {
+            return;
+        }
+        let Some(notice) = crate::claude::instructions::renewal(self, &inspect_host(self)) else { return };
+        let place = if self.mail.is_on { Some(&mut self.mail.notice) } else { self.message.as_mut() };
+        match place.filter(|text| !crate::mail::is_slash_command(text)) {
+            Some(text) => *text = format!("{notice}\n\n{text}").trim_end().into(),
+            None => print_note(
+                "this session's instructions have changed, but Claude Code keeps the old ones. Type /compact to apply the new ones.",
+            ),
+        }
+    }
+
     /// The directory in which the program starts. That is the top of the tree if the subdirectory is gone.
     pub fn working_dir(&self) -> PathBuf {
         let subdirectory =

@@ -117,7 +117,7 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
     assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks have run"]);
     assert_eq!(farm.said("talk", "transcript", "person"), ["two\nlines"]);
     farm.rest("talk");
-    assert_screen(farm.cli(&words("run -c talk again")), 0, &["talk: succeeded", "Heard: again"]);
+    assert_screen(farm.cli(&["run", "-c", "talk", "say: Again."]), 0, &["talk: succeeded", "| Again."]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod carried;
 pub(crate) mod continuity;
+pub(crate) mod instructions;
 pub(crate) mod permission_requests;
 mod plan;
 /// Finds out which answer to a permission request took effect: the one sent through Stratavore, or the one typed at the terminal.
