@@ -229,10 +229,9 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
         .flat_map(|result| result.name.iter_mut().chain([&mut result.command, &mut result.failure]));
     verdict.tests.truncate(RESULTS_MAX);
     let texts = texts.chain(verdict.tests.iter_mut().flat_map(Summary::texts_mut));
-    let strays = verdict
-        .strays
-        .iter_mut()
-        .flat_map(|strays| [&mut strays.by_products, &mut strays.ignored, &mut strays.refs]);
+    let strays = verdict.strays.iter_mut().flat_map(|strays| {
+        [&mut strays.by_products, &mut strays.ignored, &mut strays.refs, &mut strays.scratch]
+    });
     let lists =
         [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure, &mut verdict.skipped]
             .into_iter()

@@ -8,6 +8,17 @@ use crate::mail::is_slash_command;
 pub const ROUND_MARK: &str = "[Stratavore] The task is not done, because a check has failed.";
 /// Begins a message with the findings of a second opinion, which are counted in the same way.
 pub const REVIEW_MARK: &str = "[Stratavore] A reviewer has read your change.";
+/// Begins a message about a result file that cannot be parsed.
+pub const STATEMENT_MARK: &str = "[Stratavore] Your result file is invalid.";
+/// Begins the question about files that may not belong to the change.
+pub const STRAYS_MARK: &str = "[Stratavore] You may have left scratch files in the repository.";
+/// The mark of each kind of feedback, and the heading of the model's reply in the report.
+const FEEDBACK_HEADINGS: [(&str, &str); 4] = [
+    (REVIEW_MARK, "After a second opinion:"),
+    (ROUND_MARK, "After a failed check:"),
+    (STATEMENT_MARK, "After an invalid result file:"),
+    (STRAYS_MARK, "After a question about stray files:"),
+];
 /// Begins the cluster's message about overlaps.
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
 /// Begins the request to go on with an interrupted turn.
@@ -20,9 +31,15 @@ const CUT_NOTE: &str = " [… cut; the transcript has the rest …] ";
 /// A part of a report says too little in less room than this.
 const PART_BYTES_MIN: usize = 160;
 
-/// Whether a message is about failed checks or a second opinion.
+/// Whether a message is Stratavore's feedback on a turn, such as a failed check.
 pub fn is_feedback(message: &str) -> bool {
-    message.lines().any(|line| line.starts_with(ROUND_MARK) || line.starts_with(REVIEW_MARK))
+    feedback_heading(message).is_some()
+}
+
+fn feedback_heading(message: &str) -> Option<&'static str> {
+    let found =
+        FEEDBACK_HEADINGS.iter().find(|(mark, _)| message.lines().any(|line| line.starts_with(*mark)));
+    found.map(|(_, heading)| *heading)
 }
 
 /// Is given the entries of a conversation in order.
@@ -46,15 +63,11 @@ enum Phase {
 
 /// The heading for the reply to `message`, if Stratavore has written that.
 fn reply_heading(message: &str) -> Option<&'static str> {
-    if message.lines().any(|line| line.starts_with(REVIEW_MARK)) {
-        Some("After a second opinion:")
-    } else if is_feedback(message) {
-        Some("After a failed check:")
-    } else {
+    feedback_heading(message).or_else(|| {
         // A notice can also stand before a person's words.
         let last_line = message.lines().next_back()?;
         last_line.starts_with(OVERLAP_MARK).then_some("After a notice of conflicting work:")
-    }
+    })
 }
 
 /// Puts a report together. Its parts share `bytes_max` as in [`fit`].
@@ -161,6 +174,8 @@ mod tests {
                 "a|After a failed check:|b|After a second opinion:|c",
             ),
             (&["a", ROUND_MARK, " ", REVIEW_MARK, "b", "/compact"], "a|After a second opinion:|b"),
+            (&["a", STATEMENT_MARK, "b"], "a|After an invalid result file:|b"),
+            (&["a", STRAYS_MARK, "b"], "a|After a question about stray files:|b"),
             (&["a", OVERLAP_MARK, "b"], "a|After a notice of conflicting work:|b"),
             (&["a", ROUND_MARK, "b", "Now the docs", "c"], "c"),
             (&["a", ROUND_MARK, "b", "/review", "c"], "c"),

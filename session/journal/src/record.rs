@@ -59,7 +59,7 @@ pub enum Record {
     Assessment(Box<crate::assessment::Assessment>),
     /// Of a run's last checks.
     Tests(crate::test_list::TestList),
-    /// Of a session whose work is published.
+    /// Of a session whose work is published, or with the commit message for `pull`.
     Report(Box<crate::publishing::TurnReport>),
     /// Only in journal 0, after the checkpoint with the files of `first`.
     Handover(Box<Handover>),
@@ -192,6 +192,9 @@ pub struct Strays {
     pub ignored: Vec<String>,
     /// Describes the branches and the stash in which its program has left commits that HEAD lacks.
     pub refs: Vec<String>,
+    /// The uncommitted files that may be scratch files, and that the model has not removed. They are handed on, and named.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub scratch: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

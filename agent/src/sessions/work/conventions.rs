@@ -1,22 +1,20 @@
 //! Tells the model how its work is published, and what the repository's pull requests and commits look like.
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
 use std::path::Path;
 
 use stratavore_adapter::mail::{NOTICE_MARK, quoted};
 use stratavore_adapter::{Kind, Start};
 use stratavore_journal::publishing::{FORGE_DIR, STATEMENT_FILE};
 
-use super::Work;
 use super::git::Git;
+use super::{Purpose, Work};
 
 const TEMPLATE_DIRS: [&str; 6] = [".", ".gitea/", ".forgejo/", ".github/", ".gitlab/", "docs/"];
 /// Of a file, or of a directory with several.
 const TEMPLATE_NAMES: [&str; 2] = ["pull_request_template", "merge_request_templates"];
 const TEMPLATE_CHARS_MAX: usize = 6000;
-/// By these words, the instructions are found in a transcript.
-const BEFORE_BASE: &str = "rebase your own commits onto origin/";
+const SCRATCH_ADVICE: &str = "Keep scratch files, such as one-off scripts, logs and backups, in /tmp: every file in the repository \
+    that git does not ignore is committed.";
 const FIELDS: &str = r#"- "kind": "change", "answer" (no change is wanted), "question" (you need an answer; ask in your last message) or "review"
 - "title", "description": of the pull request. The description is Markdown about the whole diff as it is now, and not about this turn. State it again whenever it no longer fits.
 - "commit_message": for what you leave uncommitted
@@ -27,40 +25,46 @@ const FIELDS: &str = r#"- "kind": "change", "answer" (no change is wanted), "que
 - "rerun_ci": true if CI has failed by chance, and should only run again"#;
 
 impl Work {
-    /// What goes to the model with its next message.
+    /// Tells the model about the forge's files, or about the commit that `pull` makes.
     pub(in crate::sessions) fn add_notices(&self, start: &mut Start) {
         name_forge_files(start);
-        self.renew_instructions(start);
+        if self.prepares_pull(start) {
+            let style = self.trusted_commit().and_then(|commit| describe_style(Git(&start.tree), commit));
+            start.add_instructions(&format!(
+                "The user reads your last message, and fetches your work as a git branch: your own commits, if you make any, and one \
+                 commit of everything that is uncommitted. {SCRATCH_ADVICE} Before you end a turn in which you changed files, write \
+                 {{\"commit_message\": \"…\"}} to {STATEMENT_FILE} at the top of the repository, unless you have committed everything. \
+                 The message describes the whole uncommitted diff as it is then, including earlier turns. {}",
+                style.unwrap_or_default()
+            ));
+        }
     }
 
-    /// Claude Code keeps the system prompt of a conversation's first turn. So one that began before it was published, with an earlier
-    /// release, or on another base is told with its next message.
-    fn renew_instructions(&self, start: &mut Start) {
-        let Some(publishing) =
-            self.publishing.as_ref().filter(|_| start.kind == Kind::Claude && start.mail.is_on)
-        else {
-            return;
-        };
-        let transcripts = start.kind.transcripts(&start.dir);
-        let is_current = |path: &String| last_base(&start.dir.join(path)).as_ref() == Some(&publishing.base);
-        if !transcripts.is_empty()
-            && !transcripts.iter().any(is_current)
-            && let Some(text) = self.describe_publishing(&start.tree)
-        {
-            notify(start, &format!("This holds from now on. {text}"));
-        }
+    /// Whether the model writes the commit message for `pull`. In an attended task, that would cost a permission prompt.
+    pub(super) fn prepares_pull(&self, start: &Start) -> bool {
+        self.is_task
+            && self.owns_tree
+            && self.publishing.is_none()
+            && self.purpose == Purpose::Session
+            && start.unattended
+            && start.kind != Kind::Command
+            && start.tree.join(".git").is_dir()
+    }
+
+    /// Only what has reached the base branch may instruct a guarded session (rule G5).
+    fn trusted_commit(&self) -> Option<&str> {
+        self.terms.settings_commit.as_deref().or(self.terms.first_commit.as_deref())
     }
 
     /// For the model. `None` if nothing is published.
     pub(in crate::sessions) fn describe_publishing(&self, tree: &Path) -> Option<String> {
         let publishing = self.publishing.as_ref()?;
         let git = Git(tree);
-        // Only what has reached the base branch may instruct a guarded session (rule G5).
-        let trusted =
-            self.terms.settings_commit.as_deref().or(self.terms.first_commit.as_deref()).unwrap_or("HEAD");
+        let trusted = self.trusted_commit().unwrap_or("HEAD");
         let mut parts = vec![format!(
             "When your turn ends, your changes are committed with the repository's hooks, and published as a pull request. You may commit \
-             yourself, and reword or {BEFORE_BASE}{}. Do not push, switch branches or skip hooks. Before you end a \
+             yourself, and reword or rebase your own commits onto origin/{}. Do not push, switch branches or skip hooks. \
+             {SCRATCH_ADVICE} Before you end a \
              turn, write one JSON object to {STATEMENT_FILE} at the top of the repository, with those of these fields that apply:\n{FIELDS}",
             publishing.base
         )];
@@ -71,13 +75,10 @@ impl Work {
             template(git, trusted)
                 .map(|text| format!("The description follows this template:\n{}", quoted(&text))),
         );
-        let subjects = git.run("log -10 --no-merges --no-show-signature --format=%s", &[trusted, "--"]);
-        parts.extend(subjects.map(|text| {
-            format!(
-                "Titles and commits follow the style of these recent subjects:\n{}",
-                quoted(&format!("{text:.1500}"))
-            )
-        }));
+        // The instructions would otherwise change, and be sent again, whenever the base moves.
+        let first = self.terms.first_commit.as_deref();
+        let shared = first.and_then(|first| git.run("merge-base", &[trusted, first]).ok());
+        parts.extend(describe_style(git, shared.as_deref().unwrap_or(trusted)));
         Some(parts.join("\n"))
     }
 }
@@ -100,10 +101,10 @@ fn notify(start: &mut Start, text: &str) {
     start.mail.notice = format!("{NOTICE_MARK}{text}\n\n{}", start.mail.notice).trim_end().into();
 }
 
-/// The base branch that the newest instructions in a transcript name.
-fn last_base(transcript: &Path) -> Option<String> {
-    let lines = BufReader::new(File::open(transcript).ok()?).lines().map_while(Result::ok);
-    lines.filter_map(|line| Some(line.rsplit_once(BEFORE_BASE)?.1.split_once(". ")?.0.to_owned())).last()
+fn describe_style(git: Git<'_>, commit: &str) -> Option<String> {
+    let subjects = git.run("log -10 --no-merges --no-show-signature --format=%s", &[commit, "--"]).ok()?;
+    let subjects = quoted(&format!("{subjects:.1500}"));
+    Some(format!("Titles and commits follow the style of these recent subjects:\n{subjects}"))
 }
 
 fn template(git: Git<'_>, commit: &str) -> Option<String> {

@@ -22,6 +22,7 @@ mod services;
 mod statement;
 pub(super) mod strays;
 mod trial;
+mod turn;
 mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +31,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use stratavore_adapter::mail::NOTICE_MARK;
-use stratavore_adapter::{Kind, Start, Task};
+use stratavore_adapter::{Kind, Mode, Start, Task};
 use stratavore_checkpoint::Baseline;
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
@@ -168,6 +169,7 @@ impl<'a> Steward<'a> {
         {
             say(&format!("git has no author for the model's own commits: {error}"));
         }
+        self.ignore_statement();
         // A chat or an interrupted run may have left one.
         self.take_statement();
         self.report.statement.kind = None;
@@ -206,10 +208,13 @@ impl<'a> Steward<'a> {
     /// Runs the program, and then whatever follows it. `start` has the notices. Returns the exit code.
     pub fn run(mut self, mut start: Start) -> io::Result<u8> {
         start.program_mark.clone_from(&self.program_mark);
-        if self.work.follows(self.start) {
+        if self.work.follows(self.start) || (start.mode == Mode::Task && self.work.prepares_pull(self.start))
+        {
             return self.run_rounds(Task::new(start));
         }
+        let earlier = self.suspend_message();
         let code = self.watch(|| stratavore_adapter::run(&start))?;
+        self.restore_message(earlier);
         if code != 0 || !self.work.is_task {
             return Ok(code);
         }
@@ -233,12 +238,7 @@ impl<'a> Steward<'a> {
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
                 has_worked = true;
-                let mut code = self.watch(|| task.run(message))?;
-                if let Some(complaint) = self.take_statement().filter(|_| code == 0 && task.takes_messages())
-                {
-                    code = self.watch(|| task.run(Some(complaint)))?;
-                    self.take_statement();
-                }
+                let (code, strays) = self.run_turn(&mut task, message)?;
                 if code != 0 {
                     return Ok(code);
                 }
@@ -248,6 +248,10 @@ impl<'a> Steward<'a> {
                     *kind = kind.filter(|kind| *kind == TurnKind::Question).or(Some(TurnKind::Change));
                 } else if verdict.round == 0 {
                     self.infer_question();
+                }
+                let code = self.finish_turn(&mut task, &strays)?;
+                if code != 0 {
+                    return Ok(code);
                 }
                 // The base waits while the branch has conflicts.
                 if has_conflicts || self.merge_problem.is_some() {

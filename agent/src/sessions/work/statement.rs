@@ -6,8 +6,9 @@ use std::path::{Component, Path, PathBuf};
 
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
-use stratavore_adapter::answer::{Answer, ROUND_MARK};
+use stratavore_adapter::answer::{Answer, STATEMENT_MARK};
 use stratavore_adapter::{Reader, Start};
+use stratavore_journal::commit_message::strays_note;
 use stratavore_journal::publishing::{
     Image, LineRemark, STATEMENT_FILE, Statement, TurnKind, image_extension,
 };
@@ -105,21 +106,28 @@ fn is_in_diff(git: Git<'_>, range: &str, remark: &LineRemark) -> bool {
 }
 
 impl Steward<'_> {
+    pub(super) fn takes_statements(&self) -> bool {
+        self.work.publishing.is_some() || self.work.prepares_pull(self.start)
+    }
+
     /// Removes the file, so that no check sees it. Returns a message for the model the first time that it is malformed.
     pub(super) fn take_statement(&mut self) -> Option<String> {
-        self.work.publishing.as_ref()?;
-        let complaints =
-            Vec::from_iter(find_statements(&self.start.tree).iter().filter_map(|file| self.take_file(file)));
+        if !self.takes_statements() {
+            return None;
+        }
+        let tree = &self.start.tree;
+        let worktree = stratavore_checkpoint::work_directory(tree, self.work.terms.baseline.as_ref());
+        let mut files = find_statements(tree);
+        files.extend(worktree.iter().filter(|dir| *dir != tree).flat_map(|dir| find_statements(dir)));
+        let complaints = Vec::from_iter(files.iter().filter_map(|file| self.take_file(file)));
         complaints.into_iter().next_back().filter(|_| self.statement_problem.is_some())
     }
 
     fn take_file(&mut self, file: &Path) -> Option<String> {
+        let base = self.branch().and_then(|branch| branch.fork_point());
         // A branch that has the file would speak for the model.
         let is_tracked = Git(&self.start.tree)
-            .run(
-                "cat-file -e",
-                &[&format!("{}:{STATEMENT_FILE}", self.branch()?.fork_point().as_deref().unwrap_or("HEAD"))],
-            )
+            .run("cat-file -e", &[&format!("{}:{STATEMENT_FILE}", base.as_deref().unwrap_or("HEAD"))])
             .is_ok();
         if is_tracked {
             self.statement_problem = Some("the repository has committed a file of that name".into());
@@ -138,7 +146,7 @@ impl Steward<'_> {
                 let is_first =
                     self.statement_problem.replace(format!("{:.200}", error.to_string())).is_none();
                 let next = "Write it again, and end your turn.";
-                is_first.then(|| format!("{ROUND_MARK} {STATEMENT_FILE} cannot be used: {error}. {next}"))
+                is_first.then(|| format!("{STATEMENT_MARK} {STATEMENT_FILE} cannot be used: {error}. {next}"))
             }
         }
     }
@@ -205,11 +213,14 @@ impl Steward<'_> {
         report.notes.extend(self.statement_problem.iter().map(|why| {
             format!("the agent's {STATEMENT_FILE} cannot be used ({why}), so its last answer serves")
         }));
+        if !report.is_held_back {
+            report.notes.extend(strays_note(&self.strays.scratch));
+        }
         report.notes.extend_from_slice(&publishing.omissions);
         self.save_report();
     }
 
-    fn save_report(&mut self) {
+    pub(super) fn save_report(&mut self) {
         self.report.id = uuid::Uuid::new_v4().to_string();
         let json = serde_json::to_string(&self.report).unwrap_or_default();
         if let Err(error) = self.hand_over(REPORT_FILE, format!("{}\n{json}", self.report.id).as_bytes()) {
@@ -220,6 +231,11 @@ impl Steward<'_> {
     pub(super) fn commit_message(&self) -> String {
         let Some(branch) = self.branch() else { return String::new() };
         let Statement { commit_message, title, .. } = &self.report.statement;
+        if commit_message.is_none()
+            && let Some(subject) = self.subject_for_strays()
+        {
+            return harmless_subject(&redact(&self.secrets, subject));
+        }
         let is_first = branch.publishing.pushed.is_empty();
         if let Some(stated) = commit_message.as_ref().or_else(|| title.as_ref().filter(|_| is_first)) {
             return redact(&self.secrets, stated.replace('\0', ""));

@@ -25,7 +25,7 @@ pub(crate) fn take_untracked_before_delivery(home: &Path) -> Option<BTreeSet<Str
     serde_json::from_slice(&content).ok()
 }
 
-fn list(tree: &Path, command: &str) -> BTreeSet<String> {
+pub(super) fn list(tree: &Path, command: &str) -> BTreeSet<String> {
     Git(tree).paths(command, &[]).unwrap_or_default().iter().map(|path| path.display().to_string()).collect()
 }
 
