@@ -6,8 +6,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
+use stratavore_adapter::answer::is_feedback;
 use stratavore_adapter::{Conversation, Kind};
 use stratavore_checkpoint::{BranchName, Checkpoint, Error, PullOptions, PulledBranch};
+use stratavore_journal::commit_message;
 use stratavore_proto::v1::Session;
 
 use super::shared::chat;
@@ -101,7 +103,11 @@ pub(super) async fn pull_session(
         }
     }
     view::result::announce(&session);
-    warn_about_later_edits(&session, &content);
+    if has_later_edits(&session, &content) {
+        view::print_message(
+            "note: its files have changed since that result, and no check has seen those changes",
+        );
+    }
     if session.result.is_none()
         && session::coding_agent_kind(&session) != Kind::Command
         && chat::is_busy(&session)
@@ -134,16 +140,40 @@ pub(super) async fn pull_session(
 }
 
 /// A pull has the newest files, so that no edit by `exec` or `cp` is lost. The result says nothing about those.
-fn warn_about_later_edits(session: &Session, content: &Content) {
+fn has_later_edits(session: &Session, content: &Content) -> bool {
     let mut checkpoints = content.checkpoints.iter().map(|(_, record)| &record.checkpoint);
     let judged = checkpoints.find(|checkpoint| {
         session.result.as_ref().is_some_and(|result| result.checkpoint == checkpoint.commit)
     });
-    if judged.zip(checkpoints.next_back()).is_some_and(|(judged, newest)| judged.tree != newest.tree) {
-        view::print_message(
-            "note: its files have changed since that result, and no check has seen those changes",
-        );
+    judged.zip(checkpoints.next_back()).is_some_and(|(judged, newest)| judged.tree != newest.tree)
+}
+
+/// Returns the message for the commit of the `uncommitted` paths, and notes for the user.
+fn describe_commit(session: &Session, content: &Content, uncommitted: &[String]) -> (String, Vec<String>) {
+    let strays =
+        Vec::from_iter(content.scratch_files.iter().filter(|path| uncommitted.contains(*path)).cloned());
+    let mut notes = Vec::from_iter(commit_message::strays_note(&strays));
+    if let Some(stated) = content.commit_message.as_ref().filter(|_| !has_later_edits(session, content)) {
+        return (Vec::from_iter(stated.trim().lines().map(filter::one_line)).join("\n"), notes);
     }
+    // The title describes neither a later request nor what is left after the model's own commits.
+    let requests = content.messages.iter().filter(|said| said.role == "person" && !is_feedback(&said.text));
+    let changed =
+        content.checkpoints.last().map_or(0, |(_, record)| record.checkpoint.files_changed as usize);
+    let is_whole_task = requests.count() <= 1 && (uncommitted.is_empty() || uncommitted.len() >= changed);
+    let title = filter::one_line(&session::latest_report(session).title);
+    let subject = commit_message::for_strays(uncommitted, &strays)
+        .or_else(|| commit_message::for_title(&title).filter(|_| is_whole_task))
+        .unwrap_or_else(|| commit_message::for_files("Update", uncommitted));
+    if !uncommitted.is_empty()
+        && session.result.is_some()
+        && session::coding_agent_kind(session) != Kind::Command
+    {
+        notes.push(format!(
+            "the agent wrote no commit message for the final files, so the subject is \"{subject}\""
+        ));
+    }
+    (subject, notes)
 }
 
 /// Fetches the newest checkpoint, and says what is wrong with it.
@@ -227,12 +257,13 @@ pub(crate) async fn pull_into_branch(
     let root = fetch_root(app, session, content, &temp_vault).await;
     let branch = branch
         .map_or_else(|| BranchName::Preferred(format!("stratavore/{}", session.name)), BranchName::Exact);
-    let message = format!(
-        "{}\n\nUncommitted work of session {}",
-        filter::one_line(&session::latest_report(session).title),
-        session.name
-    );
-    let options = PullOptions { session: session.id.clone(), branch, message: message.trim().into(), root };
+    let newest = checkpoint.clone();
+    let uncommitted = temp_vault.run_blocking("list the uncommitted files", move |vault, _| {
+        vault.patches(&newest, &newest)?.uncommitted_paths(&newest)
+    });
+    // The list only improves the message. The pull itself reports a damaged checkpoint.
+    let (message, notes) = describe_commit(session, content, &uncommitted.await.unwrap_or_default());
+    let options = PullOptions { session: session.id.clone(), branch, message, root };
     let action = "make the branch";
     let pulled = temp_vault.run_blocking(action, move |vault, progress| {
         Ok(vault.pull(&checkpoint, &repository, &options, progress))
@@ -240,6 +271,7 @@ pub(crate) async fn pull_into_branch(
     match pulled.await? {
         Ok(pulled) => {
             pulled.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
+            notes.iter().for_each(|note| view::print_message(&filter::one_line(&format!("note: {note}"))));
             Ok(Some(pulled))
         }
         Err(Error::NoRepository { .. }) => Ok(None),

@@ -38,6 +38,10 @@ pub(crate) struct Content {
     /// The files with which the session's predecessors began, if it has any.
     pub(crate) chain_root: Option<Box<Checkpoint>>,
     pub(crate) terms: Box<Terms>,
+    /// What the model has stated for its uncommitted work.
+    pub(crate) commit_message: Option<String>,
+    /// See [`stratavore_journal::Strays::scratch`].
+    pub(crate) scratch_files: Vec<String>,
     /// The coding agent's own transcript files by name, if the caller asked for them.
     pub(crate) transcript_files: BTreeMap<String, String>,
 }
@@ -144,6 +148,12 @@ async fn collect_records(
             Record::Checkpoint(checkpoint) => content.checkpoints.push((records.position(), *checkpoint)),
             Record::Handover(handover) => content.chain_root = Some(Box::new(handover.root)),
             Record::Terms(terms) => content.terms = terms,
+            Record::Report(report) => content.commit_message = report.statement.commit_message,
+            Record::Verdict(verdict) => {
+                if let Some(strays) = verdict.strays {
+                    content.scratch_files = strays.scratch;
+                }
+            }
             Record::Line { file, text, .. } if with_transcript_files => {
                 content.transcript_files.entry(file).or_default().extend([&text, "\n"])
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::other_work::OwnTips;
 use super::{PULLED_REF_PREFIX, Pull};
 use crate::error::Result;
-use crate::git::{join_terminated, lossy_string};
+use crate::git::lossy_string;
 use crate::repository::Repository;
 
 /// With the session's id, it tells the commits that pulls have made from the session's own.
@@ -18,7 +18,8 @@ impl Pull<'_> {
         let has_tree =
             |commit: &str| Result::Ok(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree));
         let last = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?;
-        let parents = self.parents(local, head)?;
+        let parents = self.parents(local, head.clone())?;
+        let message = self.full_message(parents.iter().find(|parent| Some(*parent) != head.as_ref()));
         if let [parent] = &parents[..]
             && has_tree(parent)?
         {
@@ -27,6 +28,7 @@ impl Pull<'_> {
         if let Some(last) = last
             && has_tree(&last)?
             && local.query("rev-parse").args([format!("{last}^@")]).run_to_string()?.lines().eq(&parents)
+            && !self.should_reword(local, &last, &message)?
         {
             return Ok(last);
         }
@@ -39,8 +41,30 @@ impl Pull<'_> {
                 git.with_config("user.name", "Stratavore").with_config("user.email", "stratavore@localhost");
         }
         let git = git.args(parents.iter().flat_map(|parent| ["-p", parent])).args([tree]);
-        let message = join_terminated([self.message.trim_end(), "", &self.trailer()], b'\n');
-        Ok(lossy_string(git.run_with_input(&message)?.trim_ascii_end()))
+        Ok(lossy_string(git.run_with_input(message.as_bytes())?.trim_ascii_end()))
+    }
+
+    /// Whether the last pulled commit has another message, and is still the tip of its branch.
+    fn should_reword(&self, local: &Repository, last: &str, message: &str) -> Result<bool> {
+        let is_tip = local.resolve(&format!("refs/heads/{}", self.branch))?.as_deref() == Some(last);
+        let commit = lossy_string(&local.git("cat-file commit").args([last]).run()?);
+        let old = commit.split_once("\n\n").map_or("", |(_, old)| old);
+        Ok(is_tip && old != message && old.trim_end().ends_with(&self.trailer()))
+    }
+
+    /// `earlier_pull` is a parent that already has a part of the work which the message describes.
+    fn full_message(&self, earlier_pull: Option<&String>) -> String {
+        let text = self
+            .further_worktree
+            .map_or_else(|| self.message.trim_end(), |_| "Save the uncommitted work of a worktree");
+        let is_trailer = |line: &str| line.split_once(": ").is_some_and(|(key, _)| !key.contains(' '));
+        // Git finds trailers, such as Signed-off-by, only in the last paragraph.
+        let (body, trailers) =
+            text.rsplit_once("\n\n").filter(|(_, last)| last.lines().all(is_trailer)).unwrap_or((text, ""));
+        let sequel =
+            earlier_pull.map(|commit| format!("\n\nThe first part of this work is in {commit:.12}."));
+        let trailers = format!("{trailers}\n{}", self.trailer());
+        format!("{body}{}\n\n{}\n", sequel.unwrap_or_default(), trailers.trim_start())
     }
 
     /// It has no character with a meaning in a pattern.
