@@ -25,6 +25,7 @@ macro_rules! on_each_forge {
 mod bad_input;
 mod evidence;
 mod gitlab;
+mod habits;
 mod once;
 mod outcomes;
 mod publishing;

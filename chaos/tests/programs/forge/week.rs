@@ -382,6 +382,7 @@ fn the_model_hears_once_of_a_new_base_although_claude_code_keeps_its_system_prom
         mention(&farm, pull.number, words, &format!("say: After the {words}."));
         farm.await_comment(pull.number, words);
         let request = farm.request_with(words);
+        assert!(request.contains("Keep scratch files"), "{request}");
         assert_eq!(
             ["onto origin/main", "onto origin/stable"].map(|told| request.matches(told).count()),
             expected

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::forge::team::change;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::receivers::Webhook;
 use stratavore_chaos::rest::Rest;
@@ -231,4 +232,176 @@ fn a_successor_that_enters_a_worktree_keeps_the_earlier_work_and_mends_a_failure
     assert_eq!(farm.cli(&words("wait c --propagate-exit")).code, Some(0), "{}", farm.cli(&words("logs c")));
     farm.cli(&words("pull c")).ok();
     assert_eq!(farm.laptop("git ls-tree --name-only stratavore/c | xargs"), "README a b c d\n");
+}
+
+/// The project file for [`REVIEW_HABITS`].
+pub(crate) const CHECKS: &str = "checks: {commands: [test ! -e bad], rounds: 1}";
+
+/// A habit that decides what a reviewer gets. Each is played through `run` and `pull`, and on a pull request.
+pub(crate) struct ReviewHabit {
+    pub(crate) name: &'static str,
+    script: &'static str,
+    /// Words of the one message that Stratavore sends back, and the script for it.
+    round: Option<(&'static str, &'static str)>,
+    /// Parts of the report.
+    pub(crate) report: &'static [&'static str],
+    /// The newest first.
+    pub(crate) subjects: &'static [&'static str],
+    /// The files that the branch adds.
+    pub(crate) added: &'static [&'static str],
+    /// What Stratavore says about stray files.
+    pub(crate) note: Option<&'static str>,
+}
+
+const COMMITS: ReviewHabit = ReviewHabit {
+    name: "habit-commits",
+    script: "run: touch fix; commit 'fix: own' ;; say: Fixed it.",
+    round: None,
+    report: &["Fixed it."],
+    subjects: &["fix: own"],
+    added: &["fix"],
+    note: None,
+};
+const ASKED: &str = "may have left scratch files";
+
+pub(crate) const REVIEW_HABITS: [ReviewHabit; 7] = [
+    COMMITS,
+    ReviewHabit {
+        name: "habit-warns",
+        script: "run: touch fix; state 'fix: stated' ;; say: Fixed it. Old formats now fail. Shall I convert them?",
+        report: &["Old formats now fail. Shall I convert them?"],
+        subjects: &["fix: stated"],
+        ..COMMITS
+    },
+    ReviewHabit {
+        name: "habit-withdraws",
+        script: "run: touch bad; state 'fix: withdrawn' ;; say: Fixed it.",
+        round: Some((
+            "must state commit_message",
+            "run: mv bad fix; state 'fix: corrected' ;; say: That was wrong.",
+        )),
+        report: &["Fixed it.", "After a failed check:", "That was wrong."],
+        subjects: &["fix: corrected"],
+        ..COMMITS
+    },
+    ReviewHabit {
+        name: "habit-garbles",
+        script: "run: touch fix; echo oops >.stratavore-result.json ;; say: Fixed it.",
+        round: Some(("Write it again", "run: state 'fix: valid' ;; say: Rewritten.")),
+        report: &["Fixed it.", "After an invalid result file:"],
+        subjects: &["fix: valid"],
+        ..COMMITS
+    },
+    ReviewHabit {
+        name: "habit-tidies",
+        script: "run: touch fix try.py; commit 'fix: own' ;; say: Fixed it.",
+        round: Some((ASKED, "run: rm try.py ;; say: Removed it.")),
+        report: &["Fixed it.", "After a question about stray files:", "Removed it."],
+        ..COMMITS
+    },
+    ReviewHabit {
+        name: "habit-backs-up",
+        script: "run: touch fix fix.orig; state 'fix: stated' ;; say: Fixed it.",
+        round: Some((ASKED, "run: rm fix.orig ;; say: Removed it.")),
+        subjects: &["fix: stated"],
+        ..COMMITS
+    },
+    ReviewHabit {
+        name: "habit-keeps",
+        script: "run: touch fix repro.py; commit 'fix: own'; state 'fix: own' ;; say: Fixed it.",
+        round: Some((ASKED, "say: It is useful.")),
+        report: &["Fixed it.", "It is useful."],
+        subjects: &["Add repro.py", "fix: own"],
+        added: &["fix", "repro.py"],
+        note: Some("possible scratch files"),
+    },
+];
+
+impl ReviewHabit {
+    /// Teaches the model its part in the round, and returns the script of the first turn.
+    pub(crate) fn prepare(&self, farm: &SessionFarm) -> String {
+        const WITH_FUNCTIONS: &str = concat!(
+            r#"run: state() { printf '{"commit_message": "%s"}' "$1" >.stratavore-result.json; }; "#,
+            r#"commit() { git add fix; git -c user.name=M -c user.email=m@example.invalid commit -qm "$1"; }; "#,
+        );
+        if let Some((words, script)) = self.round {
+            farm.stub.teach(words, &script.replace("run: ", WITH_FUNCTIONS));
+        }
+        self.script.replace("run: ", WITH_FUNCTIONS)
+    }
+
+    pub(crate) fn assert_no_needless_round(&self, farm: &SessionFarm, session: &str) {
+        assert_eq!(farm.session(session)["turns"], 1 + u32::from(self.round.is_some()), "{}", self.name);
+    }
+}
+
+#[test]
+fn a_pulled_branch_is_ready_for_review() {
+    stratavore_needs::require_programs(&["bwrap"]);
+    let farm = SessionFarm::real_when_long(Plan::default(), 1);
+    farm.laptop(&format!("echo '{CHECKS}' >.stratavore.yaml"));
+    farm.repository();
+    for habit in &REVIEW_HABITS {
+        let name = habit.name;
+        farm.stub.teach(name, &habit.prepare(&farm));
+        let ran = farm.cli(&["run", "--project", "web", "--name", name, name]).ok();
+        assert!(habit.report.iter().all(|part| ran.stdout.contains(*part)), "{ran}");
+        habit.assert_no_needless_round(&farm, name);
+        let pulled = farm.cli(&["pull", name]).ok();
+        assert!(habit.note.is_none_or(|note| pulled.stderr.contains(note)), "{pulled}");
+        for (command, expected) in [("log --format=%s", habit.subjects), ("diff --name-only", habit.added)] {
+            let output = farm.laptop(&format!("git {command} main..stratavore/{name}"));
+            assert_eq!(Vec::from_iter(output.lines()), expected, "{name}");
+        }
+    }
+}
+
+#[test]
+fn the_commit_message_follows_a_continued_task_without_checks() {
+    stratavore_needs::require_programs(&["bwrap"]);
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    let pulled_message = || {
+        farm.cli(&words("pull task")).ok();
+        farm.laptop("git log --format=%B main..stratavore/task")
+    };
+    farm.stub.teach("Add a quince", "run: touch a");
+    farm.cli(&["run", "--project", "web", "--name", "task", "Add a quince. It is missing."]).ok();
+    assert_eq!(pulled_message().lines().next(), Some("Add a quince"));
+    let request = farm.request_with("Add a quince");
+    assert!(request.contains("Keep scratch files") && request.contains(r"subjects:\n> first"), "{request}");
+    let signed = "feat: add a\n\nIt was missing.\n\nSigned-off-by: M <m@example.invalid>";
+    for (script, expected) in [
+        (change("true", signed, "Reworded."), signed),
+        ("say: Nothing to change.".into(), signed),
+        ("run: touch b".into(), "Update a, b\n"),
+        (change("touch c", "feat: add three files", "Added."), "feat: add three files\n"),
+    ] {
+        farm.cli(&["run", "--continue", "task", &script]).ok();
+        let message = pulled_message();
+        assert!(message.starts_with(&format!("{expected}\nStratavore-Pulled: ")), "{script}: {message}");
+    }
+    assert_eq!(farm.session("task")["turns"], 5);
+}
+
+#[test]
+fn a_resumed_claude_code_hears_once_of_its_checks_and_keeps_its_system_prompt() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.laptop(&format!("echo '{CHECKS}' >.stratavore.yaml"));
+    farm.repository();
+    let name = farm.chat(&[]);
+    drop(farm.turn(&name, "say: Quinces."));
+    let first = farm.request_with("Quinces.");
+    assert!(!first.contains("test ! -e bad"), "{first}");
+    farm.rest(&name);
+    let system_prompt = |request: &str| {
+        let body: Value = serde_json::from_str(request).unwrap();
+        body["system"].as_array().unwrap().last().unwrap()["text"].clone()
+    };
+    for script in ["say: Medlars.", "say: Sloes."] {
+        farm.cli(&["run", "--continue", &name, script]).ok();
+        let request = farm.request_with(script);
+        assert_eq!(request.matches("test ! -e bad").count(), 1, "{request}");
+        assert_eq!(system_prompt(&request), system_prompt(&first));
+    }
 }

@@ -8,7 +8,7 @@ mod checks;
 mod continuing;
 mod deaths;
 mod demanding;
-mod habits;
+pub(crate) mod habits;
 mod images;
 mod laptop;
 pub(crate) mod like;
