@@ -18,8 +18,10 @@ use super::Sessions;
 use super::trail::Trail;
 use crate::error::ApiError;
 
-const BYTES_MAX: u64 = 4_000_000_000;
-const CHECKPOINT_BYTES_MAX: u64 = BYTES_MAX / 2;
+/// How much a workbench may collect beyond what its largest job has brought.
+const SURPLUS_BYTES_MAX: u64 = 4_000_000_000;
+/// Limits the search for overlaps, which runs unasked. Only the disk limits publishing.
+const COMPARED_BYTES_MAX: u64 = 2_000_000_000;
 /// The Raft log is on the same disk.
 pub(super) const FREE_BYTES_MIN: u64 = 500_000_000;
 /// A lasting fault must not make the node fetch everything over and over.
@@ -73,9 +75,29 @@ struct Cache {
     bench: Option<Workbench>,
     /// The sessions whose files it may have.
     sessions: BTreeSet<Uuid>,
+    size: Size,
     may_be_damaged: bool,
     refilled_at: Option<Instant>,
     used_at: Option<Instant>,
+}
+
+/// A workbench's size between jobs. What a single job brings, such as a large history, would only be fetched again if it were removed.
+#[derive(Debug, Default)]
+struct Size {
+    bytes: u64,
+    largest_growth: u64,
+}
+
+impl Size {
+    fn record(&mut self, bytes: u64) {
+        self.largest_growth = self.largest_growth.max(bytes.saturating_sub(self.bytes));
+        self.bytes = bytes;
+    }
+
+    /// The history can arrive twice: from the store, and from the remote.
+    const fn is_excessive(&self) -> bool {
+        self.bytes > SURPLUS_BYTES_MAX + 2 * self.largest_growth
+    }
 }
 
 /// The sole use of a project's workbench. Git's thread shares it, so a cancelled job keeps the next one out until git has ended.
@@ -104,24 +126,20 @@ impl Repositories {
 impl Cache {
     fn prepare(&mut self) -> Result<(), GitFailure> {
         self.used_at = Some(Instant::now());
-        let is_too_large = self.bench.as_ref().is_some_and(|bench| bench.bytes() > BYTES_MAX);
-        if (is_too_large || self.may_be_damaged)
+        self.size.record(self.bench.as_ref().map_or(0, Workbench::bytes));
+        if (self.size.is_excessive() || self.may_be_damaged)
             && self.refilled_at.is_none_or(|at| at.elapsed() > REFILL_PAUSE)
         {
             self.refilled_at = self.used_at;
             self.empty();
-        } else if is_too_large {
-            let limit = format_size(BYTES_MAX);
-            return Err(GitFailure::Passing(format!(
-                "the project's history and checkpoints exceed the {limit} that a node keeps"
-            )));
         }
         self.check_room(0).inspect_err(|_| self.empty())
     }
 
     fn check_room(&self, bytes: u64) -> Result<(), GitFailure> {
-        if free_bytes(&self.dir) < FREE_BYTES_MIN + bytes {
-            let needed = format_size(FREE_BYTES_MIN + bytes);
+        let needed = FREE_BYTES_MIN.saturating_add(bytes);
+        if free_bytes(&self.dir) < needed {
+            let needed = format_size(needed);
             return Err(GitFailure::Passing(format!(
                 "git needs {needed} free on the leading node's disk; make room there"
             )));
@@ -130,7 +148,7 @@ impl Cache {
     }
 
     fn empty(&mut self) {
-        (self.bench, self.sessions, self.may_be_damaged) = Default::default();
+        (self.bench, self.sessions, self.size, self.may_be_damaged) = Default::default();
         std::fs::remove_dir_all(&self.dir).ok();
     }
 }
@@ -157,7 +175,7 @@ impl Job {
         error.into()
     }
 
-    /// Downloads what the workbench lacks of a checkpoint.
+    /// Downloads a checkpoint for the search for overlaps, unless it is too large for that.
     pub(super) async fn take_in(
         &self,
         sessions: &Sessions,
@@ -165,12 +183,22 @@ impl Job {
         checkpoint: &Arc<Checkpoint>,
     ) -> Result<(), GitFailure> {
         let bytes = checkpoint.packs.iter().fold(0, |sum, pack| pack.bytes.saturating_add(sum));
-        if bytes > CHECKPOINT_BYTES_MAX {
-            let [size, limit] = [bytes, CHECKPOINT_BYTES_MAX].map(format_size);
+        if bytes > COMPARED_BYTES_MAX {
+            let [size, limit] = [bytes, COMPARED_BYTES_MAX].map(format_size);
             return Err(GitFailure::Refused(format!(
-                "the session's files and their history take {size}, and a node works on at most {limit}; fetch the work with `stratavore pull`"
+                "the session's files and their history take {size}, and a node compares at most {limit}; it can still be published"
             )));
         }
+        self.download(sessions, session, checkpoint).await
+    }
+
+    /// Downloads what the workbench lacks of a checkpoint.
+    async fn download(
+        &self,
+        sessions: &Sessions,
+        session: Uuid,
+        checkpoint: &Arc<Checkpoint>,
+    ) -> Result<(), GitFailure> {
         self.cache.lock().sessions.insert(session);
         let (asked, fetched) = (Arc::clone(checkpoint), Arc::clone(checkpoint));
         let (vault, packs) =
@@ -179,7 +207,8 @@ impl Job {
             return Ok(());
         }
         // A pack is there twice while git imports it.
-        self.cache.lock().check_room(packs.iter().map(|pack| 2 * pack.bytes).sum())?;
+        let bytes = packs.iter().fold(0, |sum, pack| pack.bytes.saturating_mul(2).saturating_add(sum));
+        self.cache.lock().check_room(bytes)?;
         let scope = session.to_string();
         Box::pin(Trees { scope: &scope, project: self.project.as_str() }.fetch(sessions, &vault, &packs))
             .await?;
@@ -222,7 +251,7 @@ impl Sessions {
                 "the session has no stored checkpoint; `stratavore sessions show` says why".into(),
             ));
         };
-        job.take_in(self, session, &checkpoint).await?;
+        job.download(self, session, &checkpoint).await?;
         job.run(move |bench| bench.examine(&checkpoint, &target, &secrets)).await
     }
 
@@ -266,6 +295,28 @@ impl Sessions {
                     in_background(move || cache.empty()).await.ok();
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Size;
+
+    #[test]
+    fn a_large_history_stays_and_collected_checkpoints_go() {
+        let cases: [(&[u64], bool); 4] = [
+            (&[30, 30], false),
+            (&[30, 60, 61], false),
+            (&[30, 60, 65], true),
+            (&[1, 2, 3, 4, 5, 6, 7], true),
+        ];
+        for (gigabytes, expected) in cases {
+            let mut size = Size::default();
+            for count in gigabytes {
+                size.record(count * 1_000_000_000);
+            }
+            assert_eq!(size.is_excessive(), expected, "{gigabytes:?}");
         }
     }
 }

@@ -17,6 +17,9 @@ use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::error::{Error, Result, WithPath};
 
+/// Enough for a call that reads a whole history.
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_hours(2);
+
 const CONFIG_OVERRIDES: [(&str, &str); 9] = [
     ("core.fsmonitor", "false"),
     ("core.hooksPath", "/dev/null"),
@@ -84,7 +87,7 @@ impl Git {
             subcommand,
             dir: dir.into(),
             override_count: 0,
-            timeout: Duration::from_hours(2),
+            timeout: LONG_TIMEOUT,
             accepted_exit_code: 0,
         };
         CONFIG_OVERRIDES.iter().fold(git, |git, (key, value)| git.with_config(key, value))

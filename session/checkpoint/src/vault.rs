@@ -220,6 +220,7 @@ impl Vault {
         // `--keep` creates a `.keep` file, which protects the imported pack from pruning.
         match store
             .git("index-pack --stdin --fix-thin --keep")
+            .with_timeout(crate::git::LONG_TIMEOUT)
             .stdin_from(&file)?
             .run()
             .inspect_err(|_| remove_debris(store))
