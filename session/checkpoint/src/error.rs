@@ -55,6 +55,14 @@ pub enum Error {
     PushRefused { branch: String, why: String },
     #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]
     PushOutdated { branch: String },
+    #[error(
+        "the work has new Git LFS files, and the leading node cannot upload them; install git-lfs on every node"
+    )]
+    NoGitLfs,
+    #[error(
+        "the new Git LFS files cannot be uploaded ({why}); check that the repository has LFS enabled and quota left"
+    )]
+    LfsUpload { why: String },
     /// The settings file `.stratavore.yaml` cannot be read or is invalid.
     #[error(transparent)]
     InvalidSettings(#[from] stratavore_settings::project::InvalidSettings),

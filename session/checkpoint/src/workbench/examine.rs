@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::leaks::Search;
+use super::leaks::{Finding, Search};
 use super::signing::{self, Signer, read_commit};
 use super::work::{ABSENT, Stage, Work, differences};
-use super::{Workbench, contains, has_commit, merge_base};
+use super::{Workbench, contains, has_commit, lfs, merge_base};
 use crate::commit::SEEN_REF;
 use crate::error::Result;
 use crate::git::lossy_string;
@@ -200,11 +200,17 @@ impl Comparison<'_> {
         if let Some(obstacle) = self.find_obstacle(&head, &commits)? {
             return Ok(obstacle);
         }
-        if let Some(why) =
-            search.run(&commits, &self.list_new("rev-list --objects --no-object-names", &head)?)?
-        {
-            return Ok(Examination::Refused(why));
+        let objects = self.list_new("rev-list --objects --no-object-names", &head)?;
+        let uploads = match search.run(&commits, &objects)? {
+            Finding::Refused(why) => return Ok(Examination::Refused(why)),
+            Finding::Clean(uploads) => uploads,
+        };
+        if !uploads.is_empty() && lfs::uses_other_server(search.work, &head, &target.remote.url)? {
+            return Ok(Examination::Refused(
+                "the new Git LFS files belong on a separate LFS server, and the cluster uploads only to the forge; take them out of the commits, or run `stratavore pull` and push the branch yourself".into(),
+            ));
         }
+        lfs::record(store, &head, &uploads)?;
         let messages = self.list_new("log -z --reverse --topo-order --format=%B", &head)?;
         let ci_files = changed_ci_files(store, &head, fork, &search.published, &target.ci_files)?;
         let ci_diff = store

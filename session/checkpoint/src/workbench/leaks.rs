@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
 
-use super::keys;
-use super::work::{ABSENT, CRYPT_HEADER, LFS_HEADER, Stage, Work, differences, is_plain};
+use super::work::{ABSENT, CRYPT_HEADER, Stage, Work, differences, is_plain};
+use super::{keys, lfs};
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, printable_tail, split_at_nul};
 use crate::manifest::SUBMODULE_MODE;
@@ -17,11 +17,18 @@ const REWRITE: &str =
     "rewrite the unpublished commits without it, since a later commit does not take it out of the history";
 
 pub(super) struct Search<'a> {
-    work: &'a Work<'a>,
+    pub(super) work: &'a Work<'a>,
     store: &'a Store,
     /// The heads of the base and, if it exists, of the branch.
     pub(super) published: Vec<&'a str>,
     secrets: Vec<&'a str>,
+}
+
+pub(super) enum Finding {
+    /// The cause and the next step.
+    Refused(String),
+    /// The commits can be pushed, together with these objects.
+    Clean(Vec<lfs::Object>),
 }
 
 /// What the files of new commits are held against.
@@ -67,15 +74,21 @@ impl<'a> Search<'a> {
         given.map(|value| ((*value).to_owned(), "the value of a secret")).chain(keys::find(&text)).collect()
     }
 
-    /// Returns why the commits must not be pushed. Both arguments have one id in each line.
-    pub(super) fn run(&self, commits: &str, objects: &str) -> Result<Option<String>> {
+    /// Searches the commits and their Git LFS objects. Both arguments have one id in each line.
+    pub(super) fn run(&self, commits: &str, objects: &str) -> Result<Finding> {
+        let mut uploads = Vec::new();
         let (rules, mut places, mut paths) = (self.rules()?, HashMap::new(), BTreeSet::new());
         for commit in commits.lines() {
             let files = differences(self.store, &[commit])?.into_iter().map(|change| change.new);
             let files: Vec<_> = files.filter(|file| file.mode != ABSENT).collect();
             let place = |file: &Entry| format!("{} in commit {commit:.10}", self.printable(&file.path));
-            if let Some((file, why)) = self.check_files(&rules, commit, &files)? {
-                return Ok(Some(format!("{} {why}", place(file))));
+            let mut lfs_files = Vec::new();
+            if let Some((file, why)) = self.check_files(&rules, commit, &files, &mut lfs_files)? {
+                return Ok(Finding::Refused(format!("{} {why}", place(file))));
+            }
+            for (file, object) in lfs_files {
+                places.entry(object.blob.clone()).or_insert_with(|| place(file));
+                uploads.push(object);
             }
             places.insert(commit.to_owned(), format!("the message or author of commit {commit:.10}"));
             for file in files {
@@ -96,9 +109,10 @@ impl<'a> Search<'a> {
         };
         // No tree has a value with a slash in one piece.
         search("", &mut io::Cursor::new(join_terminated(paths, 0)))?;
-        let objects = objects.lines().map(|id| Entry { path: Vec::new(), mode: ABSENT, id: id.into() });
+        let ids = objects.lines().chain(uploads.iter().map(|object| object.blob.as_str()));
+        let objects = ids.map(|id| Entry { path: Vec::new(), mode: ABSENT, id: id.into() });
         self.store.read_contents(&Vec::from_iter(objects), |object, content| search(&object.id, content))?;
-        Ok(refusal)
+        Ok(refusal.map_or(Finding::Clean(uploads), Finding::Refused))
     }
 
     fn first_secret(
@@ -152,12 +166,13 @@ impl<'a> Search<'a> {
         Ok(Rules { base, published_paths, published_ids, brought, carry_pathspecs })
     }
 
-    /// The first of a commit's changed files that must not be pushed, and why.
+    /// The first of a commit's changed files that must not be pushed, and why. Adds the new Git LFS files to `lfs_files`.
     fn check_files<'f>(
         &self,
         rules: &Rules<'_>,
         commit: &str,
         files: &'f [Entry],
+        lfs_files: &mut Vec<(&'f Entry, lfs::Object)>,
     ) -> Result<Option<(&'f Entry, String)>> {
         let (stage, paths) = (Stage::of(self.store, commit)?, files.iter().map(|file| &file.path));
         let (filters, base_filters) = (stage.filters(paths.clone())?, rules.base.filters(paths)?);
@@ -174,7 +189,7 @@ impl<'a> Search<'a> {
             &Vec::from_iter(files.iter().filter(|file| is_plain(file)).cloned()),
             |file, content| {
                 content
-                    .take(64)
+                    .take(lfs::POINTER_BYTES_MAX)
                     .read_to_end(starts.entry(file.path.clone()).or_default())
                     .map(drop)
                     .with_path(&self.store.dir)
@@ -189,9 +204,12 @@ impl<'a> Search<'a> {
                 || split_at_nul(&carried)
                     .chain(rules.brought.iter().map(|other| &other.path[..]))
                     .any(|other| other == path);
+            let pointer = lfs::parse_pointer(&start).filter(|_| is_new);
+            let object = pointer.map(|sha256| lfs::Object::find(self.work, sha256)).transpose()?.flatten();
+            let content_id = object.as_ref().map_or(&file.id, |object| &object.blob);
             let is_copy = has_new_content
                 && start.len() >= SECRET_BYTES_MIN
-                && rules.brought.iter().any(|other| other.id == file.id);
+                && rules.brought.iter().any(|other| other.id == *content_id);
             // The base's attributes count too, or deleting them would lift the protection.
             let is_for_crypt = filters
                 .get(path)
@@ -202,13 +220,17 @@ impl<'a> Search<'a> {
                 format!("is an ignored file that the session only carries, or a copy of one; {REWRITE}")
             } else if has_new_content && is_for_crypt && !start.starts_with(CRYPT_HEADER) {
                 format!("belongs to git-crypt but is in clear; {REWRITE}")
+            } else if pointer.is_some() && object.is_none() {
+                "points to a Git LFS object that the session lacks or has damaged, or that its checkpoint leaves out; add the real file again without any secret, or get the object with `git lfs fetch`".into()
             } else if has_new_content
-                && (start.starts_with(LFS_HEADER) || filters.get(path).is_some_and(|name| name == "lfs"))
+                && pointer.is_none()
+                && filters.get(path).is_some_and(|name| name == "lfs")
             {
-                "belongs to Git LFS, whose files the cluster does not upload; take it out of the commits, or run `stratavore pull` and push the branch yourself".into()
+                "belongs to Git LFS but was committed without its filter; run `git lfs install --local`, and rewrite the unpublished commits with `git add --renormalize`".into()
             } else if is_new && file.mode == SUBMODULE_MODE && self.is_only_in_session(file) {
                 "is a repository of its own, at a commit that only the session has; push that commit, or take it out of the commits".into()
             } else {
+                lfs_files.extend(object.map(|object| (file, object)));
                 continue;
             };
             return Ok(Some((file, why)));

@@ -6,6 +6,7 @@
 mod examine;
 mod keys;
 mod leaks;
+mod lfs;
 mod overlaps;
 mod signing;
 mod work;
@@ -16,6 +17,7 @@ use std::path::Path;
 
 pub use examine::{Examination, Ownership, Push, Target};
 pub use keys::find as find_keys;
+pub use lfs::has_git_lfs;
 pub use overlaps::{Conflicts, Contender, Pairing};
 pub use signing::Signer;
 pub(crate) use work::{ABSENT, Difference, Stage, Work, differences};
@@ -167,6 +169,7 @@ impl Workbench {
             }
         }
 
+        lfs::upload(&store, target, commit)?;
         let git = remote
             .equip(store.git("push -q --no-verify --no-signed --no-follow-tags --recurse-submodules=no"));
         let lease = format!("--force-with-lease={name}:{}", over.unwrap_or_default());

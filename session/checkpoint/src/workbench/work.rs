@@ -127,7 +127,7 @@ impl<'a> Work<'a> {
         ancestors(path).chain([path]).any(|name| self.manifest.carried.contains(name))
     }
 
-    fn find(&self, tree: &str, path: &[u8]) -> Result<Option<String>> {
+    pub(super) fn find(&self, tree: &str, path: &[u8]) -> Result<Option<String>> {
         let name = [tree.as_bytes(), b":", path].concat();
         self.store.git("rev-parse -q --verify").args([bytes_to_path(&name)]).run_to_optional_string()
     }
@@ -227,14 +227,14 @@ impl<'a> Work<'a> {
     }
 }
 
-struct Content {
+pub(super) struct Content {
     start: Vec<u8>,
     bytes: u64,
-    sha256: String,
+    pub(super) sha256: String,
 }
 
 impl Content {
-    fn read(from: &mut dyn Read) -> io::Result<Self> {
+    pub(super) fn read(from: &mut dyn Read) -> io::Result<Self> {
         let (mut start, mut bytes, mut hash, mut piece) = (Vec::new(), 0, Sha256::new(), Vec::new());
         while from.take(1 << 16).read_to_end(&mut piece)? > 0 {
             start.extend(piece.iter().take(256 - start.len()));

@@ -175,13 +175,44 @@ fn g2_files_of_filters_are_not_published_in_clear_and_conversions_are_no_changes
     for file in ["a.key", "a.bat", "a.bin"] {
         assert_eq!(scene.after(&format!("git checkout -q .; echo more >>{file}")), Examination::Uncommitted);
     }
-    scene.refuses("save pointer", "Git LFS");
+    scene.world.sh("a", "git checkout -q .");
     scene.refuses(
         "echo other >b.key; git -c filter.git-crypt.clean=cat add b.key; git commit -qm clear",
         "in clear",
     );
     scene.refuses("sed -i 1d .gitattributes; echo more >>a.key; save clear", "in clear");
     scene.publish("echo secret >a.key; printf 'b\\r\\n' >>a.bat; save encrypted");
+}
+
+#[test]
+fn g2_lfs_objects_are_searched_and_reach_the_server_before_their_commits() {
+    if needs::lacks(needs::program("git-lfs")) {
+        return;
+    }
+    let mut scene = Scene::new(
+        "git lfs install --local --skip-repo; echo '*.bin filter=lfs' >.gitattributes; save attributes",
+    );
+    let damage = "echo 1 >a.bin; git add a.bin; for f in .git/lfs/objects/*/*/*; do rm -f $f; echo 2 >$f; done; git commit -qm a; rm a.bin; touch other";
+    for (script, words) in [
+        ("echo with/a/slash >a.bin; save leak; echo clean >a.bin", "holds the value of a secret"),
+        ("echo absent >../absent; git lfs pointer --file=../absent >a.bin", "the session lacks"),
+        (damage, "has damaged"),
+        (
+            "echo raw >a.bin; git update-index --add --cacheinfo 100644,$(git hash-object -w --no-filters a.bin),a.bin; git commit -qm raw; echo next >a.bin",
+            "without its filter",
+        ),
+        ("git config -f .lfsconfig lfs.url file://$PWD/../other; echo far >a.bin", "separate LFS server"),
+    ] {
+        scene.refuses(&format!("{script}; save work"), words);
+    }
+
+    let (commit, _) = scene.ready("echo first >a.bin; save first; echo second >a.bin; save second");
+    scene.world.sh("remote", "rm -rf lfs; touch lfs");
+    let pushed = scene.bench.push(&scene.target, &commit, None);
+    assert!(matches!(pushed, Err(Error::LfsUpload { .. })), "{pushed:?}");
+    assert_eq!(scene.world.sh("remote", "rm lfs; git branch --list 'stratavore/*'"), "");
+    scene.publish(":");
+    assert_eq!(scene.world.sh("remote", "cat lfs/objects/*/*/* | sort"), "first\nsecond");
 }
 
 #[test]
