@@ -255,7 +255,7 @@ pub trait Forge: Send + Sync {
     /// Repeating it shows no second image.
     fn upload<'a>(&'a self, thread: ThreadId, name: &'a str, image: &'a [u8]) -> Call<'a, Upload>;
     fn update<'a>(&'a self, update: &'a Update) -> Call<'a, ()>;
-    /// Opens it as a draft, if the repository can have drafts. Returns its number and URL.
+    /// Opens it as a draft, unless the repository has no drafts or its CI could then not be started. Returns its number and URL.
     fn open_pull_request<'a>(&'a self, new: &'a NewPullRequest) -> Call<'a, (u64, String)>;
     fn edit_description<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, ()>;
     /// A draft stays one.

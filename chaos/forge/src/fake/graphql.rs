@@ -1,9 +1,20 @@
 //! The product's GraphQL calls. They are recognised by a word, and not parsed.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::Fake;
+use crate::git::Bare;
 use crate::{Reply, Request, text};
+
+/// The directory at `REVISION:PATH`, with the texts of its files.
+fn tree(git: &Bare, path: &str) -> Option<Value> {
+    let names = git.attempt(&["ls-tree", "--name-only", path]).ok()?;
+    let entries = Vec::from_iter(names.lines().map(|name| {
+        let content = git.attempt(&["cat-file", "blob", &format!("{path}/{name}")]).ok();
+        json!({"name": name, "object": {"text": content}})
+    }));
+    Some(json!({"entries": entries}))
+}
 
 impl Fake {
     pub(super) fn graphql(&self, request: &Request) -> Reply {
@@ -14,6 +25,13 @@ impl Fake {
         let error = |kind: &str| {
             Reply::json(200, &json!({"data": null, "errors": [{"type": kind, "message": kind}]}))
         };
+        if text(&body["query"]).contains("on Tree") {
+            let mut visible = state.repositories.iter().filter(|repository| repository.is_visible_to(&login));
+            let found = visible.find(|repository| repository.json()["name"] == body["variables"]["name"]);
+            let Some(repository) = found else { return error("NOT_FOUND") };
+            let object = tree(&repository.git, text(&body["variables"]["path"]));
+            return Reply::json(200, &json!({"data": {"repository": {"object": object}}}));
+        }
         let id = text(&body["variables"]["id"]);
         let own_id = id.rsplit('_').next().and_then(|id| id.parse::<u64>().ok()).unwrap_or(0);
         let has = |pull: &super::pulls::Pull| {

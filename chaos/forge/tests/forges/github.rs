@@ -87,6 +87,28 @@ async fn a_plan_without_drafts_gets_an_ordinary_pull_request() {
 }
 
 #[tokio::test]
+async fn no_draft_is_opened_if_a_workflow_would_stay_skipped() {
+    let skips = "github.event.pull_request.draft == false";
+    for (file, on, condition, is_draft) in [
+        ("ci.yml", "pull_request", "always()", true),
+        ("ci.yml", "pull_request", skips, false),
+        ("ci.yaml", "workflow_call", "${{ !github.event.pull_request.draft }}", false),
+        ("ci.yml", "{pull_request: {types: [opened, ready_for_review]}}", skips, true),
+        ("ci.yml", "pull_request # not ready_for_review", skips, false),
+        ("ci.yml", "pull_request", "always() # even if pull_request.draft", true),
+        ("ci.yml.disabled", "pull_request", skips, true),
+    ] {
+        let Setup { repo, client, .. } = &Setup::new(Kind::GitHub);
+        let path = format!(".github/workflows/{file}");
+        let workflow = format!("on: {on}\njobs:\n  test:\n    if: {condition}\n");
+        repo.commit("owner", "main", "add CI", &[(path.as_str(), workflow.as_str())]);
+        repo.commit("bot", "fix", "mend", &[("b", "b")]);
+        let (number, _) = client.open_pull_request(&new_pull("fix")).await.unwrap();
+        assert_eq!(repo.pull(number).is_draft, is_draft, "{file}: {workflow}");
+    }
+}
+
+#[tokio::test]
 async fn reading_what_has_not_changed_is_free() {
     let Setup { forge, repo, client } = &Setup::new(Kind::GitHub);
     repo.open_pulls("bot", "fix-", 101);

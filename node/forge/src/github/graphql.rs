@@ -17,6 +17,8 @@ const THREADS: &str = "query($id: ID!, $after: String) { node(id: $id) { ... on 
     pageInfo { endCursor } nodes { id comments(first: 1) { nodes { fullDatabaseId } } } } } } }";
 const RESOLVE: &str =
     "mutation($id: ID!) { resolveReviewThread(input: {threadId: $id}) { clientMutationId } }";
+const FILES: &str = "query($owner: String!, $name: String!, $path: String!) { repository(owner: $owner, name: $name) { \
+    object(expression: $path) { ... on Tree { entries { name object { ... on Blob { text } } } } } } }";
 const PAGES_MAX: usize = 50;
 
 #[derive(Deserialize)]
@@ -68,6 +70,22 @@ struct Comment {
     id: String,
 }
 
+#[derive(Deserialize)]
+struct Tree {
+    entries: Vec<TreeEntry>,
+}
+
+#[derive(Deserialize)]
+struct TreeEntry {
+    name: String,
+    object: Option<Blob>,
+}
+
+#[derive(Deserialize)]
+struct Blob {
+    text: Option<String>,
+}
+
 async fn call(api: &Api, query: &str, variables: Value) -> Result<Value> {
     let url = http::url(&format!("{}/graphql", api.base.trim_end_matches("/v3")))?;
     let request = json!({"query": query, "variables": variables});
@@ -96,6 +114,20 @@ async fn mutate(api: &Api, mutation: &str, id: &str) -> Result<()> {
 pub(super) async fn last_edit(api: &Api, number: u64) -> Result<Option<Time>> {
     let issue: Object = api.get(&format!("/issues/{number}")).await?;
     Ok(node::<Edited>(api, LAST_EDIT, json!({"id": issue.node_id})).await?.at.map(|at| at.0))
+}
+
+/// The texts of a branch's workflows. The REST API would need a request for each.
+pub(super) async fn workflows(api: &Api, branch: &str) -> Result<Vec<String>> {
+    let repository = api.repository();
+    let (owner, name) = repository.split_once('/').unwrap_or_default();
+    let path = format!("refs/heads/{branch}:.github/workflows");
+    let data = call(api, FILES, json!({"owner": owner, "name": name, "path": path})).await?;
+    let tree: Option<Tree> = wire::parse(data["repository"]["object"].clone())?;
+    let entries = tree.into_iter().flat_map(|tree| tree.entries);
+    Ok(entries
+        .filter(|entry| matches!(entry.name.rsplit_once('.'), Some((_, "yml" | "yaml"))))
+        .filter_map(|entry| entry.object?.text)
+        .collect())
 }
 
 pub(super) async fn mark_ready(api: &Api, number: u64) -> Result<()> {

@@ -1,6 +1,7 @@
 //! GitHub and GitHub Enterprise.
 
 mod ci;
+mod drafts;
 mod graphql;
 mod rights;
 mod timeline;
@@ -157,7 +158,8 @@ impl Forge for GitHub {
         in_time(async move {
             let NewPullRequest { branch, base, title, body } = new;
             let fields = |draft: bool| json!({"head": branch, "base": base, "title": title, "body": body, "draft": draft});
-            match self.api.open_pull_request(fields(true)).await {
+            let is_draft = !drafts::miss_ci(&self.api, base).await;
+            match self.api.open_pull_request(fields(is_draft)).await {
                 Err(Error::Refused(why)) if why.contains("Draft pull requests are not supported") => {
                     self.api.open_pull_request(fields(false)).await
                 }
