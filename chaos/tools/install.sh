@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks] [reports]
+# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks] [reports] [recordings]
 # With `optional` it asks nothing and succeeds with whatever it can get, and the tests then say what they lack.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -35,6 +35,7 @@ for extra in "${@:2}"; do
     embedder) attempt ./venv.sh embedder ;;
     stacks) attempt ./stacks.sh languages; attempt ./languages.sh ;;
     reports) attempt ./reports.sh ;;
+    recordings) attempt ./recordings.sh ;;
   esac
 done
 attempt ./page.sh nodejs

@@ -44,6 +44,7 @@ mod github;
 mod gitlab;
 mod issues;
 mod pulls;
+mod recorded;
 mod text;
 
 use std::sync::Arc;
