@@ -99,10 +99,12 @@ pub enum CiSummary {
     Cancelled,
     Overdue,
     Unreadable,
+    /// Every job was skipped. Needs cluster version 9.
+    Skipped,
 }
 
 impl CiSummary {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::NoResult,
         Self::Pending,
         Self::Passed,
@@ -111,6 +113,7 @@ impl CiSummary {
         Self::Cancelled,
         Self::Overdue,
         Self::Unreadable,
+        Self::Skipped,
     ];
 
     #[must_use]
@@ -124,6 +127,7 @@ impl CiSummary {
             Self::Cancelled => "cancelled",
             Self::Overdue => "overdue",
             Self::Unreadable => "unreadable",
+            Self::Skipped => "skipped",
         }
     }
 }

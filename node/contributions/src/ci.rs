@@ -7,6 +7,7 @@ use stratavore_forge::{CiJob, CiState, JobKey, Update};
 use stratavore_model::forge::{CiSummary, ForgeRules};
 
 use crate::contribution::{Cause, Contribution, ObstacleKind};
+use crate::facts::Setting;
 use crate::marker::digest;
 use crate::messages::{self, for_forge, for_model};
 use crate::outbox::Write;
@@ -263,6 +264,13 @@ impl Contribution {
         self.alert(alert);
     }
 
+    /// A node of release 0.4.0 cannot read a row whose CI is `skipped`.
+    pub(crate) fn fit_ci_to_version(&mut self, setting: &Setting) {
+        if self.status.ci == CiSummary::Skipped && !setting.is_version_9 {
+            self.status.ci = CiSummary::NoResult;
+        }
+    }
+
     /// For CI that has ended without a failure. Returns whether the draft must be lifted first, or what it has skipped may yet begin.
     fn hold_for_lift(&mut self, reading: &CiReading, has_waited: bool) -> bool {
         let head = &mut self.notes.head;
@@ -316,7 +324,7 @@ impl Contribution {
                 (!reading.has(CiState::Passed)).then(|| messages::fails_on_base(self.trunk())),
             )
         } else if reading.has(CiState::Skipped) && !reading.has(CiState::Passed) {
-            (CiSummary::NoResult, alert(CiState::Skipped).filter(|_| age_ms >= rules.ci_wait_ms))
+            (CiSummary::Skipped, alert(CiState::Skipped).filter(|_| age_ms >= rules.ci_wait_ms))
         } else if reading.jobs.is_empty() && self.notes.head.follows_failure {
             if age_ms < rules.ci_timeout_ms() {
                 (CiSummary::Pending, None)

@@ -115,6 +115,7 @@ impl Leader {
                 leavers: Vec::new(),
                 web_url: None,
                 is_version_8: true,
+                is_version_9: true,
             },
         }
     }

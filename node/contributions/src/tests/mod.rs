@@ -77,6 +77,7 @@ impl Scene {
                 leavers: Vec::new(),
                 web_url: None,
                 is_version_8: true,
+                is_version_9: true,
             },
             facts: Facts::default(),
             thread: Thread {

@@ -18,6 +18,7 @@ const TONES: Record<string, Group | "good"> = {
   stuck: "waiting",
   cancelled: "waiting",
   overdue: "waiting",
+  skipped: "waiting",
   unreadable: "waiting",
   changes_requested: "waiting",
   failed: "failed",
