@@ -53,6 +53,7 @@ EMBEDDER = $(if $(findstring sessions,$(AREA))$(filter all,$(AREA)),embedder)
 # So are the toolchains and the image of most stacks.
 STACKS = $(if $(findstring stacks,$(AREA))$(filter all,$(AREA)),stacks)
 # And the test runners whose reports we read.
+RECORDINGS = $(if $(findstring forge,$(AREA))$(filter all,$(AREA)),recordings)
 REPORTS = $(if $(findstring reports,$(AREA))$(filter all,$(AREA)),reports)
 # Of `make test-long`.
 PARTS := 6
@@ -164,11 +165,11 @@ test test-long test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh required $(EMBEDDER) $(STACKS) $(REPORTS)
+	@chaos/tools/install.sh required $(EMBEDDER) $(STACKS) $(REPORTS) $(RECORDINGS)
 
 optional-tools: packages cargo
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS) $(REPORTS)
+	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS) $(REPORTS) $(RECORDINGS)
 
 test-build: packages cargo
 	@$(DEV_BUILD) --bins --tests

@@ -101,6 +101,7 @@ forge:
     - "programs/forge::"
     - "test-forge/faults::on_gitea"
     - "test-forge/gitea::"
+    - "test-forge/recorded::"
     - "test-forge/github::the_check_of_a_scratch"
     - "test-forge/gitlab::the_check_of_a_scratch"
     - "test-forge/issues::on_gitea"

@@ -67,7 +67,7 @@ Summary: $summary
 License: MIT
 AutoReqProv: no
 Requires: glibc >= 2.28, tzdata, ca-certificates
-Recommends: git, bubblewrap, nftables, iproute
+Recommends: git, git-lfs, bubblewrap, nftables, iproute
 Suggests: podman, shadow-utils
 %global __os_install_post %{nil}
 %global _build_id_links none
@@ -107,7 +107,7 @@ Architecture: $debian_arch
 Maintainer: ${MAINTAINER:-Stratavore <root@localhost>}
 Installed-Size: $(du -sk --apparent-size "$root/usr" | cut -f 1)
 Depends: libc6 (>= 2.28), tzdata, ca-certificates
-Recommends: git, bubblewrap, nftables, iproute2
+Recommends: git, git-lfs, bubblewrap, nftables, iproute2
 Suggests: podman, uidmap
 Section: devel
 Priority: optional
