@@ -187,14 +187,18 @@ async fn survey(
 ) -> Vec<String> {
     let base = if base.is_empty() { &login.default_branch } else { base };
     let survey = async { Survey::take(&*crate::forges::connect(permit, login)?, base, rules).await }.await;
-    survey.map_or_else(
+    let mut notes = survey.map_or_else(
         |error| {
             vec![format!(
                 "the repository's rules are not checked: {error}; next: stratavore forge set {project}"
             )]
         },
         |survey| survey.warnings(project.as_str(), rules),
-    )
+    );
+    if matches!(tokio::task::spawn_blocking(stratavore_checkpoint::has_git_lfs).await, Ok(false)) {
+        notes.push("this node cannot publish Git LFS files; next: if the repository has any, install git-lfs on every node".into());
+    }
+    notes
 }
 
 /// Tries the login, completes it, and creates the label. Returns the forge's time, and whether the label is new.

@@ -13,6 +13,7 @@ mod git;
 mod guard;
 mod hooks;
 mod leftovers;
+mod lfs;
 mod live_commit;
 mod plan;
 mod rewrite;
@@ -173,7 +174,12 @@ impl<'a> Steward<'a> {
         // A chat or an interrupted run may have left one.
         self.take_statement();
         self.report.statement.kind = None;
-        self.merge_and_mask()
+        let mut notes = self.merge_and_mask()?;
+        if let Some(warning) = self.branch().and_then(|branch| lfs::warning(branch.git)) {
+            say(warning);
+            notes.push(warning.into());
+        }
+        Ok(notes)
     }
 
     fn merge_and_mask(&mut self) -> io::Result<Vec<String>> {

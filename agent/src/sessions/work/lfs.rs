@@ -1,0 +1,24 @@
+//! Finds out before the model starts whether changes to Git LFS files could be published.
+
+use super::git::Git;
+
+const NO_FILTER: &str = "changes to Git LFS files cannot be published, because this session has no LFS filter; next: \
+    install git-lfs on the host, and add `git lfs install --local` to workspace.setup";
+const OWN_SERVER: &str = "this repository names a Git LFS server, and changes to LFS files cannot be published unless that is \
+    the forge's own; next: fetch such work with `stratavore pull`, and push it from there";
+const SERVER_KEYS: &str = r"^(lfs\.|remote\.origin\.lfs)(push)?url$";
+
+/// What the person and the model should know.
+pub(super) fn warning(git: Git<'_>) -> Option<&'static str> {
+    let finds =
+        |command: &str, argument: &str| git.run(command, &[argument]).is_ok_and(|found| !found.is_empty());
+    if !finds("grep -l -F filter=lfs --", ":(glob)**/.gitattributes") {
+        None
+    } else if !finds("config --get-regexp", r"^filter\.lfs\.(clean|process)$") {
+        Some(NO_FILTER)
+    } else {
+        let has_server = finds("config --get-regexp", SERVER_KEYS)
+            || finds("config --blob HEAD:.lfsconfig --get-regexp", SERVER_KEYS);
+        has_server.then_some(OWN_SERVER)
+    }
+}
