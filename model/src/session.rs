@@ -13,6 +13,7 @@ pub mod outage;
 pub mod overlap;
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
+pub mod plan;
 pub mod report;
 pub mod result;
 pub mod start;
@@ -129,6 +130,8 @@ pub struct SessionSpec {
     /// What a new session may spend before it asks, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub plan: Option<plan::Plan>,
 }
 
 impl SessionSpec {

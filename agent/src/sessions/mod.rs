@@ -297,7 +297,9 @@ impl Sessions {
             (start.unattended, start.lacks_web_tools, start.has_egress_list) =
                 (unattended, !sandbox.allows_web_tools, !sandbox.is_network_open);
             plan.sandbox = Some(sandbox);
-            plan.work.assessing = assessing;
+            if !plan.work.is_planning {
+                plan.work.assessing = assessing;
+            }
         }
         let release_new_ports = |_: &Error| {
             if is_new_run {

@@ -117,7 +117,9 @@ impl SessionRun {
                 takes_messages: start.mail.is_on,
                 has_verdict: plan.work.follows(start),
                 task: plan.work.is_task.then(|| Expectations {
-                    has_checks: plan.work.has_check_commands() && plan.work.publishing.is_none(),
+                    has_checks: plan.work.has_check_commands()
+                        && plan.work.publishing.is_none()
+                        && !plan.work.is_planning,
                     has_request: start.kind != Kind::Command && !start.is_woken,
                     has_ended_before: plan.finished_with.is_some(),
                     has_evidence: plan.work.assessing.gathers_evidence,

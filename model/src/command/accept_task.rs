@@ -41,6 +41,7 @@ impl CommandHandler for AcceptTask {
             return Err(Rejected::bad_argument("reason", message, "shorten it"));
         }
         let mut session = require_session(tx.state(), self.session)?.clone();
+        session.check_not_planning()?;
         let name = &session.name;
         let refusal =
             |why: &str, next: String| Rejected::new(Code::SessionOwned, format!("{name} {why}"), next);

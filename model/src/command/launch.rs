@@ -126,6 +126,7 @@ impl Launch {
         let repository = self.spec.session.as_ref().and_then(|session| session.repository.as_ref());
         audit.add_quoted("branch", repository.map(|asked| &asked.branch).filter(|branch| !branch.is_empty()));
         self.spec.publishing().iter().for_each(|_| audit.add("pr", true));
+        audit.add_quoted("approves_plan", self.spec.session.as_deref().and_then(SessionSpec::approves));
         audit.add_quoted("command", &self.spec.command);
         let checks = self.spec.session.iter().flat_map(|session| &session.checks);
         audit.add_quoted("check", checks.flat_map(|checks| &checks.commands));
@@ -137,6 +138,11 @@ impl Launch {
     pub(crate) fn apply_for(&self, tx: &mut Tx<'_>, person: &Actor) -> CommandResult {
         let project = require_project(tx.state(), &self.project)?.clone();
         self.check_ids(tx)?;
+        let approved = self.spec.session.as_ref().and_then(|own| own.already_approved(tx.state()));
+        if let Some(session) = approved.filter(|session| session.project == self.project) {
+            let runner = session.runner.filter(|id| tx.state().runner(*id).is_some());
+            return Ok(Success::launched(runner.into_iter().collect(), String::new()));
+        }
         let (mut spec, pinned) = self.complete_spec(tx, &project)?;
         session::start::name_environments(tx.state(), &self.project, person, &mut spec);
         crate::spending::check_launch(tx, person, &self.project, &spec, self.no_queue)?;

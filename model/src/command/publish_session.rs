@@ -32,6 +32,7 @@ impl CommandHandler for PublishSession {
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();
+        session.check_not_planning()?;
         require_forge(tx.state(), &session.project)?;
         crate::workflow::attempts::check_may_publish(&session)?;
         let open =

@@ -95,6 +95,7 @@ pub(crate) fn validate_and_complete_session_spec(
         spec.parent.clone_from(&session.spec.parent);
         session_spec.has_predecessors = !session.predecessors().is_empty();
     }
+    session_spec.complete_plan(state)?;
     if session_spec.workspace == Workspace::Auto
         && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
     {

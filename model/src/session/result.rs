@@ -98,7 +98,11 @@ impl SessionRecord {
             Some(mode) => mode == Mode::Task,
             None => !spec.has_conversation() && !self.spec.command.is_empty(),
         });
-        is_by_spec || self.summary.task || self.summary.checks.is_some() || self.is_woken()
+        is_by_spec
+            || self.summary.task
+            || self.summary.checks.is_some()
+            || self.is_woken()
+            || self.is_planning()
     }
 
     /// Whether the cluster has started its last run, for a pull.
@@ -160,6 +164,11 @@ impl SessionRecord {
             let failure = predecessor.handed.as_ref()?.accepted_despite.as_ref()?;
             Some(format!("it builds on {}, which was accepted in spite of this: {failure}", predecessor.name))
         }));
+        if self.is_planning() && summary.own_changes() > 0 {
+            remarks.push(
+                "it has changed files already; nothing new is checked, published or handed on before the plan is approved".into(),
+            );
+        }
         if result.outcome == Outcome::Succeeded {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
@@ -180,7 +189,7 @@ impl SessionRecord {
         let is_failure = match result.outcome {
             Outcome::Failed | Outcome::ChecksFailed => true,
             // A pull asks the question on the forge and in the inbox.
-            Outcome::NeedsAnswer => self.spec.publishing().is_none(),
+            Outcome::NeedsAnswer => self.spec.publishing().is_none() && !self.is_planning(),
             _ => false,
         };
         result.reason.as_ref().filter(|_| is_failure)
@@ -228,6 +237,8 @@ fn decide(state: &State, session: &SessionRecord, runner: Option<&RunnerRecord>)
         Some((Outcome::Skipped, cause.clone()))
     } else if !has_exited_well {
         Some(failure_of_exit(session, runner))
+    } else if session.summary.closed && session.is_planning() {
+        Some(session.outcome_of_planning())
     } else if session.summary.closed {
         failure_of_work(session).or_else(|| failure_of_storing(session))
     } else if session.is_left_unstored(state) {

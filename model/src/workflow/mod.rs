@@ -252,6 +252,7 @@ impl SessionRecord {
             Outcome::Skipped => Progress::Failed(result.reason.unwrap_or_default()),
             Outcome::Stopped => failed("was stopped"),
             Outcome::Failed | Outcome::ChecksFailed => failed("has failed"),
+            Outcome::NeedsAnswer if self.is_planning() => Progress::Open(" (its plan needs approval)"),
             Outcome::NeedsAnswer => Progress::Failed(format!(
                 "{name} needs an answer; `stratavore resume {name} -m ANSWER` continues the rest"
             )),

@@ -3,6 +3,7 @@ use crate::command::{ChooseAttempt, CreateSchedule, DeleteSession, FireSchedule,
 use crate::lab::tasks::{FEATURES, contest, task};
 use crate::lab::{Lab, admin};
 use crate::session::Summary;
+use crate::session::plan::Plan;
 use crate::session::report::TaskReport;
 use crate::session::result::Outcome;
 use crate::{Code, Command, EventKind, HostId, Isolation, Millis, RunnerState};
@@ -465,4 +466,72 @@ fn a_task_continues_elsewhere_if_its_silent_host_has_not_stored_it() {
             "{problem:?}"
         );
     }
+}
+
+/// Task `a` is to plan, and `b` comes after it.
+fn planning_farm() -> (Lab, HostId) {
+    let mut first = task("a", &[]);
+    first.spec.session = Some(Box::new(crate::SessionSpec {
+        agent: "claude".into(),
+        needs: "sessions".into(),
+        mode: Some(crate::session::Mode::Task),
+        plan: Some(Plan::Unapproved),
+        ..Default::default()
+    }));
+    let (mut lab, older) = farm(vec![first, task("b", &["a"])]);
+    assert!(lab.assign(lab.runner_of("a").id, older).is_err());
+    let host = lab.add_connected_host("b", 9);
+    let features = [crate::session::checks::TEST_REPORTS_FEATURE, crate::session::mailbox::MESSAGES_FEATURE];
+    lab.connect_with_features(host, &[&FEATURES[..], &features].concat());
+    (lab, host)
+}
+
+fn propose(lab: &mut Lab, host: HostId, answer: &str) -> Option<String> {
+    lab.run_task(host, "a", 0);
+    lab.store_task_with("a", |summary| {
+        summary.files_changed = 1;
+        summary.report.get_or_insert_default().answer = answer.into();
+    });
+    lab.session_named("a").waiting_plan(&lab.state)
+}
+
+fn resume_with_plan(lab: &mut Lab, plan: Option<Plan>) -> Result<crate::Reply, crate::Rejected> {
+    let mut launch = lab.launch_command("tasks", 1);
+    launch.spec = (*lab.session_named("a").spec).clone();
+    let own = launch.spec.session.as_mut().unwrap();
+    own.resumes = true;
+    own.plan = plan;
+    lab.apply_as_admin(Command::Launch(launch))
+}
+
+#[test]
+fn only_the_approval_of_the_current_plan_lets_work_be_handed_on() {
+    let (mut lab, host) = planning_farm();
+    let mut id = propose(&mut lab, host, "A plan.").unwrap();
+    for sent in [None, Some(Plan::Unapproved), Some(Plan::Approved(id.clone()))] {
+        resume_with_plan(&mut lab, sent).unwrap();
+        let old = std::mem::replace(&mut id, propose(&mut lab, host, "A plan.").unwrap());
+        let refusal = resume_with_plan(&mut lab, Some(Plan::Approving(old))).unwrap_err();
+        assert!(refusal.message.contains("not the current plan"), "{refusal:?}");
+        assert_eq!(reasons(&lab, ["b"]), ["waits for a (its plan needs approval)"]);
+    }
+    let session = lab.session_named("a").id;
+    for refused in [lab.accept("a"), lab.apply_as_admin(Command::PublishSession(PublishSession { session }))]
+    {
+        assert!(refused.unwrap_err().message.contains("no approved plan"));
+    }
+    resume_with_plan(&mut lab, Some(Plan::Approving(id.clone()))).unwrap();
+    let runner = lab.runner_of("a").id;
+    resume_with_plan(&mut lab, Some(Plan::Approving(id.clone()))).unwrap();
+    lab.finish_task(host, "a", 0);
+    resume_with_plan(&mut lab, Some(Plan::Approving(id))).unwrap();
+    assert_eq!(lab.runner_of("a").id, runner);
+    assert_eq!(handed(&lab, "b"), ["a"]);
+}
+
+#[test]
+fn an_empty_answer_is_no_plan() {
+    let (mut lab, host) = planning_farm();
+    assert_eq!(propose(&mut lab, host, " "), None);
+    assert_eq!(outcome(&lab, "a"), Some(Outcome::Failed));
 }

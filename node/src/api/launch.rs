@@ -3,7 +3,7 @@
 use stratavore_adapter::{AgentChoice, CODING_AGENTS, CodingAgent, Kind, Mode};
 use stratavore_launch::{ProjectDefaults, Refusal};
 use stratavore_model::state::query;
-use stratavore_model::{ProjectName, Rejected, VERSION_8};
+use stratavore_model::{ProjectName, Rejected, VERSION_8, VERSION_9};
 use stratavore_proto::v1;
 
 use crate::api::Api;
@@ -22,6 +22,9 @@ impl Api {
         let Some(session) = &spec.session else { return Ok(()) };
         if session.agent == Kind::Acp.name() && session.mode == Mode::Task.name() {
             self.check_cluster_version(VERSION_8, "a task for a coding agent that uses ACP").await?;
+        }
+        if session.plan || session.approves_plan.is_some() {
+            self.check_cluster_version(VERSION_9, "a task that plans first").await?;
         }
         let source = session.id.parse().ok().or_else(|| session.origin.as_ref()?.scope.parse().ok());
         self.raft.read(|state| {

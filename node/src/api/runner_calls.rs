@@ -90,6 +90,9 @@ impl RunnerCaller {
         let session_spec =
             session_spec.ok_or_else(|| not_allowed_for_runner("launch anything but a coding agent"))?;
         check_message(&session_spec.message)?;
+        if session_spec.approves_plan.is_some() {
+            return Err(not_allowed_for_runner("approve a plan"));
+        }
         let mut spec = match session_spec.id.is_empty() {
             true => self.spec_for_new_session(state, requested, session_spec)?,
             false => self.spec_for_resumed_session(state, session_spec)?,

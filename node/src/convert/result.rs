@@ -40,6 +40,7 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
         succeeded: result.outcome.is_success(),
         reason: result.reason.clone().unwrap_or_default(),
         remarks: session.remarks(&result),
+        plan: session.waiting_plan(state),
         no_evidence: lacks_evidence.then(|| "the task did not run in a sandbox".into()),
         checkpoint: result.handed_checkpoint().cloned().unwrap_or_default(),
         checks: checks.cloned().map(forge::report_to_proto),

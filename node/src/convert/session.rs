@@ -3,6 +3,7 @@
 
 use stratavore_model::session::checks::Checks;
 use stratavore_model::session::outage::{Outage, Service};
+use stratavore_model::session::plan::Plan;
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
@@ -10,6 +11,8 @@ use stratavore_proto::v1;
 use uuid::Uuid;
 
 use crate::convert::{forge, id, repository, result, runner};
+
+const PLAN_ID_BYTES_MAX: usize = 64;
 
 /// Generates the functions that convert a summary from and to its API message. The listed fields have the same name in both
 /// types.
@@ -178,6 +181,9 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         task_if_checked: spec.task_if_checked,
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
+        plan: spec.is_planning(),
+        // Clients and runners send a spec back to resume it, which must approve nothing.
+        approves_plan: None,
     }
 }
 
@@ -203,7 +209,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         end: JournalPosition { epoch, offset },
         turn,
     });
-    Ok(Box::new(SessionSpec {
+    let mut converted = Box::new(SessionSpec {
         id,
         resumes,
         agent,
@@ -230,7 +236,19 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         task_if_checked: spec.task_if_checked,
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
-    }))
+        plan: spec.plan.then_some(Plan::Unapproved),
+    });
+    if let Some(plan) = spec.approves_plan {
+        if plan.len() > PLAN_ID_BYTES_MAX {
+            return Err(Rejected::bad_argument(
+                "plan",
+                "that is too long for the id of a plan",
+                "copy the id that is shown with the plan",
+            ));
+        }
+        converted.approve(plan);
+    }
+    Ok(converted)
 }
 
 /// Nodes of earlier releases would drop these fields. Hosts then tell the mode by the command.

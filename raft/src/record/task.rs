@@ -3,6 +3,7 @@
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::Mode;
 use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
+use stratavore_model::session::plan::Plan;
 use stratavore_model::session::report::TaskReport;
 use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
 use stratavore_proto::raft as pb;
@@ -18,6 +19,16 @@ scalar!(Outcome as String: |outcome: &Self| outcome.as_str().to_owned(), |word: 
 });
 scalar!(Concern as String: |concern: &Self| concern.as_str().to_owned(), |word: String| {
     Self::ALL.into_iter().find(|concern| concern.as_str() == word).ok_or(RecordError::Unknown("concern about a task"))
+});
+scalar!(Plan as String: |plan: &Self| match plan {
+    Self::Unapproved => "unapproved".to_owned(),
+    Self::Approving(id) => format!("approving {id}"),
+    Self::Approved(id) => format!("approved {id}"),
+}, |text: String| match text.split_once(' ') {
+    None if text == "unapproved" => Ok(Self::Unapproved),
+    Some(("approving", id)) => Ok(Self::Approving(id.into())),
+    Some(("approved", id)) => Ok(Self::Approved(id.into())),
+    _ => Err(RecordError::Unknown("state of a plan")),
 });
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,

@@ -91,6 +91,7 @@ pub fn complete(
     }
     spec.command = build_command(spec.command, &choices, kind, project)?;
     check_ending(&spec, &choices, kind, project)?;
+    check_plan(&spec, &choices, kind, project)?;
     workflow::check(&spec, &choices, kind, project)?;
     let has_source =
         choices.origin.is_some() || (project.path_beside_repository.is_some() && spec.workdir.is_empty());
@@ -132,6 +133,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         task_if_checked,
         waits_for_busy_host,
         needs_test_reports,
+        plan,
         cost_limit,
         has_agent_settings: _,
         profile,
@@ -173,6 +175,8 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         task_if_checked,
         waits_for_busy_host,
         needs_test_reports,
+        plan,
+        approves_plan: None,
     }
 }
 
@@ -330,6 +334,26 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
         Some((_, field, what, why)) => Err(Refusal { field, what, why, next: "add --agent claude" }),
         None => Ok(()),
     }
+}
+
+fn check_plan(
+    spec: &RunnerSpec,
+    choices: &LaunchChoices,
+    kind: Kind,
+    project: ProjectDefaults<'_>,
+) -> Result<(), Refusal> {
+    let (why, next) = if !choices.plan {
+        return Ok(());
+    } else if kind == Kind::Command || mode::of_launch(spec, choices, kind, project) != Mode::Task {
+        ("only the task of a coding agent waits for an approval", "give a coding agent a task")
+    } else if !choices.attempts.is_empty() {
+        ("each attempt would propose a plan of its own", "leave out --attempts")
+    } else if spec.restart() == RestartPolicy::Always {
+        ("it would start again instead of waiting for the approval", "leave out --restart")
+    } else {
+        return Ok(());
+    };
+    Err(Refusal { field: "choices.plan", what: "this session cannot plan first", why, next })
 }
 
 /// Refuses checks that would never run, and a pull request that could never be made.

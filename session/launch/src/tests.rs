@@ -240,3 +240,22 @@ fn mode_and_prompt_last_through_a_resume_by_a_client_that_drops_them() {
         assert_eq!(format!("{} {}", session.mode, session.prompt), expected, "{:?}", first.command);
     }
 }
+
+#[test]
+fn only_a_single_task_of_a_coding_agent_plans_first() {
+    let task = LaunchChoices {
+        plan: true,
+        agent: "claude".into(),
+        task: Some("fix it".into()),
+        ..Default::default()
+    };
+    for (choices, expected) in [
+        (task.clone(), Ok(true)),
+        (LaunchChoices { task: None, chat: true, ..task.clone() }, Err("choices.plan")),
+        (LaunchChoices { task: None, agent: "command".into(), ..task.clone() }, Err("choices.plan")),
+        (LaunchChoices { attempts: vec![Default::default(); 2], ..task }, Err("choices.plan")),
+    ] {
+        let spec = complete(RunnerSpec::default(), choices, ProjectDefaults::default());
+        assert_eq!(spec.map(|spec| spec.session.unwrap().plan).map_err(|refusal| refusal.field), expected);
+    }
+}

@@ -6,6 +6,7 @@ use stratavore_journal::Record;
 use super::Preparation;
 use crate::sessions::core::opening::Circumstances;
 use crate::sessions::journal::{self, Journal};
+use crate::sessions::work::planning::ask_for_plan;
 use crate::sessions::{Error, images, mail, now_ms, run_blocking};
 
 impl Preparation<'_> {
@@ -32,6 +33,7 @@ impl Preparation<'_> {
             after_lack_of_memory: self.plan.after_lack_of_memory,
             is_woken: start.is_woken,
             can_commit_again: self.plan.work.publishing.is_some()
+                && !self.plan.work.is_planning
                 && (start.is_woken || (start.mode == Mode::Task && journal.turns > 0)),
             is_same_tree,
             has_late_lines: run_blocking(has_late_lines).await?,
@@ -80,6 +82,9 @@ impl Preparation<'_> {
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
         self.brief(journal, begins);
+        if self.plan.work.is_planning {
+            ask_for_plan(&mut self.plan.start, begins);
+        }
         self.fetch_images(begins).await;
         Ok(())
     }

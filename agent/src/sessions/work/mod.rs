@@ -16,6 +16,7 @@ mod leftovers;
 mod lfs;
 mod live_commit;
 mod plan;
+pub(super) mod planning;
 mod rewrite;
 mod round;
 mod run_checks;
@@ -214,6 +215,9 @@ impl<'a> Steward<'a> {
     /// Runs the program, and then whatever follows it. `start` has the notices. Returns the exit code.
     pub fn run(mut self, mut start: Start) -> io::Result<u8> {
         start.program_mark.clone_from(&self.program_mark);
+        if self.work.is_planning {
+            return self.run_planning(&start);
+        }
         if self.work.follows(self.start) || (start.mode == Mode::Task && self.work.prepares_pull(self.start))
         {
             return self.run_rounds(Task::new(start));

@@ -21,6 +21,8 @@ use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
 pub struct Work {
     /// Whether the session gets a result. This run can still be a chat.
     pub is_task: bool,
+    /// The run only proposes a plan, so nothing is checked, assessed or committed.
+    pub is_planning: bool,
     /// See [`v1::LaunchChoices::task_if_checked`].
     pub task_if_checked: bool,
     /// The tree is not the project's own directory.
@@ -86,7 +88,9 @@ impl Work {
     pub(in crate::sessions) fn new(spec: &v1::SessionSpec, start: &Start) -> Self {
         let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
         Self {
+            is_planning: spec.plan,
             is_task: start.mode == Mode::Task
+                || spec.plan
                 || spec.mode == Mode::Task.name()
                 || (start.kind == Kind::Command && !start.command.is_empty()),
             task_if_checked: spec.task_if_checked,
@@ -187,6 +191,7 @@ impl Work {
     /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.
     pub(in crate::sessions) fn follows(&self, start: &Start) -> bool {
         match start.kind {
+            _ if self.is_planning => false,
             Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
             // Without a driver the program would replace this process, and nobody would see what it leaves running.
             kind => {

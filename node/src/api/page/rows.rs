@@ -87,6 +87,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
+        has_plan: record.waiting_plan(state).is_some(),
         edited_tests: !record.edited_tests().is_empty(),
         attempt_group: record.attempt().map(|attempt| attempt.task.to_string()).unwrap_or_default(),
         builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),

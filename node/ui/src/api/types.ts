@@ -650,6 +650,7 @@ export interface LaunchChoices {
   model: string;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
+  plan: boolean;
   profile: string;
   pull_request: boolean;
   task?: string;
@@ -974,6 +975,7 @@ export interface OverviewRow {
   detail: string;
   edited_tests: boolean;
   files_changed: number;
+  has_plan: boolean;
   host: string;
   id: string;
   live: boolean;
@@ -1499,6 +1501,7 @@ export interface SessionRepository {
 
 export interface SessionSpec {
   agent: string;
+  approves_plan?: string;
   chat: boolean;
   checks?: Checks;
   cost_limit?: CostLimit;
@@ -1511,6 +1514,7 @@ export interface SessionSpec {
   mode: string;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
+  plan: boolean;
   profile: string;
   program: string;
   prompt: string;
@@ -1663,6 +1667,7 @@ export interface TaskResult {
   checks?: CheckReport;
   no_evidence?: string;
   outcome: string;
+  plan?: string;
   reason: string;
   remarks: string[];
   report?: TaskReport;

@@ -56,6 +56,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         cost_limit: Some(5),
         waits_for_busy_host: true,
         needs_test_reports: true,
+        plan: Some(model::session::plan::Plan::Approved("1".into())),
     })
 }
 
