@@ -93,13 +93,17 @@ impl Contribution {
         if question.map(|question| &question.id) == self.notes.relayed.as_ref().map(|relayed| &relayed.id) {
             return;
         }
-        self.notes.outbox.edits.extend(self.notes.relayed.take().and_then(|ended| ended.ending));
+        if let Some(Relayed { is_answered, ending: Some(mut ending), .. }) = self.notes.relayed.take() {
+            let is_answered = is_answered.then_some(true).or(session.is_relayed_answered);
+            ending.text = for_forge::ended_question(&ending.text, is_answered, setting);
+            self.notes.outbox.edits.push(ending);
+        }
         let Some(question) = question else { return };
         let key = format!("question-{}", question.id);
         let ending = self.thread().map(|thread| Comment {
             thread,
             key: key.clone(),
-            text: for_forge::ended_question(question, setting),
+            text: for_forge::asked(question, "asked"),
             placement: Placement::Thread,
         });
         self.notes.relayed = Some(Relayed {

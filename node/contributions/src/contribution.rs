@@ -138,7 +138,7 @@ pub(crate) struct Relayed {
     pub(crate) id: String,
     pub(crate) is_permission: bool,
     pub(crate) is_answered: bool,
-    /// What its comment says once it has ended.
+    /// What its comment says once it has ended, below the line that says how.
     #[serde(default)]
     pub(crate) ending: Option<Comment>,
 }
@@ -273,6 +273,12 @@ impl Contribution {
     #[must_use]
     pub const fn is_stopped(&self) -> bool {
         matches!(self.notes.rest, Some(Rest::StoppedBy(_)))
+    }
+
+    /// The id of the session's question that is shown on the forge.
+    #[must_use]
+    pub fn relayed_question(&self) -> Option<&str> {
+        self.notes.relayed.as_ref().map(|relayed| relayed.id.as_str())
     }
 
     /// Where it was asked for.

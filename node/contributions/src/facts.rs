@@ -73,6 +73,8 @@ pub struct Session {
     /// Its run has ended because of that budget.
     pub is_out_of_budget: bool,
     pub question: Option<OpenQuestion>,
+    /// Whether [`crate::Contribution::relayed_question`] has got an answer. `None` if the cluster has no record of it.
+    pub is_relayed_answered: Option<bool>,
     /// How long its run has lasted, in whole tens of minutes.
     pub minutes: u64,
 }
@@ -107,6 +109,8 @@ pub enum Permission {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Turn {
     pub answer: Option<String>,
+    /// What the model has replied to failed checks and reviews since. They can correct the answer.
+    pub later_replies: Vec<String>,
     pub report: TurnReport,
 }
 

@@ -17,8 +17,20 @@ const LINE_COMMENTS_MAX: usize = 50;
 const NOTES_MAX: usize = 70;
 
 impl Turn {
-    fn text(&self) -> &str {
-        self.answer.as_deref().unwrap_or_default()
+    pub(crate) fn parts(&self) -> impl Iterator<Item = &str> {
+        self.answer.iter().chain(&self.later_replies).map(String::as_str)
+    }
+
+    pub(crate) fn text(&self) -> String {
+        self.text_within(for_forge::PROSE_BYTES_MAX)
+    }
+
+    fn text_within(&self, bytes_max: usize) -> String {
+        for_forge::joined(&Vec::from_iter(self.parts()), bytes_max)
+    }
+
+    fn asks(&self) -> bool {
+        self.parts().any(ends_in_question)
     }
 }
 
@@ -69,7 +81,7 @@ impl Contribution {
             _ if self.origin().is_none() || was_requested => Some(messages::NO_CHANGE),
             Some(TurnKind::Question) => Some(messages::HAS_QUESTION),
             Some(TurnKind::Answer | TurnKind::Review) => None,
-            None if turn.text().trim_end().ends_with('?') => Some(messages::HAS_QUESTION),
+            None if turn.parts().any(|part| part.trim_end().ends_with('?')) => Some(messages::HAS_QUESTION),
             None if is_talk || !statement.comments.is_empty() || self.notes.rest.is_some() => None,
             _ => Some(messages::NO_CHANGE),
         };
@@ -84,7 +96,7 @@ impl Contribution {
             }
             Some(_) => {}
             None => {
-                self.reply(message.as_ref(), turn, turn.text(), String::new());
+                self.reply(message.as_ref(), turn, &turn.text(), String::new());
                 self.rest_if_done();
             }
         }
@@ -100,7 +112,7 @@ impl Contribution {
         self.reply(
             message.as_ref(),
             turn,
-            turn.text(),
+            &turn.text(),
             paragraphs([for_forge::pushed(commit, None), messages::CI_UNWATCHED.into(), assessed.markdown]),
         );
         self.rest_if_done();
@@ -120,9 +132,10 @@ impl Contribution {
 
     /// The comment about the obstacle has the answer.
     fn ask(&mut self, reason: &str, message: Option<&Message>, turn: &Turn, outcome: String) {
-        let is_long = turn.text().len() > messages::ANSWER_BYTES_MAX && message.is_some();
-        self.reply(message, turn, if is_long { turn.text() } else { "" }, outcome);
-        self.block(ObstacleKind::Silence, reason, if is_long { "" } else { turn.text() });
+        let text = turn.text();
+        let is_long = text.len() > messages::ANSWER_BYTES_MAX && message.is_some();
+        self.reply(message, turn, if is_long { text.as_str() } else { "" }, outcome);
+        self.block(ObstacleKind::Silence, reason, if is_long { "" } else { text.as_str() });
     }
 
     pub(crate) fn published(&mut self, session: &Session, turn: &Turn, commit: &str, now_ms: u64) {
@@ -169,7 +182,11 @@ impl Contribution {
             }
             Some(notice) if !notice.cause.is_person() && is_unmended && self.notes.waiting.is_empty() => {
                 self.reply(Some(notice), turn, "", outcome);
-                self.block(ObstacleKind::Head, &messages::unmended(self), turn.text());
+                self.block(
+                    ObstacleKind::Head,
+                    &messages::unmended(self),
+                    &turn.text_within(messages::ANSWER_BYTES_MAX),
+                );
             }
             // The pull request says it.
             Some(first)
@@ -180,9 +197,9 @@ impl Contribution {
                 self.reply(Some(first), turn, "", outcome)
             }
             Some(_) if !is_new && outcome.is_empty() && statement.may_be_change() => {
-                self.reply(message.as_ref(), turn, turn.text(), "No file was changed.".into())
+                self.reply(message.as_ref(), turn, &turn.text(), "No file was changed.".into())
             }
-            _ => self.reply(message.as_ref(), turn, turn.text(), outcome),
+            _ => self.reply(message.as_ref(), turn, &turn.text(), outcome),
         }
         if self.notes.report.is_empty && self.notes.obstacle.is_none() && self.notes.head.commit == commit {
             self.block(ObstacleKind::Head, messages::UNDONE, "");
@@ -199,8 +216,8 @@ impl Contribution {
 
     /// Puts the turn's last message on the pull request, unless the description has it and it needs no answer.
     fn tell_reviewers(&mut self, turn: &Turn) {
-        let text = for_forge::prose(turn.text());
-        let asks = turn.report.statement.kind == Some(TurnKind::Question) || ends_in_question(turn.text());
+        let text = for_forge::prose(&turn.text());
+        let asks = turn.report.statement.kind == Some(TurnKind::Question) || turn.asks();
         if text.is_empty() || (self.notes.report.story.contains(&text) && !asks) {
             return;
         }
@@ -243,11 +260,11 @@ impl Contribution {
             }
             // After a restore, only the forge has the earlier answers.
             None if is_new && !report.story.is_empty() && self.notes.replaced.is_none() => {
-                report.story = for_forge::continued(&report.story, turn.text())
+                report.story = for_forge::continued(&report.story, turn)
             }
             None => {}
         }
-        for fallback in [turn.text(), "The session has given no summary."] {
+        for fallback in [turn.text().as_str(), "The session has given no summary."] {
             if self.status.number == 0 && report.story.is_empty() {
                 report.story = for_forge::prose(fallback);
             }
@@ -263,7 +280,7 @@ impl Contribution {
         self.reply(
             Some(&message),
             &turn,
-            turn.text(),
+            &turn.text(),
             format!("Nothing is pushed yet. {}", for_forge::sentence(&obstacle.reason)),
         );
     }
@@ -333,7 +350,7 @@ impl Contribution {
         }
         let key = format!("reply-{}", if commit.is_some() { &stated } else { &message.id });
         let placement = commit.map_or(Placement::Thread, |commit| Placement::Review { commit, comments });
-        let hint = if !ends_in_question(answer) {
+        let hint = if answer.is_empty() || !turn.asks() {
             ""
         } else if self.notes.began_closed && thread == self.origin() {
             for_forge::ANSWER_BY_MENTION

@@ -65,6 +65,7 @@ impl Secrets {
             }))
             .chain(report.images.iter_mut().map(|image| &mut image.name))
             .chain(&mut report.notes)
+            .chain(&mut turn.later_replies)
             .for_each(|text| *text = self.hide(text));
         turn
     }

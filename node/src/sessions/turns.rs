@@ -70,11 +70,15 @@ impl TurnLog {
         let review =
             statement.description.take().filter(|text| self.lasting.description.as_ref() != Some(text));
         // It is cut for the forge later, when its secrets have been hidden.
-        let said = self.answer.report(usize::MAX);
+        let said = self.answer.text().map(String::from);
         let parts = Vec::from_iter(review.into_iter().chain(said));
         statement.title = None;
         statement.update(self.lasting);
-        Turn { answer: (!parts.is_empty()).then(|| parts.join("\n\n")), report: self.report }
+        Turn {
+            answer: (!parts.is_empty()).then(|| parts.join("\n\n")),
+            later_replies: self.answer.later_replies().to_vec(),
+            report: self.report,
+        }
     }
 }
 

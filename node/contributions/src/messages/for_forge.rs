@@ -8,11 +8,11 @@ use super::{
     ANSWER_BYTES_MAX, DUPLICATE, HAS_QUESTION, REASON_BYTES_MAX, capitalised, cut, dollars, paragraphs,
 };
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
-use crate::facts::{Cost, OpenQuestion, Permission, Session, Setting};
+use crate::facts::{Cost, OpenQuestion, Permission, Session, Setting, Turn};
 use crate::outbox::{Comment, Placement};
 
 /// A forge takes 65,536 characters, and the cluster adds its own.
-const PROSE_BYTES_MAX: usize = 40_000;
+pub(crate) const PROSE_BYTES_MAX: usize = 40_000;
 pub(crate) const ANSWER_BY_MENTION: &str =
     "<sub>This thread is closed, so mention the bot in your answer.</sub>";
 pub(crate) const ANSWER_HERE: &str =
@@ -35,12 +35,32 @@ pub(crate) fn prose(text: &str) -> String {
 }
 
 /// Without a stated description, the answers of the turns that have changed something serve.
-pub(crate) fn continued(story: &str, answer: &str) -> String {
+pub(crate) fn continued(story: &str, turn: &Turn) -> String {
+    let new = Vec::from_iter(turn.parts().filter(|part| !story.contains(&prose(part))));
+    if new.is_empty() || story.contains(&prose(&turn.text())) {
+        return story.into();
+    }
     // Together, since the end of one and the beginning of the next could close an issue.
-    if story.contains(&prose(answer)) {
-        story.into()
-    } else {
-        prose(&paragraphs([story.into(), answer.into()]))
+    prose(&joined(&[vec![story], new].concat(), PROSE_BYTES_MAX))
+}
+
+/// Cuts the middle out of the longest parts until all fit once they are escaped, so that a long answer does not push out its
+/// correction. A single part is left to [`prose`].
+pub(crate) fn joined(parts: &[&str], bytes_max: usize) -> String {
+    let mut share = bytes_max;
+    loop {
+        let text = paragraphs(parts.iter().map(|part| {
+            if part.len() <= share || parts.len() == 1 {
+                return (*part).to_owned();
+            }
+            let start = &part[..part.floor_char_boundary(share / 2)];
+            let end = &part[part.ceil_char_boundary(part.len() - share / 2)..];
+            format!("{start}\n\n*A part is left out here, and is in the session's transcript.*\n\n{end}")
+        }));
+        if parts.len() == 1 || share == 0 || (text.len() <= bytes_max && harmless(&text).len() <= bytes_max) {
+            return text;
+        }
+        share = share / 4 * 3;
     }
 }
 
@@ -297,7 +317,7 @@ pub(crate) fn stopped(setting: &Setting) -> String {
     )
 }
 
-fn asked(question: &OpenQuestion, verb: &str) -> String {
+pub(crate) fn asked(question: &OpenQuestion, verb: &str) -> String {
     let text = &question.asked.text;
     let (what, shown) = match &question.permission {
         Some(Permission::Network(destination)) => {
@@ -327,12 +347,17 @@ pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
     paragraphs([asked(question, "asks"), next])
 }
 
-pub(crate) fn ended_question(question: &OpenQuestion, setting: &Setting) -> String {
+pub(crate) fn ended_question(asked: &str, is_answered: Option<bool>, setting: &Setting) -> String {
+    let how = match is_answered {
+        Some(true) => "It was answered.",
+        Some(false) => "It has expired without an answer.",
+        None => "The cluster has no record of how it ended.",
+    };
     let lead = format!(
-        "**This is no longer open.** It was answered, or has expired. A comment with {} reaches the session.",
+        "**This is no longer open.** {how} A comment with {} reaches the session.",
         mention(setting, "")
     );
-    paragraphs([lead, asked(question, "asked")])
+    paragraphs([lead, asked.into()])
 }
 
 pub(super) fn fenced(language: &str, text: &str) -> String {

@@ -3,6 +3,7 @@
 mod ci;
 mod events;
 mod evidence;
+mod reports;
 mod texts;
 mod turns;
 
@@ -34,6 +35,7 @@ fn comment(text: &str) -> EventKind {
 fn turn(answer: &str, statement: serde_json::Value) -> Turn {
     Turn {
         answer: Some(answer.into()),
+        later_replies: Vec::new(),
         report: serde_json::from_value(serde_json::json!({"statement": statement})).unwrap(),
     }
 }
