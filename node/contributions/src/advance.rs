@@ -73,6 +73,7 @@ impl Contribution {
             self.go_on(format!("budget-{}", crate::marker::digest(&session.stage())), cause);
         }
         self.relay_question(session, setting);
+        self.forget_outdated_plan(session);
         let report = &mut self.notes.report;
         report.session.clone_from(&session.name);
         report.minutes = session.minutes;
@@ -161,7 +162,7 @@ impl Contribution {
         self.notes.retries += 1;
     }
 
-    fn go_on(&mut self, id: String, cause: Cause) {
+    pub(crate) fn go_on(&mut self, id: String, cause: Cause) {
         let expects_change = self.notes.answering.as_ref().is_none_or(|message| message.expects_change);
         self.queue(Message { id, cause, text: messages::GO_ON.into(), is_from_forge: false, expects_change });
     }
@@ -260,11 +261,11 @@ impl Contribution {
             }
             _ => {}
         }
-        if self.notes.needs_run && !session.is_live {
+        if self.notes.needs_run && !session.is_live && !session.is_planning {
             // Merging may make what waits obsolete, so that stays.
             orders.run = Some(self.run(Some(session), &[]));
-        } else if self.notes.waiting.is_empty() {
-            // It rests, and costs nothing.
+        } else if self.notes.waiting.is_empty() || (session.is_planning && !has_person) {
+            // It rests, and costs nothing. CI and conflicts do not replace a plan that a person is reading.
         } else if !has_person && self.notes.rounds >= setting.forge.rules.rounds {
             self.block(ObstacleKind::Head, &messages::gave_up(self), "");
         } else if self.may_deliver(session) {
@@ -281,7 +282,9 @@ impl Contribution {
         if !session.has_model {
             self.block(ObstacleKind::Head, messages::NO_MODEL, "");
             self.notes.waiting.clear();
-        } else if session.activity == (Activity::Idle { takes_messages: false }) {
+        } else if session.activity == (Activity::Idle { takes_messages: false })
+            || (session.is_live && self.notes.plan_step.is_some())
+        {
             self.block(ObstacleKind::Refusal, &messages::in_terminal(&session.name), "");
         } else if !foreign.is_empty() && !is_safe {
             self.block(ObstacleKind::PassOn, &messages::unguarded(session), &foreign);
@@ -335,6 +338,7 @@ impl Contribution {
             is_guarded,
             merges_base: std::mem::take(&mut self.notes.merges_base)
                 || messages.iter().any(|message| message.cause == Cause::Conflict),
+            plan: self.notes.plan_step.take_if(|_| !messages.is_empty()),
             subject: for_forge::subject(self, messages),
             requester: asker.map_or(&self.notes.requester, |(_, name)| name).clone(),
         }
@@ -382,6 +386,7 @@ impl Contribution {
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
+            _ if notes.shown_plan.is_some() => (resting, messages::PLAN_WAITS),
             _ if self.status.pushed.is_empty() && notes.rest.is_some() => (resting, messages::ANSWERED),
             _ if self.status.pushed.is_empty() => (Working, messages::NOTHING_YET),
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),

@@ -108,6 +108,11 @@ pub struct Notes {
     pub(crate) relayed: Option<Relayed>,
     /// The keys of the comments that end in a question which holds up nothing, until a person speaks.
     pub(crate) closing_questions: BTreeSet<String>,
+    /// The id of the plan that waits for approval, once its comment is queued.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shown_plan: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) plan_step: Option<crate::PlanStep>,
     /// Why the last attempt at git or at a write has failed. It is tried again.
     pub(crate) problem: String,
 

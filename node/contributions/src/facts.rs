@@ -67,6 +67,10 @@ pub struct Session {
     pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.
     pub is_accepted: bool,
+    /// It was asked for a plan, and none is approved yet.
+    pub is_planning: bool,
+    /// The id of the plan that waits for approval.
+    pub plan: Option<String>,
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
     pub budget: Budget,
@@ -179,6 +183,7 @@ pub struct Run {
     /// For its commits, like `requester`.
     pub subject: String,
     pub requester: String,
+    pub plan: Option<crate::PlanStep>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,7 +196,7 @@ impl Session {
     /// Changes whenever the session may have new work to publish.
     pub(crate) fn stage(&self) -> String {
         let runner = self.runner.as_ref().map_or("", RunnerId::as_str);
-        let end = if self.is_accepted { "accepted" } else { "ended" };
+        let end = if self.is_accepted { "accepted" } else { self.plan.as_deref().unwrap_or("ended") };
         format!("{runner} {} {}", self.turns, if self.is_live { "live" } else { end })
     }
 }

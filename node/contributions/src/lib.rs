@@ -16,6 +16,7 @@ mod measures;
 mod messages;
 mod migration;
 mod outbox;
+mod plan;
 mod replies;
 mod results;
 mod statuses;
@@ -30,3 +31,4 @@ pub use facts::{
 };
 pub use marker::{Memo, splice, webhook_secret};
 pub use migration::NotesFormat;
+pub use plan::PlanStep;

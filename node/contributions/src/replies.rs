@@ -61,7 +61,7 @@ fn place_of(remark: &LineRemark) -> Place {
 }
 
 impl Contribution {
-    fn thread_of(&self, message: &Message) -> Option<ThreadId> {
+    pub(crate) fn thread_of(&self, message: &Message) -> Option<ThreadId> {
         if let Cause::Person { thread: Some(thread), .. } = message.cause {
             Some(thread)
         } else {
@@ -286,7 +286,7 @@ impl Contribution {
     }
 
     /// What the host has to say that people have not been told.
-    fn new_notes(&mut self, turn: &Turn) -> Vec<String> {
+    pub(crate) fn new_notes(&mut self, turn: &Turn) -> Vec<String> {
         let notes = || turn.report.notes.iter().take(NOTES_MAX);
         let told = std::mem::replace(&mut self.notes.report.told, notes().map(|note| digest(note)).collect());
         notes().filter(|note| !told.contains(&digest(note))).cloned().collect()

@@ -24,6 +24,8 @@ pub(crate) enum Outcome {
     /// The branch has this commit.
     Published(String),
     Empty,
+    /// Its files are not looked at before a plan is approved. With the line that says how to approve.
+    Planned(String),
     /// The session has yet to commit, or to merge what people have pushed.
     Unfit,
     /// Somebody else has a branch of that name.
@@ -166,6 +168,7 @@ impl Contribution {
                     hazards.into_iter().map(|Hazard { digest, what }| (digest, what)).unzip();
                 self.block(ObstacleKind::Approval(digests), &messages::approval(&all, &session.name), &diff);
             }
+            Outcome::Planned(footer) => self.show_plan(session, turn, footer),
             Outcome::Empty => self.changed_nothing(session, turn, was_requested),
             Outcome::Published(commit) if self.notes.pushes_to_author => {
                 match self.notes.sources.remove(&commit) {

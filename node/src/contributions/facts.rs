@@ -82,6 +82,8 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             edited_tests: session.edited_tests().into(),
             assessment: session.assessment().cloned().map(Box::new),
             is_accepted: session.is_accepted(),
+            is_planning: session.is_planning(),
+            plan: session.waiting_plan(state),
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
         }
     });
@@ -182,6 +184,9 @@ fn failure(state: &State, session: &SessionRecord) -> Option<String> {
             Some(session.summary.detail.clone())
         }
         Outcome::Accepted | Outcome::ChecksFailed => None,
+        Outcome::Stopped | Outcome::Unstored if session.is_planning() => {
+            Some("the session has ended before its plan was stored".into())
+        }
         Outcome::Stopped if counts => {
             Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))
         }

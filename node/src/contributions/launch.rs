@@ -1,9 +1,10 @@
 //! Builds the launch with which the cluster starts or wakes a contribution's session.
 
-use stratavore_contributions::{Contribution, Run};
+use stratavore_contributions::{Contribution, PlanStep, Run};
 use stratavore_launch::ANY_AGENT;
 use stratavore_model::command::PullLaunch;
 use stratavore_model::forge::{ForgeRecord, Publishing, require_forge};
+use stratavore_model::session::plan::Plan;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
     Actor, Isolation, ProjectName, Rejected, RestartPolicy, RunnerName, RunnerSpec, SessionRecord, State,
@@ -20,7 +21,7 @@ pub(super) fn build(
     contribution: &Contribution,
     run: Run,
 ) -> Result<PullLaunch, Rejected> {
-    let Run { person, is_guarded, merges_base, subject, requester } = run;
+    let Run { person, is_guarded, merges_base, subject, requester, plan } = run;
     let person = Actor::User(id::parse("person", &person)?);
     let mut launch = command::parse_launch(v1::LaunchRunnersRequest {
         project: project.to_string(),
@@ -47,6 +48,11 @@ pub(super) fn build(
             ..Publishing::default()
         };
         (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
+        match plan {
+            Some(PlanStep::Propose) => session.plan = Some(Plan::Unapproved),
+            Some(PlanStep::Approve(id)) => session.approve(id),
+            None => {}
+        }
     }
     Ok(PullLaunch { person, launch })
 }

@@ -6,12 +6,13 @@ use stratavore_forge::{Audience, Event, EventKind, Post, PullRequest, ReviewStat
 use stratavore_model::forge::{ContributionState, ReviewSummary};
 use stratavore_model::spending::Unit;
 
-use super::command::Command;
+use super::command::{Command, asks_for_plan};
 use super::{EventReader, id_of, trust};
 use crate::contribution::{Admitted, Cause, Contribution, Message, ObstacleKind, Rest};
 use crate::facts::{Act, Budget};
 use crate::marker::{Memo, digest};
 use crate::messages::{self, for_forge, for_model, paragraphs};
+use crate::plan::{self, PlanStep};
 
 const REMARKS_BYTES_MAX: usize = 24 << 10;
 
@@ -281,6 +282,9 @@ impl EventReader<'_> {
             return Ok(());
         }
         self.check(contribution, event)?;
+        if self.wants_plan(event) {
+            contribution.notes.plan_step = Some(PlanStep::Propose);
+        }
         let own_text = assignment.as_ref().map(|_| thread.body.as_str());
         if event.posts().map(|(_, text)| text).chain(own_text).any(text::loses_rest) {
             contribution.say(Some(thread.id), format!("hidden-{id}"), messages::LOSES_REST.into());
@@ -333,8 +337,37 @@ impl EventReader<'_> {
             Err(messages::no_branch(&contribution.status.base).into())
         } else if self.named_base(event).is_some_and(|base| base != contribution.status.base) {
             Err(messages::BASE_TOO_LATE.into())
+        } else if !self.setting.is_version_9 && self.wants_plan(event) {
+            Err(messages::PLAN_NEEDS_VERSION.into())
         } else {
             Ok(())
+        }
+    }
+
+    fn wants_plan(&self, event: &Event) -> bool {
+        event
+            .posts()
+            .any(|(_, text)| self.mentions_bot(text) && asks_for_plan(text, &self.setting.forge.login.name))
+    }
+
+    /// An approval counts only for a plan that stands above it, and that nobody has corrected since.
+    fn approve_plan(
+        &self,
+        contribution: &mut Contribution,
+        event: &Event,
+        cause: Cause,
+    ) -> Result<(), Refusal> {
+        let shown = contribution.notes.shown_plan.clone().filter(|id| {
+            !contribution.has_person_waiting() && self.follows_comment(event, contribution, &plan::key_of(id))
+        });
+        match shown {
+            None => Err(messages::NOTHING_TO_APPROVE.into()),
+            Some(_) if event.by.is_bot => Err(messages::PLAN_NEEDS_PERSON.into()),
+            Some(_) if !Self::is_authentic(event) => Err(messages::NOT_AUTHENTIC.into()),
+            Some(id) => {
+                contribution.approve_plan(id, cause);
+                Ok(())
+            }
         }
     }
 
@@ -366,7 +399,7 @@ impl EventReader<'_> {
                         .then_some(())
                         .ok_or_else(|| messages::NOTHING_TO_RETRY.into());
                 }
-                (Command::Approve, None) => return Err(messages::NOTHING_TO_APPROVE.into()),
+                (Command::Approve, None) => return self.approve_plan(contribution, event, cause),
                 (Command::Budget(None), _) => return Err(messages::BAD_BUDGET.into()),
                 (Command::Budget(_), None) => return Err(messages::NOTHING_RUNS.into()),
                 (_, Some(_)) if !Self::is_authentic(event) => return Err(messages::NOT_AUTHENTIC.into()),

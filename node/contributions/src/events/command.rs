@@ -85,3 +85,17 @@ pub(crate) fn base(comment: &str, login: &str) -> Option<String> {
         _ => None,
     }
 }
+
+/// Whether `plan` is the first word after a mention. The whole comment still goes to the model.
+pub(crate) fn asks_for_plan(comment: &str, login: &str) -> bool {
+    text::visible(comment).lines().filter(|line| !line.starts_with('>') && text::mentions(line, login)).any(
+        |line| {
+            line.split_whitespace()
+                .skip_while(|word| !text::mentions(word, login))
+                .skip(1)
+                .map(|word| word.trim_matches([',', ':', '.', '!', '*', '`', '/']))
+                .find(|word| !word.eq_ignore_ascii_case("please"))
+                .is_some_and(|word| word.eq_ignore_ascii_case("plan"))
+        },
+    )
+}

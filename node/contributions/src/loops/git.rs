@@ -9,6 +9,7 @@ use stratavore_checkpoint::Examination;
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
+use crate::messages::for_forge;
 use crate::results::Outcome;
 
 #[derive(Debug, Default)]
@@ -138,6 +139,10 @@ async fn attempt(
     turn: &mut Turn,
 ) -> Result<Outcome> {
     let cluster = project.cluster;
+    if session.is_planning {
+        *turn = cluster.last_turn(contribution).await?;
+        return Ok(Outcome::Planned(for_forge::plan_footer(&project.setting)));
+    }
     if session.activity == Activity::Unstored {
         // The next run finds out what is missing, and tells the model.
         return Ok(Outcome::Unfit);

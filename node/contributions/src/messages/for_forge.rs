@@ -150,7 +150,7 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
         ContributionState::Working => {
             format!("Session {session} {}. {} stops it.", working(contribution), mention(setting, " stop"))
         }
-        _ if contribution.is_stopped() || request.is_none() => {
+        _ if contribution.is_stopped() || request.is_none() || contribution.notes.shown_plan.is_some() => {
             format!("{detail} A comment with {} wakes session {session} again.", mention(setting, ""))
         }
         _ => format!("Session {session} waits for CI and reviews."),
@@ -307,6 +307,14 @@ pub(crate) fn misplaced(comment: &Comment, reason: &str, marker: &str) -> String
 pub(crate) fn overruled(what: &str, markdown: &str) -> String {
     format!(
         "<details><summary>A person has edited the {what}, so it stays. The session would now write this.</summary>\n\n{markdown}\n\n</details>"
+    )
+}
+
+pub(crate) fn plan_footer(setting: &Setting) -> String {
+    format!(
+        "**This plan waits for approval.** Comment {} to have it carried out, or reply to {} with a correction.",
+        mention(setting, " approve"),
+        mention(setting, "")
     )
 }
 

@@ -24,6 +24,9 @@ const FILES_MAX: usize = 50;
 pub(crate) const CHECKS_FAIL: &str = "the checks still fail";
 pub(crate) const ASKING: &str = "the session waits for an answer";
 pub(crate) const HAS_QUESTION: &str = "the session has a question";
+pub(crate) const PLAN_WAITS: &str = "the plan waits for approval";
+pub(crate) const PLAN_NEEDS_PERSON: &str = "nothing was done, because only a person can approve a plan";
+pub(crate) const PLAN_NEEDS_VERSION: &str = "nothing was started, because a plan needs cluster version 9; an admin can run `stratavore cluster finalize`";
 pub(crate) const ANSWERED: &str = "the session has answered";
 pub(crate) const DUPLICATE: &str = "an open pull request closes this issue already";
 pub(crate) const AT_CAP: &str = "the work begins when fewer of the project's pull requests wait for a review";
@@ -65,6 +68,9 @@ pub(crate) const FROM_FORK: &str =
 
 pub(crate) const PROFILE_TOO_LATE: &str =
     "The session has begun already, so it goes on without the profile that this label names.";
+pub(crate) const PLAN_IS_REVISED: &str = "A comment has arrived meanwhile, so a revised plan follows.";
+pub(crate) const APPROVAL_TOO_LATE: &str =
+    "The approval has no effect, because the plan was approved or corrected elsewhere first.";
 pub(crate) const TOO_MANY: &str =
     "Too much waits for the session, so the last message was not taken. Please send it again later.";
 pub(crate) const TOO_LONG: &str =

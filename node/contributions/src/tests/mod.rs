@@ -3,6 +3,7 @@
 mod ci;
 mod events;
 mod evidence;
+mod plans;
 mod reports;
 mod texts;
 mod turns;
