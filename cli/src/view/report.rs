@@ -15,6 +15,8 @@ use crate::session::latest_report;
 use crate::suggested_commands::adapt_suggestions;
 
 const FILES_MAX: usize = 10;
+/// A node cuts a message of the conversation at the last whole character within 64 KiB.
+const WHOLE_MESSAGE_BYTES_MAX: usize = (64 << 10) - 4;
 
 #[derive(Debug)]
 pub(crate) struct Report {
@@ -135,6 +137,7 @@ impl Report {
     pub(crate) fn text(&self) -> String {
         let session = &self.session;
         let (style, headline) = match &session.result {
+            Some(result) if result.plan.is_some() => (CAUTION, result::headline(result)),
             Some(result) => (if result.succeeded { GOOD } else { BAD }, result::headline(result)),
             None if session.state == "failed" => (BAD, format!("failed: {}", latest_report(session).detail)),
             None if latest_report(session).task => {
@@ -172,6 +175,7 @@ impl Report {
                 .report
                 .as_ref()
                 .is_some_and(|report| report.answer_is_cut && self.answer.as_ref() == Some(&report.answer))
+                || self.answer.as_ref().is_some_and(|answer| answer.len() > WHOLE_MESSAGE_BYTES_MAX)
             {
                 rows.push((
                     "note",
@@ -245,6 +249,9 @@ impl Report {
             .map_or_else(|_| latest_report(&self.session).files_changed > 0, |diff| !diff.files.is_empty());
         let say = |what: &str| format!("run --continue {name} {what}");
         let mut commands = match result.as_ref().map(|result| result.outcome.as_str()) {
+            _ if let Some(plan) = result.as_ref().and_then(|result| result.plan.as_ref()) => {
+                vec![say(&format!("--approve {plan}")), say("CORRECTION")]
+            }
             Some("needs_answer") => vec![say("ANSWER")],
             Some("succeeded" | "accepted") | None if !has_changes => vec![say("TASK")],
             Some("succeeded" | "accepted") | None if pull.is_some() => vec!["pr".into()],

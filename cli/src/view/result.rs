@@ -17,6 +17,7 @@ pub(crate) struct ResultJson {
     succeeded: bool,
     reason: Option<String>,
     remarks: Vec<String>,
+    plan: Option<String>,
     answer: Option<String>,
     answer_is_cut: bool,
     later_replies: Vec<String>,
@@ -58,6 +59,7 @@ impl From<&TaskResult> for ResultJson {
             succeeded: result.succeeded,
             reason: non_empty(&result.reason),
             remarks: result.remarks.clone(),
+            plan: result.plan.clone(),
             answer: report.and_then(|report| non_empty(&report.answer)),
             answer_is_cut: report.is_some_and(|report| report.answer_is_cut),
             later_replies: report.map(|report| report.later_replies.clone()).unwrap_or_default(),
@@ -115,6 +117,11 @@ pub(crate) fn headline(result: &TaskResult) -> String {
 
 fn advice(session: &Session, result: &TaskResult) -> Option<String> {
     let name = &session.name;
+    if result.plan.is_some() {
+        return Some(format!(
+            "`stratavore run --continue {name}` shows the whole plan, for a person to approve or correct"
+        ));
+    }
     let resume = match result.outcome.as_str() {
         "needs_answer" => format!("`stratavore resume {name} -m ANSWER` answers it"),
         "failed" if result.report.as_ref().is_some_and(|report| report.was_blocked) => {

@@ -95,6 +95,8 @@ pub(crate) struct SessionArgs {
     #[arg(skip)]
     pub(crate) waits_for_busy_host: bool,
     #[arg(skip)]
+    pub(crate) plan: bool,
+    #[arg(skip)]
     pub(crate) repository_file: Option<Box<ProjectFile>>,
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit, help_heading = heading::SESSION)]
@@ -127,6 +129,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         task_if_checked: args.task_if_checked,
         waits_for_busy_host: args.waits_for_busy_host,
         needs_test_reports,
+        plan: args.plan,
         cost_limit: cost_limit
             .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),
         message: args.message.clone(),

@@ -165,7 +165,7 @@ async fn deliver(app: &App, id: &str, text: &str, max_runtime: Option<Duration>)
     }
 }
 
-async fn resume(app: &App, session: &Session, text: Option<&str>) -> Result<()> {
+pub(super) async fn resume(app: &App, session: &Session, text: Option<&str>) -> Result<()> {
     let spec = session.spec.clone().unwrap_or_default();
     let request = ResolveLaunchRequest {
         project: session.project.clone(),

@@ -2,6 +2,7 @@
 
 mod checks;
 mod continuation;
+mod plan;
 mod prompt;
 
 use std::path::PathBuf;
@@ -54,6 +55,12 @@ pub(crate) struct RunArgs {
     /// Publish the work as a pull request.
     #[arg(long)]
     pr: bool,
+    /// Have the agent propose a plan first, and wait for your approval.
+    #[arg(long, conflicts_with_all = ["session", "attempts", "approve"])]
+    plan: bool,
+    /// With --continue: approve the plan with this id, and have it carried out.
+    #[arg(long, value_name = "PLAN", requires = "session", conflicts_with_all = ["task", "images", "max_runtime"])]
+    approve: Option<String>,
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit)]
     max_cost: Option<u64>,
@@ -86,12 +93,26 @@ pub(crate) struct RunArgs {
     isolation: Option<Isolation>,
 }
 
-pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
-    let prompt = Prompt::read(&args).await?;
+pub(crate) async fn run(app: &App, mut args: RunArgs) -> Result<ExitCode> {
+    loop {
+        let Some(all) = Box::pin(begin_and_follow(app, &args)).await? else { return OK };
+        let code = Box::pin(conclude(app, &all)).await?;
+        let [only] = &all[..] else { return Ok(code) };
+        let Some(next) = plan::ask(app, &only.session, args)? else { return Ok(code) };
+        args = next;
+    }
+}
+
+/// Returns the sessions once they have ended, or `None` with `--detach`.
+async fn begin_and_follow(app: &App, args: &RunArgs) -> Result<Option<Vec<Followed>>> {
+    let prompt = Prompt::read(args).await?;
     let has_prompt = prompt.is_some();
     let mut all = match (&args.session, prompt) {
+        (Some(name), _) if let Some(id) = &args.approve => {
+            vec![Box::pin(plan::approve(app, name, id)).await?]
+        }
         (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt, args.max_runtime)).await?,
-        (None, Some(prompt)) => Box::pin(start(app, &args, prompt)).await?,
+        (None, Some(prompt)) => Box::pin(start(app, args, prompt)).await?,
         (None, None) => return Err(prompt::missing()),
     };
     let name = match &all[..] {
@@ -113,7 +134,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
                 view::session::print(Output::Json, &Vec::from_iter(all.into_iter().map(|one| one.session)))?
             }
         }
-        return OK;
+        return Ok(None);
     }
     if let Some(first) = all.iter().find(|one| one.session.live) {
         view::print_message(&format!("{name}: {}; Ctrl-C leaves it running", setting_of(&first.session)));
@@ -138,7 +159,7 @@ pub(crate) async fn run(app: &App, args: RunArgs) -> Result<ExitCode> {
     };
     tokio::time::timeout(app.globals.timeout.unwrap_or(Duration::MAX), ended).await.map_err(timed_out)??;
     interrupt.cancel();
-    Box::pin(conclude(app, &all)).await
+    Ok(Some(all))
 }
 
 fn setting_of(session: &Session) -> String {
@@ -172,6 +193,9 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     };
     let lacks_checks = repository.as_ref().map(checks::read).transpose()?.is_some_and(|all| all.is_empty());
     preflight::offer_local_cluster(app).await?;
+    if args.plan {
+        Box::pin(plan::check_cluster_version(app)).await?;
+    }
     let project = match (&args.project, &repository) {
         (None, Some(repository)) => repository.project(app).await?,
         (named, _) => named.clone().unwrap_or_default(),
@@ -183,6 +207,7 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     launch.session.agent = args.agent;
     launch.session.checks.clone_from(&args.checks);
     launch.session.pr = args.pr;
+    launch.session.plan = args.plan;
     // The file is at the top of the repository, and this may be a directory below it.
     launch.session.repository_file =
         repository.as_ref().and_then(|found| ProjectFile::read(&found.root).ok()).map(Box::new);

@@ -1,0 +1,63 @@
+//! `run --plan` and `run --approve`.
+
+use stratavore_proto::v1::Session;
+
+use super::{RunArgs, continuation};
+use crate::app::App;
+use crate::cmd::launch::is_interactive_output;
+use crate::cmd::shared::follow::Followed;
+use crate::cmd::shared::{chat, preflight};
+use crate::errors::{Exit, Failure, Result};
+use crate::term::prompt::{ask_for_line, can_ask, discard_typed_input};
+use crate::{client, cluster_reads, session};
+
+const PLANS_VERSION: u32 = 9;
+
+/// A node of an earlier release would ignore the request for a plan, and start the work.
+pub(super) async fn check_cluster_version(app: &App) -> Result<()> {
+    let allow_stale = false;
+    let status = cluster_reads::fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?;
+    if status.cluster_version >= PLANS_VERSION {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Conflict, "this cluster cannot plan first")
+        .cause(format!("that needs cluster version {PLANS_VERSION}"))
+        .advise("update every node, then run `stratavore cluster finalize`"))
+}
+
+pub(super) async fn approve(app: &App, name: &str, id: &str) -> Result<Followed> {
+    preflight::offer_local_cluster(app).await?;
+    check_cluster_version(app).await?;
+    let mut followed = Followed::from_now_on(app, session::get(app, name).await?).await?;
+    if let Some(own) = followed.session.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
+        own.approves_plan = Some(id.into());
+    }
+    // The node writes the message.
+    Box::pin(continuation::resume(app, &followed.session, Some(""))).await?;
+    followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    Ok(followed)
+}
+
+/// Asks about the plan that a terminal has just shown. Returns the arguments that approve or correct it.
+pub(super) fn ask(app: &App, session: &Session, args: RunArgs) -> Result<Option<RunArgs>> {
+    let plan = session.result.as_ref().and_then(|result| result.plan.clone());
+    if plan.is_none() || !can_ask(app) || !is_interactive_output(app) {
+        return Ok(None);
+    }
+    discard_typed_input();
+    let line =
+        ask_for_line("\nApprove this plan? Type yes or a correction, or press Enter to decide later: ")?;
+    let (approve, task) = match line.to_lowercase().as_str() {
+        "" | "n" | "no" => return Ok(None),
+        "y" | "yes" => (plan, Vec::new()),
+        _ => (None, vec![line]),
+    };
+    Ok(Some(RunArgs {
+        session: Some(session.id.clone()),
+        approve,
+        task,
+        images: Vec::new(),
+        max_runtime: None,
+        ..args
+    }))
+}
