@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use stratavore_proto::v1::{GetQuestionResponse, Policy, Question};
+use stratavore_proto::v1::{GetQuestionResponse, Policy, Question, WaitingTask};
 
 use super::json::{self, non_empty};
 use super::style::{CAUTION, QUIET, paint};
@@ -12,6 +12,7 @@ use super::time;
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::one_line;
+use crate::suggested_commands::adapt_suggestions;
 
 /// The most lines of a question that a list shows. `inbox show` prints all of them.
 const LISTED_LINES_MAX: usize = 20;
@@ -137,18 +138,24 @@ pub(crate) fn format_question(question: &Question, lines_max: usize) -> String {
 }
 
 /// Prints a list of questions. `omitted_count` is the number of further questions that the server left out.
-pub(crate) fn print_list(output: Output, questions: &[Question], omitted_count: u32) -> Result<()> {
+pub(crate) fn print_list(
+    output: Output,
+    tasks: &[WaitingTask],
+    questions: &[Question],
+    omitted_count: u32,
+) -> Result<()> {
     match output {
         Output::Json => {
-            json::print(&json::List::new(
-                "QuestionList",
-                questions.iter().cloned().map(QuestionJson::from).collect(),
-            ))?;
+            let items = questions.iter().cloned().map(QuestionJson::from).collect();
+            let tasks = tasks.iter().map(task_json).collect();
+            json::print(&json::Object::new("QuestionList", InboxJson { items, tasks }))?;
         }
-        Output::Table if questions.is_empty() => super::print_message("nobody waits for an answer"),
+        Output::Table if questions.is_empty() && tasks.is_empty() => {
+            super::print_message("nobody waits for an answer")
+        }
         Output::Table => {
             let texts = questions.iter().map(|question| format_question(question, LISTED_LINES_MAX));
-            super::print(&texts.collect::<Vec<_>>().join("\n"))?;
+            super::print(&Vec::from_iter(tasks.iter().map(format_task).chain(texts)).join("\n"))?;
         }
     }
     if omitted_count > 0 {
@@ -157,6 +164,29 @@ pub(crate) fn print_list(output: Output, questions: &[Question], omitted_count: 
         ));
     }
     Ok(())
+}
+
+#[derive(Debug, Serialize)]
+struct InboxJson {
+    items: Vec<QuestionJson>,
+    tasks: Vec<Value>,
+}
+
+fn task_json(WaitingTask { session, session_name, project, reason, has_plan }: &WaitingTask) -> Value {
+    serde_json::json!({
+        "session": session, "session_name": session_name, "project": project, "reason": reason, "has_plan": has_plan
+    })
+}
+
+fn format_task(WaitingTask { session_name: name, project, reason, has_plan, .. }: &WaitingTask) -> String {
+    let answer = if *has_plan { "" } else { " ANSWER" };
+    let next = adapt_suggestions(&format!("stratavore run --continue {name}{answer}"));
+    format!(
+        "{}: {}\n  next: {}\n",
+        paint(CAUTION, &one_line(&format!("{name} in {project}"))),
+        one_line(reason),
+        one_line(&next)
+    )
 }
 
 /// Prints a question that was just asked, answered or closed.

@@ -14,9 +14,10 @@ use stratavore_model::command::{AddPolicy, AnswerQuestion, RemovePolicy};
 use stratavore_model::inbox::{
     ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, escape_invisible, resolve_question,
 };
+use stratavore_model::session::result::Outcome;
 use stratavore_model::state::canonical;
 use stratavore_model::state::query::require_project;
-use stratavore_model::{Command, ProjectName, Rejected, State, session};
+use stratavore_model::{Command, ProjectName, Rejected, SessionRecord, State, session};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -62,14 +63,37 @@ impl Filter {
         Ok(Self { caller, project, session: session.map(|session| session.id) })
     }
 
+    fn selects(&self, state: &State, project: &ProjectName, session: Uuid) -> bool {
+        self.project.as_ref().is_none_or(|wanted| wanted == project)
+            && self.session.is_none_or(|wanted| wanted == session)
+            && self.caller.is_allowed(state, Some(project))
+    }
+
+    /// The tasks that have ended with a plan or a question, newest first.
+    fn waiting_tasks(&self, state: &State) -> Vec<v1::WaitingTask> {
+        let waits = |task: &&SessionRecord| {
+            !task.deleted
+&& task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
+&& self.selects(state, &task.project, task.id)
+&& task.attempt().is_none_or(|attempt| attempt.is_chosen)
+// A pull request opens a question of its own for anything but a plan.
+&& state.contribution_of(task).is_none_or(|pull| task.is_planning() && pull.status.state.is_open())
+        };
+        let mut tasks = Vec::from_iter(state.sessions().filter(waits));
+        tasks.sort_by_key(|task| std::cmp::Reverse(task.active_at));
+        Vec::from_iter(tasks.into_iter().map(|task| v1::WaitingTask {
+            session: task.id.to_string(),
+            session_name: task.name.to_string(),
+            project: task.project.to_string(),
+            reason: task.result(state).and_then(|result| result.reason).unwrap_or_default(),
+            has_plan: task.is_planning(),
+        }))
+    }
+
     /// Returns the pending questions, and the number of questions that did not fit into the response. If `with_closed` is set,
     /// closed questions are listed too.
     fn list(&self, state: &State, with_closed: bool) -> (Vec<v1::Question>, u32) {
-        let is_selected = |record: &&QuestionRecord| {
-            self.project.as_ref().is_none_or(|project| *project == record.project)
-                && self.session.is_none_or(|session| session == record.session)
-                && self.caller.is_allowed(state, Some(&record.project))
-        };
+        let is_selected = |record: &&QuestionRecord| self.selects(state, &record.project, record.session);
         let mut records: Vec<_> = state.pending_questions().filter(is_selected).collect();
         records.sort_by_key(|record| record.asked_at);
         if with_closed {
@@ -104,9 +128,12 @@ impl Api {
         self.prepare_read(None).await?;
         self.raft.read(|state| {
             let with_closed = request.all;
-            let (questions, more) =
-                Filter::new(state, caller, &request.project, &request.session)?.list(state, with_closed);
-            Ok(v1::ListQuestionsResponse { questions, more })
+            let filter = Filter::new(state, caller, &request.project, &request.session)?;
+            let (questions, more) = filter.list(state, with_closed);
+            let mut tasks = filter.waiting_tasks(state);
+            let more_tasks = u32::try_from(tasks.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
+            tasks.truncate(LISTED_MAX);
+            Ok(v1::ListQuestionsResponse { questions, more: more.saturating_add(more_tasks), tasks })
         })
     }
 

@@ -260,7 +260,10 @@ pub(super) fn classify_page(
 
 /// Returns the group of an event about a session, or `None` if no group applies. `next` is the following event.
 fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
+    let has_plan = ended_task(state, event).is_some_and(|task| task.waiting_plan(state).is_some());
     match effective_kind(state, event) {
+        EventKind::RunnerFailed if has_plan => Some(Group::Questions),
+        EventKind::TaskFailed if has_plan => is_late_result(state, event).then_some(Group::Questions),
         EventKind::QuestionOpened => {
             let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
             // `through` says how the answer arrived.

@@ -244,7 +244,8 @@ impl Composer<'_> {
                 )
             }),
         };
-        let title = build_title(event, effective_kind, name.as_deref(), disclosure);
+        let request = task.and_then(|task| super::task::request(self.state, task));
+        let title = build_title(event, effective_kind, request, name.as_deref(), disclosure);
         let message = Message::new(
             event.kind.as_str(),
             event.at,
@@ -393,6 +394,7 @@ impl Composer<'_> {
 fn build_title(
     event: &RecordedEvent,
     effective_kind: EventKind,
+    request: Option<&'static str>,
     name: Option<&str>,
     disclosure: Disclosure,
 ) -> String {
@@ -405,6 +407,7 @@ fn build_title(
         _ => None,
     };
     let what_happened = match effective_kind {
+        _ if let Some(request) = request => request,
         EventKind::QuestionOpened => "had a question",
         EventKind::SessionWaited => "is waiting for you at its terminal",
         EventKind::SessionTurnEnded => "has finished a turn",

@@ -2,12 +2,19 @@
 
 use stratavore_adapter::answer;
 use stratavore_model::session::Summary;
+use stratavore_model::session::result::Outcome;
 use stratavore_model::{SessionRecord, State};
 
 use super::text;
 
 /// Leaves room for the rest of a chat's message.
 const BYTES_MAX: usize = 1500;
+
+/// For the title, if the task waits for a person.
+pub(super) fn request(state: &State, task: &SessionRecord) -> Option<&'static str> {
+    let words = if task.is_planning() { "has a plan for you to approve" } else { "needs an answer" };
+    (task.result(state)?.outcome == Outcome::NeedsAnswer).then_some(words)
+}
 
 pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
     let Some(result) = task.result(state) else {

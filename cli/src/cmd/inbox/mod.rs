@@ -96,7 +96,7 @@ pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
             let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
             let listed = app.client()?.read("list the questions", call).await?;
             let omitted_count = listed.more;
-            view::inbox::print_list(app.output(), &listed.questions, omitted_count)?;
+            view::inbox::print_list(app.output(), &listed.tasks, &listed.questions, omitted_count)?;
         }
     }
     OK
@@ -148,7 +148,7 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     }
     let omitted_count = 0;
     match app.output() {
-        Output::Json => view::inbox::print_list(Output::Json, &[question], omitted_count),
+        Output::Json => view::inbox::print_list(Output::Json, &[], &[question], omitted_count),
         Output::Table => view::inbox::print_change(Output::Table, &question),
     }
 }

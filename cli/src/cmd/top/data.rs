@@ -124,9 +124,17 @@ impl Entry {
 
     pub(super) fn from_session(session: &Session) -> Self {
         let summary = crate::session::latest_report(session);
+        // A pull request opens a question of its own for anything but a plan.
+        let asking = session.result.as_ref().filter(|result| {
+            result.plan.is_some() || (result.outcome == "needs_answer" && session.pull.is_none())
+        });
         // `status_line` can say what the session waits for. A live session's runner has its own `Entry`, with newer information
         // about that, so a live session gets only the coding agent's last sentence here.
-        let detail = if session.live { summary.last_sentence } else { view::session::status_line(session) };
+        let detail = match asking {
+            Some(result) => format!("{}; next: stratavore run --continue {}", result.reason, session.name),
+            None if session.live => summary.last_sentence,
+            None => view::session::status_line(session),
+        };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
             runner: session.runner.clone(),
@@ -135,7 +143,13 @@ impl Entry {
             project: to_single_line(&session.project),
             host: to_single_line(&session.host),
             state: to_single_line(&session.state),
-            group: if session.state == "failed" { Group::Failed } else { Group::Resting },
+            group: if asking.is_some() {
+                Group::Waiting
+            } else if session.state == "failed" {
+                Group::Failed
+            } else {
+                Group::Resting
+            },
             is_live: session.live,
             since_ms: session.active_at_unix_ms,
             detail: to_single_line(&detail),

@@ -186,6 +186,9 @@ impl Row {
             |since_ms: i64| if since_ms == 0 { "-".into() } else { time::format_duration(now_ms - since_ms) };
         let format_time_until = |due_ms: i64| time::format_duration(due_ms.saturating_sub(now_ms));
         match self {
+            Self::Item(ListItem { entry, .. }) if tab == Tab::Inbox => {
+                inbox_cells(entry, format_age(entry.since_ms))
+            }
             Self::Item(ListItem { entry, .. }) if tab == Tab::Queue => {
                 let mut reason =
                     if entry.detail.is_empty() { "press e to see why".into() } else { entry.detail.clone() };
@@ -285,6 +288,10 @@ impl Row {
     }
 }
 
+fn inbox_cells(task: &Entry, age: String) -> Vec<String> {
+    vec![task.name.clone(), age, "task".into(), task.project.clone(), task.detail.clone()]
+}
+
 /// One word for what the coding agent asks about: the name of the tool, "plan" or "question".
 pub(super) fn question_topic(question: &Question) -> &str {
     if question.kind == "tool" {
@@ -370,6 +377,12 @@ pub(super) fn build_items(data: &Data, now_ms: i64) -> Vec<ListItem> {
     let oldest_questions: HashMap<&str, _> =
         data.questions.iter().rev().map(|question| (question.runner.as_str(), question)).collect();
     let to_item = |entry: &Rc<Entry>| {
+        // The entry of an ended runner does not say that its task waits for an answer.
+        let entry = data
+            .sessions
+            .get(&entry.session)
+            .filter(|session| session.group == Group::Waiting && !entry.is_live)
+            .unwrap_or(entry);
         let question = oldest_questions.get(entry.runner.as_str()).copied().cloned();
         let group = match entry.group {
             _ if question.is_some() => Group::Waiting,
@@ -405,7 +418,12 @@ pub(super) fn matching_rows(tab: Tab, data: &Data, items: &[ListItem], filter: &
         Tab::Queue => {
             items.iter().filter(|item| item.group == Group::Queued).cloned().map(Row::Item).collect()
         }
-        Tab::Inbox => data.questions.iter().cloned().map(Row::Question).collect(),
+        Tab::Inbox => {
+            let tasks = items.iter().filter(|item| {
+                item.group == Group::Waiting && !item.entry.is_live && item.question.is_none()
+            });
+            tasks.cloned().map(Row::Item).chain(data.questions.iter().cloned().map(Row::Question)).collect()
+        }
         Tab::Hosts => data.hosts.iter().cloned().map(Row::Host).collect(),
         Tab::Budgets => data.budgets.iter().cloned().map(Row::Budget).collect(),
         Tab::Cluster => data.nodes.iter().cloned().map(Row::Node).collect(),

@@ -829,6 +829,7 @@ export interface ListQuestionsRequest {
 export interface ListQuestionsResponse {
   more: number;
   questions: Question[];
+  tasks: WaitingTask[];
 }
 
 export interface ListSchedulesRequest {
@@ -1752,6 +1753,14 @@ export interface WaitingMessage {
   sent_at_unix_ms: number;
   state: string;
   text: string;
+}
+
+export interface WaitingTask {
+  has_plan: boolean;
+  project: string;
+  reason: string;
+  session: string;
+  session_name: string;
 }
 
 export interface WarmProblem {
