@@ -38,6 +38,15 @@ fn the_page_alone_leads_from_a_first_message_through_comments_on_lines_to_a_corr
 }
 
 #[test]
+fn a_plan_is_corrected_and_approved_and_the_report_has_later_replies() {
+    let files = [(".stratavore.yaml", "checks: {commands: test -e mended}\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
+    farm.stub.teach("because a check has failed", "run: touch mended ;; say: I had forgotten a file.");
+    drive(&farm, &farm.endpoints(), "plan", &[]);
+}
+
+#[test]
 fn uncommitted_work_is_named_before_the_page_publishes_it() {
     let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &[("a", "")]);
     farm.laptop("git init -q; git commit -q --allow-empty -m first; echo key >.env");

@@ -52,7 +52,8 @@ async function fill(page) {
   await cli("kill killed");
   await task("theirs", "run: echo e >e", colleague);
   await lists(page, REVIEW, "docs parser speed");
-  await lists(page, FAILED, "flaky late unsure");
+  await lists(page, "Waiting for your reply", "unsure");
+  await lists(page, FAILED, "flaky late");
   await entry(page, "parser").getByText("Fixed __init__.py, see the notes.", { exact: true }).waitFor();
   await sees(page, "Other people have 1 open item");
   assert.match(await page.title(), /^\(6\) Inbox/);

@@ -49,7 +49,10 @@ const recentSince = computed(() => Math.floor(now.value / HOUR_MS) * HOUR_MS - R
 
 /** What holds something up does not age. Without this limit, a new browser would begin with the farm's whole past. */
 export const isOld = ({ kind, row }: Need): boolean =>
-  !row.live && !["pull", "stuck", "choice"].includes(kind) && row.active_at_unix_ms < recentSince.value;
+  !row.live &&
+  !row.has_plan &&
+  !["pull", "stuck", "choice"].includes(kind) &&
+  row.active_at_unix_ms < recentSince.value;
 
 export const inbox = computed(() => {
   const questions = openQuestions.value.filter(({ started_by, project }) => isInScope(started_by, project));

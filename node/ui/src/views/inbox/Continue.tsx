@@ -8,6 +8,7 @@ import { kept } from "../../state/kept";
 import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
 import { reportText } from "../../text/report";
+import { Plan } from "../session/Plan";
 import { resume } from "../session/relaunch";
 import { Field } from "../start/Field";
 
@@ -17,6 +18,10 @@ function continuation({ result }: Session): string {
 }
 
 export function Continue({ row, close }: { row: OverviewRow; close(): void }) {
+  return row.has_plan ? <Plan id={row.id} name={row.name} close={close} /> : <Message row={row} close={close} />;
+}
+
+function Message({ row, close }: { row: OverviewRow; close(): void }) {
   const query = useQuery("GetSession", { session: row.id });
   const draft = kept(`continue/${row.id}`, "");
   const action = useAction();

@@ -52,9 +52,10 @@ function Contents() {
   return (
     <>
       <Problem failure={questionsFailure.value} />
+      <Needs title="Waiting for your reply" needs={current.filter(({ kind }) => kind === "answer")} />
       <Questions cards={cards} />
       <Needs title="Ready for review" needs={current.filter(isReview)} />
-      <Needs title="Failed or stuck" needs={current.filter((need) => !isReview(need))} />
+      <Needs title="Failed or stuck" needs={current.filter((need) => !isReview(need) && need.kind !== "answer")} />
       {!loaded.value || !(questions.value || questionsFailure.value) ? (
         <Loading />
       ) : isNewFarm.value ? (

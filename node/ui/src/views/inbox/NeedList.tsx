@@ -40,7 +40,7 @@ function adviceFor({ kind, row, attempts = [] }: Need): Advice {
     case "stuck":
       return { what: row.pull!.detail, step: "Reply", href: tab("conversation") };
     case "answer":
-      return { what: plain(what), step: "Answer" };
+      return { what: plain(what), step: row.has_plan ? "Review plan" : "Answer" };
     case "unstored":
       return { what, step: "See changes", href: tab("changes") };
     case "budget":

@@ -8,11 +8,13 @@ import { Dialog } from "../../parts/Dialog";
 import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
+import { Plan } from "./Plan";
 import { KnownFailures } from "./Tests";
 import { Mark } from "./Work";
 
 export function Result({ session }: { session?: Session }) {
   const [asking, setAsking] = useState(false);
+  const [showsPlan, setShowsPlan] = useState(false);
   const result = session?.result;
   if (!result) return null;
   const because = result.accepted_because && `: ${result.accepted_because}`;
@@ -30,8 +32,12 @@ export function Result({ session }: { session?: Session }) {
             <Prose text={sentence(revealed(text))} />
           </bdi>
         ))}
-        {!result.succeeded && result.checkpoint && <button onClick={() => setAsking(true)}>Accept</button>}
+        {result.plan && <button onClick={() => setShowsPlan(true)}>Review plan</button>}
+        {!result.succeeded && result.checkpoint && !session.spec?.session?.plan && (
+          <button onClick={() => setAsking(true)}>Accept</button>
+        )}
       </p>
+      {showsPlan && <Plan id={session.id} name={session.name} close={() => setShowsPlan(false)} />}
       {asking && <Accept session={session} close={() => setAsking(false)} />}
     </div>
   );

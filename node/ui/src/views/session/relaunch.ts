@@ -17,6 +17,14 @@ export function resume(session: Session, message: string, request?: string): Pro
   return change("LaunchRunners", { project: session.project, spec }, request);
 }
 
+/** Approves the plan that `session` has, or with a correction asks for a new one. */
+export function answerPlan(session: Session, correction: string, request: string): Promise<LaunchRunnersResponse> {
+  const spec = specOf(session, correction);
+  const approves_plan = correction ? undefined : session.result?.plan;
+  spec.session = { ...spec.session, id: session.id, origin: undefined, chat: false, mode: "task", approves_plan };
+  return change("LaunchRunners", { project: session.project, spec }, request);
+}
+
 /** Returns the id of a new session with the conversation and the files as they were after `turn`. */
 export async function fork(session: Session, turn: number, message: string, request: string): Promise<string> {
   const { origin } = await call("GetConversation", { session: session.id, newest: 1 });

@@ -298,6 +298,9 @@ function How({ form, set, bind }: Part) {
           onChange={(unattended) => set({ unattended })}
         />
       )}
+      {form.mode === "task" && !form.isShell && (
+        <Tick label="Plan first, and wait for my approval" checked={form.plans} onChange={(plans) => set({ plans })} />
+      )}
       {(form.mayPublish || form.publishes) && (
         <Tick
           label="Publish its work as a pull request"

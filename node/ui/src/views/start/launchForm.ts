@@ -37,7 +37,7 @@ const TEXTS = {
 
 export type Text = keyof typeof TEXTS;
 /** Only what the person has set: the rest follows from that. */
-export type Typed = Partial<typeof TEXTS & { publishes: boolean; unattended: boolean }>;
+export type Typed = Partial<typeof TEXTS & { plans: boolean; publishes: boolean; unattended: boolean }>;
 
 export interface LaunchForm extends Required<Typed> {
   isShell: boolean;
@@ -96,6 +96,7 @@ export function formOf(
     hasBranch,
     branch: (hasBranch && typed.branch) || "",
     mayPublish,
+    plans: typed.plans ?? false,
     publishes,
     isolation,
     isRaised: Boolean(typed.isolation) && typed.isolation !== isolation,
@@ -126,7 +127,7 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
   if (form.isShell) return { spec, choices };
   if (mode === "task") {
     if (!prompt) throw invalid("a task needs to be told what to do", "write that, or let it run as a chat");
-    return { spec: { ...spec, tty: false }, choices: { ...choices, task: prompt } };
+    return { spec: { ...spec, tty: false }, choices: { ...choices, task: prompt, plan: form.plans || undefined } };
   }
   if ((choices.checks || form.preset?.checks) && !publishes)
     throw invalid(
