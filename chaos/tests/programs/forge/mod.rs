@@ -28,6 +28,7 @@ mod gitlab;
 mod habits;
 mod once;
 mod outcomes;
+mod plans;
 mod publishing;
 mod strangers;
 mod week;

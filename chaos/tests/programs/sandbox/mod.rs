@@ -21,6 +21,7 @@ mod large_trees;
 mod nginx;
 mod pause;
 mod plain;
+mod plans;
 mod redirection;
 mod repositories;
 mod run;

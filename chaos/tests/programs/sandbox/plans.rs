@@ -1,0 +1,44 @@
+//! Tests `stratavore run --plan`.
+
+use serde_json::{Value, json};
+use stratavore_chaos::sessions::SessionFarm;
+
+use super::{Farm, words};
+
+#[test]
+fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
+    let Some(farm) = Farm::start_with(SessionFarm::real_when_long, 1, &[]) else { return };
+    farm.laptop("printf 'project: {name: web}\nchecks: {commands: test -e made}' >.stratavore.yaml");
+    farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
+    let plan_id = || farm.session("job")["result"]["plan"].as_str().unwrap().to_owned();
+    let approve = |id: &str| farm.cli(&["run", "--continue", "job", "--approve", id]);
+
+    let task = format!("run: touch early ;; say: {}The last step.", "One more step. ".repeat(400));
+    let shown = farm.cli(&["run", "--plan", "--name", "job", &task]).exits(12);
+    let first = plan_id();
+    for part in ["The last step.", "changed files already", &format!("--approve {first}")] {
+        assert!(shown.stdout.contains(part), "{part}: {shown}");
+    }
+    let session = farm.session("job");
+    assert!(session["state"] == "resting" && session["result"]["checks"] == json!([]), "{session}");
+    assert!(session["result"]["evidence"].is_null(), "{session}");
+    assert_eq!(farm.cli(&words("inbox -o json")).json()["tasks"][0]["has_plan"], true);
+    farm.cli(&words("sessions accept job")).refused(5, &["no approved plan"]);
+    farm.cli(&words("launch web --after job --name next --isolation sandbox -- test -e made")).ok();
+
+    farm.cli(&["run", "--continue", "job", "Approved, go ahead. ;; say: A shorter plan."]).exits(12);
+    assert_ne!(approve(&first).says(&["not the current plan"]).code, Some(0));
+    assert_eq!(farm.session("next")["state"], "pending");
+
+    let second = plan_id();
+    let done = approve(&second).ok();
+    assert!(done.stdout.contains("passed: test -e made"), "{done}");
+    let request: Value = serde_json::from_str(&farm.request_with("I approve your last plan")).unwrap();
+    for part in ["wants a plan first", "The last step.", "A shorter plan."] {
+        assert!(request["messages"].to_string().contains(part), "{part}");
+    }
+    farm.cli(&words("wait next --propagate-exit")).ok();
+    let requests = farm.stub.requests().len();
+    approve(&second).ok();
+    assert_eq!(farm.stub.requests().len(), requests);
+}
