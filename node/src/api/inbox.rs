@@ -71,13 +71,15 @@ impl Filter {
 
     /// The tasks that have ended with a plan or a question, newest first.
     fn waiting_tasks(&self, state: &State) -> Vec<v1::WaitingTask> {
+        // A pull request opens a question of its own for anything but a plan.
         let waits = |task: &&SessionRecord| {
             !task.deleted
-&& task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
-&& self.selects(state, &task.project, task.id)
-&& task.attempt().is_none_or(|attempt| attempt.is_chosen)
-// A pull request opens a question of its own for anything but a plan.
-&& state.contribution_of(task).is_none_or(|pull| task.is_planning() && pull.status.state.is_open())
+                && task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
+                && self.selects(state, &task.project, task.id)
+                && task.attempt().is_none_or(|attempt| attempt.is_chosen)
+                && state
+                    .contribution_of(task)
+                    .is_none_or(|pull| task.is_planning() && pull.status.state.is_open())
         };
         let mut tasks = Vec::from_iter(state.sessions().filter(waits));
         tasks.sort_by_key(|task| std::cmp::Reverse(task.active_at));
