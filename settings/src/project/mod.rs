@@ -1,8 +1,9 @@
 //! Reads `.stratavore.yaml`, the project settings at the top of a work tree. A launch reads [`ProjectFile`], and a session's host reads
-//! [`Settings`] and [`CheckSettings`]. A mistake in one of the three leaves the others in force.
+//! [`Settings`], [`CheckSettings`] and [`PreviewSettings`]. A mistake in one of them leaves the others in force.
 
 mod checks;
 mod document;
+mod preview;
 mod registries;
 mod schema;
 mod services;
@@ -19,6 +20,7 @@ use schemars::JsonSchema;
 use serde_json::Value;
 
 pub use self::checks::{Check, CheckSettings, checks_to_run};
+pub use self::preview::{InvalidPreview, PreviewSettings};
 pub use self::registries::{Registry, RegistryKind};
 pub use self::schema::schema;
 pub use self::services::Services;
@@ -110,6 +112,9 @@ impl ProjectFile {
             return Err(error.to_string());
         }
         parsed.warnings = warnings(&findings);
+        parsed
+            .warnings
+            .extend(PreviewSettings::parse(text.as_bytes()).err().map(|error| one_line(&error.to_string())));
         parsed.needs_test_reports = CheckSettings::parse(text.as_bytes())
             .is_ok_and(|checks| checks.needs_test_reports())
             || Settings::parse(text.as_bytes()).is_ok_and(|workspace| workspace.has_new_keys());
@@ -129,7 +134,7 @@ impl ProjectFile {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
         let text = match &leaf.value {
-            _ if section == "workspace" || section == "checks" => {
+            _ if matches!(section, "workspace" | "checks" | "preview") => {
                 return Ok(leaf
                     .has_dotted_section()
                     .then(|| format!("{path} is ignored; write {key} indented below `{section}:`")));
@@ -144,7 +149,7 @@ impl ProjectFile {
             }
             _ if !SECTIONS.contains(&section) => {
                 return Ok(Some(format!(
-                    "{path} is ignored; the sections are {}, workspace, checks",
+                    "{path} is ignored; the sections are {}, workspace, checks, preview",
                     SECTIONS.join(", ")
                 )));
             }
@@ -207,6 +212,7 @@ pub fn lint(text: &str) -> Vec<Finding> {
     yaml_lint::lint(text, |keys| match keys {
         ["checks"]
         | ["checks", "commands"]
+        | ["preview", "command"]
         | ["checks", .., "run" | "command"]
         | ["workspace", "setup" | "refresh"] => Usage::Shell,
         // `! secret.env` would carry the very file that was to be left out.

@@ -9,7 +9,7 @@ use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use super::{Check, CheckSettings, NAME, ProjectFile, Settings};
+use super::{Check, CheckSettings, NAME, PreviewSettings, ProjectFile, Settings};
 use crate::quotas::Quota;
 
 /// A value that can be written in two ways.
@@ -65,6 +65,7 @@ fn quota_schema(quota: Quota) -> (String, Value) {
 pub fn schema() -> Value {
     let mut sections = json!({
         "workspace": schema_of::<Settings>(),
+        "preview": schema_of::<PreviewSettings>(),
         "checks": schema_of::<Either<Commands, CheckSettings>>(),
     });
     // `ProjectFile` holds three sections, and names each field by its path.
