@@ -14,6 +14,7 @@ pub mod overlap;
 pub(crate) mod owner;
 pub mod parking; // Sessions that must give up their host for a while.
 pub mod plan;
+pub mod preview;
 pub mod report;
 pub mod result;
 pub mod start;
@@ -100,6 +101,9 @@ pub struct SessionSpec {
     /// A session is *guarded* once it has been given text from a forge, and so are its forks (rule G5).
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub guarded: bool,
+    /// Set if the session only runs another session's web application. A client cannot set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<Box<preview::PreviewSpec>>,
     /// The name of the [profile](crate::profile) that it was launched with.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub profile: String,

@@ -20,6 +20,7 @@ pub mod frame;
 pub mod gather;
 mod host_answer;
 pub mod model_api;
+mod preview_state;
 mod price_list;
 mod session_state;
 #[cfg(feature = "quic")]
@@ -28,6 +29,7 @@ pub mod typed;
 pub mod window;
 
 pub use check_state::{CheckState, with_known_failures};
+pub use preview_state::PreviewState;
 pub use session_state::SessionState;
 
 include!(concat!(env!("OUT_DIR"), "/api_services.rs"));

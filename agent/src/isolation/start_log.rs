@@ -22,6 +22,7 @@ pub(crate) enum Phase {
     Sandbox,
     Setup,
     Services,
+    Application,
 }
 
 impl Phase {
@@ -38,6 +39,7 @@ impl Phase {
             Self::Sandbox => ("sandbox", "starting the sandbox"),
             Self::Setup => ("setup", "running the setup"),
             Self::Services => ("services", "starting the services"),
+            Self::Application => ("application", "waiting for the application to answer"),
         }
     }
 }
@@ -62,6 +64,10 @@ pub(crate) struct StartLog {
     pub(crate) tools: Vec<String>,
     /// The warnings about what `.stratavore.yaml` asks for and the session lacks.
     pub(crate) shortfalls: Vec<String>,
+    /// Set once a preview's application answers.
+    pub(crate) preview_port: Option<u16>,
+    /// Why a preview ended, and what to do next.
+    pub(crate) preview_failure: Option<(String, String)>,
     /// The program has been started.
     pub(crate) is_complete: bool,
     #[serde(skip)]
@@ -78,7 +84,7 @@ impl StartLog {
     }
 
     /// A start does not fail for the lack of its times.
-    fn save(&self) {
+    pub(crate) fn save(&self) {
         if let Some((file, json)) = self.file.as_ref().zip(serde_json::to_vec(self).ok()) {
             let new = file.with_extension("new");
             std::fs::write(&new, json).and_then(|()| std::fs::rename(new, file)).ok();

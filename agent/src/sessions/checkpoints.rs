@@ -305,6 +305,10 @@ impl SessionRun {
                 Ok((journal.turns, journal.permanent_checkpoint.clone(), journal.newest_checkpoint.clone()))
             })
             .await?;
+        // The application's data is not kept.
+        if let Some(record) = newest_record.as_ref().filter(|_| self.plan.preview.is_some()) {
+            return Ok(record.checkpoint.clone());
+        }
         let at_ms = now_ms();
         let [permanent, newest] = [&permanent_record, &newest_record]
             .map(|record| record.as_ref().map(|record| record.checkpoint.clone()));

@@ -113,12 +113,9 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let mut log = plan.start_log.clone().kept_in(&plan.start.dir);
     plan.provide_tools(&mut log);
-    let RunPlan { mut start, project, setup, recipe, steps, work, public_values, .. } = plan;
+    let RunPlan { mut start, project, setup, recipe, steps, work, public_values, preview, .. } = plan;
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
-    start.secrets.retain(|name| {
-        stratavore_proto::is_hidden_in_files(name)
-            && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
-    });
+    keep_hidden_secrets(&mut start.secrets, &public_values);
     name_lost_variables();
 
     if work.is_task && start.kind != Kind::Command {
@@ -136,7 +133,8 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         .map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
     let refresh = recipe.settings.refresh.iter().zip(["the `workspace.refresh` command in .stratavore.yaml"]);
     let secrets = super::work::secret_values(&start);
-    let stays = start.mail.is_on || work.follows(&start) || work.purpose != Purpose::Session;
+    let stays =
+        start.mail.is_on || work.follows(&start) || work.purpose != Purpose::Session || preview.is_some();
     let output = if stays { Output::Captured { secrets: &secrets } } else { Output::Inherited };
     let set_up = |log: &mut StartLog, step| run_setup_step(step, &recipe, &start.dir, output, log);
     let tree = start.tree.clone();
@@ -164,7 +162,9 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let (launched, unready) =
         (start.clone(), |error| format!("the session's branch cannot be prepared: {error}"));
     let mut steward = Steward::new(&work, &launched).map_err(unready)?;
-    steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
+    if preview.is_none() {
+        steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
+    }
     match &recipe.settings.services {
         Some(services) if steps.has_docker => running.push(start_services(&mut log, services)),
         Some(_) => log.warn(format!(
@@ -178,6 +178,9 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     untracked.iter().filter(|_| work.is_task).for_each(|before| steward.note_by_products(before));
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
     steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
+    if let Some(preview) = preview {
+        return Ok(super::preview::application::run(&preview, log));
+    }
     if work.purpose == Purpose::Checks {
         return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
     }
@@ -189,6 +192,13 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
+}
+
+fn keep_hidden_secrets(names: &mut Vec<String>, public_values: &[String]) {
+    names.retain(|name| {
+        stratavore_proto::is_hidden_in_files(name)
+            && !std::env::var(name).is_ok_and(|value| public_values.contains(&value))
+    });
 }
 
 /// `due` is the whole setup as one script, if it has to run.
@@ -233,7 +243,8 @@ fn run_program(
     description: Option<String>,
 ) -> Result<ExitCode, String> {
     let of_work = work.describe_checks().into_iter().chain(work.describe_publishing(&start.tree));
-    let descriptions = Vec::from_iter(description.into_iter().chain(of_work));
+    let of_preview = work.terms.preview.as_ref().map(super::preview::describe);
+    let descriptions = Vec::from_iter(description.into_iter().chain(of_work).chain(of_preview));
     if !descriptions.is_empty() {
         start.add_instructions(&descriptions.join("\n"));
     }

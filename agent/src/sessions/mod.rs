@@ -33,6 +33,7 @@ mod owner;
 pub(crate) mod pacing;
 mod prepare;
 mod pressure;
+mod preview;
 mod programs;
 mod project_history;
 mod project_tools;
@@ -261,7 +262,9 @@ impl Sessions {
         }
         let uid = account.as_ref().map(|account| account.uid);
         // This variable holds the proof of identity that the runner presents when it calls the cluster.
-        start.env.push(self.authenticator.proof_env_var(key, &start.project, uid));
+        if start.session.as_ref().is_none_or(|spec| spec.preview.is_none()) {
+            start.env.push(self.authenticator.proof_env_var(key, &start.project, uid));
+        }
         if is_sandboxed {
             start.env =
                 crate::isolation::environment::for_outside(std::mem::take(&mut start.env), &self.config);
@@ -306,12 +309,15 @@ impl Sessions {
                 self.ports.lock().remove(&key.to_string());
             }
         };
-        // The names of the environment variables that now hold credentials for a model provider. They are treated as secrets.
-        let credential_variables = self
-            .point_at_proxy(key, start, account, plan.sandbox.as_ref())
-            .await
-            .inspect_err(release_new_ports)?;
-        plan.start.secrets.extend(credential_variables);
+        // A preview gets no route through the model proxy, which would add the host's own keys.
+        if plan.preview.is_none() {
+            // The names of the environment variables that now hold credentials for a model provider. They are treated as secrets.
+            let credential_variables = self
+                .point_at_proxy(key, start, account, plan.sandbox.as_ref())
+                .await
+                .inspect_err(release_new_ports)?;
+            plan.start.secrets.extend(credential_variables);
+        }
         if is_new_run {
             let _no_removal = self.removal_lock.read().await;
             session_dir.save(&plan).await.inspect_err(release_new_ports)?;

@@ -37,6 +37,7 @@ use super::assessment::{TreeSource, compare, write_trial_tree};
 use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
+use super::preview::prepare_preview_tree;
 use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::worker::{Confinement, Outcome, Workers};
@@ -131,6 +132,7 @@ jobs! {
     LONG_TIMEOUT compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Comparison;
     LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: Destination, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
+    LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
 }
 

@@ -51,6 +51,7 @@ pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
         "environments",
         "pause",
         "test-reports",
+        "previews",
         PROVIDERS_FEATURE,
     ]
     .map(str::to_owned)

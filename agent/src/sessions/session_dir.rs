@@ -88,6 +88,9 @@ pub(super) struct RunPlan {
     pub(super) recipe: Recipe,
     #[serde(default)]
     pub(super) work: Work,
+    /// Set if the session is a preview.
+    #[serde(default)]
+    pub(super) preview: Option<Box<super::preview::Plan>>,
     /// Only in the plan inside a sandbox, where they take the place of `setup`.
     #[serde(default)]
     pub(super) steps: Steps,
@@ -189,7 +192,8 @@ impl RunPlan {
             workspace: spec.workspace,
             home: spec.home.clone(),
             port,
-            work: Work::new(spec, &start),
+            work: if spec.preview.is_some() { Work::default() } else { Work::new(spec, &start) },
+            preview: spec.preview.clone().map(|spec| Box::new(spec.into())),
             start,
             person: String::new(),
             account: None,

@@ -57,6 +57,8 @@ pub(crate) struct SessionRun {
     traffic: Mutex<RecordedTraffic>,
     /// Whether the core has the complete [`StartLog`].
     has_started: AtomicBool,
+    /// When a visitor last sent something to this preview.
+    pub(super) visited_at: Mutex<Instant>,
 }
 
 /// Keeps a chat from beginning another turn, until it is dropped.
@@ -157,6 +159,7 @@ impl SessionRun {
                 metered: 0.into(),
                 traffic: Mutex::default(),
                 has_started: false.into(),
+                visited_at: Instant::now().into(),
                 sessions,
                 session_dir,
                 plan,
@@ -331,6 +334,17 @@ impl SessionRun {
         }
     }
 
+    fn read_start(&self, secrets: &[String], has_ended: bool) -> stratavore_proto::v1::SessionStart {
+        let log = StartLog::read(&self.session_dir, &self.plan);
+        self.has_started.store(log.is_complete, Ordering::Relaxed);
+        let mut start = log.to_proto(&self.plan, secrets, has_ended);
+        // The session may have added the section.
+        start.has_preview |= has_ended
+            && self.plan.preview.is_none()
+            && super::preview::read_settings(&self.session_dir, &self.plan).is_ok();
+        start
+    }
+
     /// Brings the journal up to date, and tells the core what the program is doing.
     pub(super) async fn look(self: &Arc<Self>) -> Result<(), Error> {
         self.with_journal(|run, journal| {
@@ -347,7 +361,7 @@ impl SessionRun {
                     .and_then(|asking| journal.append([Record::Report(report.into())]).map(|()| asking));
             }
             let shown = match journal.reader.activity(&status) {
-                Activity::Unknown => (SessionState::Running, String::new(), 0),
+                Activity::Unknown => (run.state_of_command(), String::new(), 0),
                 Activity::Working => (SessionState::Working, String::new(), 0),
                 Activity::Waiting { what } => (SessionState::Waiting, what, 0),
                 Activity::Idle => (SessionState::Idle, String::new(), 0),
@@ -386,11 +400,8 @@ impl SessionRun {
                 is_attached,
                 asking,
             };
-            let start = (!run.has_started.load(Ordering::Relaxed)).then(|| {
-                let log = StartLog::read(session_dir, plan);
-                run.has_started.store(log.is_complete, Ordering::Relaxed);
-                Event::Starting(log.to_proto(plan, secrets, has_ended))
-            });
+            let start = (!run.has_started() || has_ended)
+                .then(|| Event::Starting(run.read_start(secrets, has_ended)));
             // Both at once, so that no report has the new state with the old number of turns.
             let events = run.new_facts(journal).into_iter().chain(start).chain([Event::Looked(look.into())]);
             let mut core = run.core.lock();

@@ -35,6 +35,7 @@ impl StartLog {
         if let Some(note) = failure.map(|at| notes.remove(at)) {
             notes.insert(0, format!("{}{note}", stratavore_proto::SETUP_FAILURE_NOTE));
         }
+        let (failure, next_step) = self.preview_failure.clone().unzip();
         v1::SessionStart {
             phases: self
                 .phases
@@ -46,6 +47,12 @@ impl StartLog {
             inputs: plan.recipe.inputs.clone(),
             cost_limit: self.cost_limit,
             tools: self.tools.clone(),
+            has_preview: plan.preview.is_none() && plan.work.terms.preview.is_some(),
+            preview: plan.preview.as_ref().map(|_| v1::PreviewReport {
+                port: self.preview_port.map(u32::from),
+                failure: failure.map(|text| super::journal::redact(secrets, text)),
+                next_step,
+            }),
             shortfalls: self
                 .shortfalls
                 .iter()

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use stratavore_adapter::Start;
-use stratavore_checkpoint::{CheckSettings, Settings, SharedHistory};
+use stratavore_checkpoint::{CheckSettings, PreviewSettings, Settings, SharedHistory};
 use stratavore_journal::test_list::{self, TestList};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
@@ -132,6 +132,11 @@ pub(super) async fn settle(
         Some(earlier) if trusted.is_empty() && earlier.problem.is_none() => earlier,
         earlier => renew(earlier, run_blocking(move || owner.read_terms(tree, trusted)).await?),
     };
+    if plan.preview.is_some() {
+        // A preview runs no checks.
+        work.terms.checks = CheckSettings::default();
+        work.terms.problem = None;
+    }
     if let Some(why) = work.terms.problem.as_ref().filter(|_| work.is_task) {
         progress.note(format!("the checks will fail, because {NAME} is invalid: {why}"));
     }
@@ -148,6 +153,7 @@ fn renew(earlier: Option<Terms>, found: Terms) -> Terms {
             conflicts: earlier.conflicts,
             merge_notes: earlier.merge_notes,
             baseline: earlier.baseline,
+            preview: if found.settings_commit.is_some() { found.preview } else { earlier.preview },
             ..found
         },
     }
@@ -171,6 +177,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
         checks: checks.unwrap_or_default(),
         problem,
         first_commit: git.commit_of("HEAD"),
+        preview: PreviewSettings::parse(&content).ok().flatten(),
         settings_commit,
         ..Terms::default()
     })

@@ -95,7 +95,13 @@ pub(super) async fn serve(
         Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);
-            forward_port(&session_run, port, writer, reader).await?;
+            let stream = session_run.connect(u16::try_from(port).unwrap_or(0)).await?;
+            forward_connection(&session_run, stream, writer, reader).await?;
+        }
+        Some(Purpose::Preview(_)) => {
+            drop(dir_guard);
+            let stream = session_run.connect_to_application().await?;
+            forward_connection(&session_run, stream, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {
             drop(dir_guard);
@@ -147,7 +153,7 @@ async fn hold_turns(
     };
     tokio::select! {
         announced = announce => announced,
-        () = forward_input(reader, tokio::io::sink(), None) => Err(StreamFailure::Closed),
+        () = forward_input(reader, tokio::io::sink(), None, || ()) => Err(StreamFailure::Closed),
     }
 }
 
@@ -180,19 +186,18 @@ async fn commit(
 }
 
 /// Connects the tunnel to a TCP port on the session's loopback interface, until either side closes.
-async fn forward_port(
+async fn forward_connection(
     session_run: &SessionRun,
-    port: u32,
+    stream: tokio::net::TcpStream,
     writer: &mut Writer,
     reader: FrameReader<RecvStream>,
 ) -> ServeResult {
-    let stream = session_run.connect(u16::try_from(port).unwrap_or(0)).await?;
     stream.set_nodelay(true).ok();
     let (from_port, to_port) = stream.into_split();
     let (writer, never_cancelled) = (Mutex::new(writer), CancellationToken::new());
     tokio::select! {
         forwarded = forward_output(Some(from_port), STDOUT, &writer, &never_cancelled) => forwarded,
-        () = forward_input(reader, to_port, None) => Err(StreamFailure::Closed),
+        () = forward_input(reader, to_port, None, || session_run.record_visit()) => Err(StreamFailure::Closed),
     }
 }
 
@@ -264,8 +269,9 @@ async fn run_command(
             forward_output(command_io.error_output, STDERR, &writer, &command_exited)
         )
     };
-    let input =
-        OptionFuture::from(reader.map(|reader| forward_input(reader, command_io.input, command_io.terminal)));
+    let input = OptionFuture::from(
+        reader.map(|reader| forward_input(reader, command_io.input, command_io.terminal, || ())),
+    );
     let result = tokio::select! {
         result = run_to_end => result,
         Some(()) = input => Err(StreamFailure::Closed),
@@ -311,9 +317,11 @@ async fn forward_input(
     mut reader: FrameReader<RecvStream>,
     to: impl AsyncWrite + Unpin,
     terminal: Option<OwnedFd>,
+    on_input: impl Fn(),
 ) {
     let mut to = Some(to);
     while let Ok(Some(AttachRequest { message })) = reader.next().await {
+        on_input();
         match (message, &mut to) {
             (Some(Request::Input(data)), Some(to)) => drop(to.write_all(&data).await),
             (Some(Request::CloseInput(_)), to) => *to = None,

@@ -41,8 +41,10 @@ impl CommandHandler for DeleteSession {
         // A fork is a session that begins as a copy of another session, its origin. The origin's data must stay until the fork
         // has started and copied it. `origin.scope` is the origin's session id, as text.
         let session_id = session.id.to_string();
-        let needs_this_session =
-            |fork: &&SessionRecord| fork.uncopied_origin().is_some_and(|origin| origin.scope == session_id);
+        let needs_this_session = |fork: &&SessionRecord| {
+            fork.spec.preview().is_none()
+                && fork.uncopied_origin().is_some_and(|origin| origin.scope == session_id)
+        };
         if let Some(fork) = tx.state().sessions().find(needs_this_session) {
             let message = format!(
                 "the session's fork {} has not started yet, and still needs the session's data",

@@ -60,6 +60,7 @@ impl RecordSessionSummaries {
         if let Some(known) = &session.summary.start {
             let start = reported.start.get_or_insert_with(|| known.clone());
             start.cost_limit = known.cost_limit.or(start.cost_limit);
+            start.has_preview |= known.has_preview && reported.tree.is_empty();
             if start.inputs.is_empty() {
                 start.inputs.clone_from(&known.inputs);
             }

@@ -66,6 +66,7 @@ pub(crate) fn validate_and_complete_session_spec(
         );
         return Err(Rejected::bad_argument("spec.session", message, "put long text into a file"));
     }
+    session_spec.source(state).map_or(Ok(()), SessionRecord::check_is_no_preview)?;
     // A client of an earlier release sends the spec back without these.
     let source = session_spec.source(state).and_then(|source| source.spec.session.as_deref());
     if let Some(source) = source.filter(|_| session_spec.instructions.is_empty()) {

@@ -46,7 +46,7 @@ impl SessionSpec {
 
     /// Checks an approval. Any other resume or fork inherits an unapproved plan, whatever its client has sent.
     pub(super) fn complete_plan(&mut self, state: &State) -> Result<(), Rejected> {
-        let source = self.source(state);
+        let source = self.source(state).filter(|_| self.preview.is_none());
         self.plan = match self.plan.take() {
             Some(Plan::Approving(id)) => {
                 check_approval(state, source.filter(|_| self.resumes), &id)?;

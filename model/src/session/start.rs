@@ -37,6 +37,12 @@ pub struct Start {
     /// The notes about what that file asks for and the session lacks.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shortfalls: Vec<String>,
+    /// That file has a valid `preview` section.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub has_preview: bool,
+    /// Only in a preview's own session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<super::preview::PreviewReport>,
 }
 
 /// One step of a [`Start`].
@@ -51,6 +57,8 @@ impl Start {
         self.cost_limit = None;
         self.tools.clear();
         self.shortfalls.clear();
+        self.has_preview = false;
+        self.preview = None;
     }
 
     pub(super) fn truncate(&mut self) {
@@ -64,6 +72,13 @@ impl Start {
         for texts in [&mut self.notes, &mut self.tools, &mut self.shortfalls] {
             texts.truncate(NOTES_MAX);
             texts.iter_mut().for_each(|text| cut(text, NOTE_BYTES_MAX));
+        }
+        if let Some(preview) = &mut self.preview {
+            preview
+                .failure
+                .iter_mut()
+                .chain(&mut preview.next_step)
+                .for_each(|text| cut(text, NOTE_BYTES_MAX));
         }
         cut(&mut self.waits_for, super::SHORT_TEXT_BYTES_MAX);
         cut(&mut self.inputs, INPUTS_BYTES_MAX);
@@ -88,7 +103,8 @@ pub(crate) fn name_environments(state: &State, project: &ProjectName, person: &A
     let reported = session.source(state).and_then(|source| source.summary.start.as_ref());
     let inputs = reported.map_or(&uploaded, |start| &start.inputs);
     if !inputs.is_empty() || session.repository.is_some() {
-        let person = person.to_string();
+        let person =
+            session.preview.as_ref().map_or_else(|| person.to_string(), |preview| preview.person.clone());
         session.environments =
             ["", person.as_str()].map(|person| environment_feature(project.as_str(), person, inputs)).into();
     }

@@ -251,3 +251,107 @@ fn a_start_goes_to_another_host_only_if_nothing_can_have_run() {
         assert_eq!(lab.events_of(crate::EventKind::SessionFailed), tree.iter().count());
     }
 }
+
+/// A session that is idle at the checkpoint "one", and a host that can run its previews.
+struct PreviewLab {
+    lab: Lab,
+    host: HostId,
+    source: Uuid,
+}
+
+impl PreviewLab {
+    fn new() -> Self {
+        let mut lab = Lab::new();
+        lab.create_project("web", 10).unwrap();
+        let host = lab.add_connected_host("a", 10);
+        lab.connect_with_features(host, &[NEEDS, preview::PREVIEWS_FEATURE, "isolation:sandbox"]);
+        let (runner, source) = launch(&mut lab, None).unwrap();
+        let mut this = Self { lab, host, source };
+        this.place(runner, source);
+        this.report_source("idle", "one");
+        this
+    }
+
+    fn place(&mut self, runner: RunnerId, session: Uuid) {
+        let epoch = self.lab.assign(runner, self.host).unwrap();
+        set_resume_point(&mut self.lab, session, epoch, 1).unwrap();
+    }
+
+    fn report(&mut self, session: Uuid, activity: &str, summary: Summary) {
+        let epoch = self.lab.state.session(session).unwrap().resume_point.unwrap().epoch;
+        let summary = Summary { tree: "/tree".into(), activity: activity.into(), ..summary };
+        let notes = vec![SessionNote { session, epoch, summary }];
+        self.lab
+            .as_host(
+                self.host,
+                Command::RecordSessionSummaries(RecordSessionSummaries { host: self.host, notes }),
+            )
+            .unwrap();
+    }
+
+    fn report_source(&mut self, activity: &str, checkpoint: &str) {
+        self.report(self.source, activity, Summary { checkpoint: checkpoint.into(), ..Summary::default() });
+    }
+
+    fn launch(&mut self, is_base: bool) -> Result<(RunnerId, Uuid), Rejected> {
+        let source = self.lab.state.session(self.source).unwrap().clone();
+        let spec = preview::PreviewSpec {
+            source: source.id,
+            is_base,
+            checkpoint: "one".into(),
+            ..Default::default()
+        };
+        let origin =
+            Origin { scope: source.id.to_string(), end: JournalPosition { epoch: 1, offset: 1 }, turn: None };
+        let mut launch = self.lab.launch_command("web", 1);
+        launch.spec = source.spec_for_preview(spec, origin);
+        launch.name = preview::runner_name(source.id, is_base).parse().ok();
+        let runner = launch.ids[0];
+        self.lab.apply_as_admin(Command::Launch(launch))?;
+        Ok((runner, source.newest_preview(&self.lab.state, is_base).unwrap().id))
+    }
+
+    fn status(&self, session: Uuid) -> preview::Status {
+        self.lab.state.session(session).unwrap().preview_status(&self.lab.state)
+    }
+}
+
+#[test]
+fn a_preview_is_single_sandboxed_and_cannot_be_resumed() {
+    let mut it = PreviewLab::new();
+    let (_, id) = it.launch(false).unwrap();
+    assert_eq!(it.launch(false).unwrap_err().code, Code::NameTaken);
+    it.launch(true).unwrap();
+    assert_eq!(
+        it.lab.state.previews().filter(|row| row.spec.isolation.is_sandboxed() && !row.is_task()).count(),
+        2
+    );
+    assert_eq!(launch(&mut it.lab, Some(id)).unwrap_err().code, Code::NotAllowed);
+}
+
+#[test]
+fn a_preview_runs_until_it_is_idle_outdated_or_lost() {
+    // Whether it is the base, its activity, its source's activity and checkpoint, and whether it stays.
+    for case in [
+        (false, "running", "idle", "one", true),
+        (false, "idle", "idle", "one", false),
+        (false, "running", "working", "two", true),
+        (false, "running", "idle", "two", false),
+        (true, "running", "idle", "two", true),
+    ] {
+        let (is_base, activity, source_activity, checkpoint, stays) = case;
+        let mut it = PreviewLab::new();
+        let (runner, id) = it.launch(is_base).unwrap();
+        it.place(runner, id);
+        assert_eq!(it.status(id), preview::Status::Starting);
+        let preview = Some(preview::PreviewReport { port: Some(80), ..Default::default() });
+        let start = Some(Box::new(start::Start { preview, ..Default::default() }));
+        it.report(id, activity, Summary { start, ..Summary::default() });
+        it.report_source(source_activity, checkpoint);
+        let expected =
+            if stays { preview::Status::Ready { port: 80 } } else { preview::Status::Unwanted(runner) };
+        assert_eq!(it.status(id), expected, "{case:?}");
+        it.lab.mark_unreachable(it.host).unwrap();
+        assert_eq!(it.status(id), preview::Status::Unwanted(runner), "{case:?}");
+    }
+}

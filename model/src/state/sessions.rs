@@ -82,6 +82,20 @@ impl State {
         self.sessions_in(self.index.sessions.by_name.get(name))
     }
 
+    /// The sessions that are previews of others.
+    pub fn previews(&self) -> impl Iterator<Item = &SessionRecord> {
+        let prefix = crate::session::preview::NAME_PREFIX;
+        let named = self
+            .index
+            .sessions
+            .by_name
+            .range(prefix.to_owned()..)
+            .take_while(move |(name, _)| name.starts_with(prefix));
+        named
+            .flat_map(|(_, ids)| self.sessions_in(Some(ids)))
+            .filter(|row| row.spec.preview().is_some() && !row.deleted)
+    }
+
     /// The sessions that ran on the host last, whether they run or rest, in id order.
     pub fn sessions_last_on(&self, host: HostId) -> impl Iterator<Item = &SessionRecord> {
         self.sessions_in(self.index.sessions.by_last_host.get(&host))

@@ -25,6 +25,7 @@ pub(super) fn check_tunnel(
     let Some(row) = state.session(session) else { return Ok(()) };
     match open.purpose {
         Some(Purpose::Exec(_)) => {
+            row.check_is_no_preview()?;
             Recipient::session(row, state).check_input_from(state, caller)?;
             check_owner(state, row.runner)
         }

@@ -32,6 +32,7 @@ mod obstacles;
 pub(crate) mod page;
 mod peer_status;
 mod pools;
+mod previews;
 mod profiles;
 mod projects;
 mod providers;
@@ -139,6 +140,8 @@ pub(crate) struct Api {
     pub(crate) data_dir: PathBuf,
     /// The configured `web.url`, if any. Browsers that have no client certificate reach the web page at this address.
     pub(crate) web_origin: Option<String>,
+    /// The URL below which this node links to previews, if it has a preview domain.
+    pub(crate) preview_links: Option<String>,
     /// What is wrong with the web port, on a node that is configured to have one.
     pub(crate) web_problem: Option<tokio::sync::watch::Receiver<Option<String>>>,
 }

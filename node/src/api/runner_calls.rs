@@ -281,6 +281,9 @@ impl Api {
             let message = "this runner has ended, is being stopped, or has been started again since";
             Rejected::new(Code::NotAllowed, message, "only a live runner may act without a login")
         })?;
+        if runner.spec.preview().is_some() {
+            return Err(not_allowed_for_runner("call the cluster from a preview").into());
+        }
         if runner.spec.is_guarded() {
             return Err(not_allowed_for_runner("call the cluster once it has read text from a forge").into());
         }

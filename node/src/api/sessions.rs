@@ -64,6 +64,7 @@ fn matching_rows(
         (request.project.is_empty() || request.project == row.project.as_str())
             && (request.states.is_empty()
                 || request.states.iter().any(|wanted| wanted == row.shown_state(state).as_str()))
+            && row.spec.preview().is_none()
             && caller.is_allowed(state, Some(&row.project))
     };
     match request.newest as usize {
@@ -130,9 +131,10 @@ impl Api {
                 row_count += 1;
             }
             let Some(row) = row.filter(|row| self.may_list(&caller, row)) else { continue };
-            let session =
+            let mut session =
                 Session { excerpt, ..self.raft.read(|state| session_for(caller.actor(), &row, state)) };
             if is_selected(&request, &session) {
+                self.add_preview_links(&mut session);
                 response.sessions.push(session);
             }
         }
@@ -210,6 +212,7 @@ impl Api {
             let missing = &mut session.summary.get_or_insert_default().missing;
             *missing = if missing.is_empty() { notice } else { format!("{missing}; {notice}") };
         }
+        self.add_preview_links(&mut session);
         Ok(GetSessionResponse { session: Some(session) })
     }
 

@@ -26,7 +26,15 @@ pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<Sandbox
 /// The list of the session's project, and what people have allowed for the session alone.
 pub(crate) fn egress_rules(state: &State, session: &SessionRecord) -> v1::EgressRules {
     let rules = state.project(&session.project).map(|project| project.sandbox_rules()).unwrap_or_default();
-    egress_rules_of(&rules, &session.allowed_hosts)
+    let mut egress = egress_rules_of(&rules, &session.allowed_hosts);
+    if let Some(preview) = session.spec.preview() {
+        egress.hosts.extend(
+            state.session(preview.source).into_iter().flat_map(|source| source.allowed_hosts.clone()),
+        );
+        egress.allows_web_tools = false;
+        egress.allows_host_login = false;
+    }
+    egress
 }
 
 pub(super) fn egress_rules_of(rules: &SandboxRules, further_hosts: &[String]) -> v1::EgressRules {
@@ -49,7 +57,7 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
         image: spec.image.clone(),
         unattended: spec.unattended,
         has_docker: spec.needs_docker && project.is_some_and(|project| project.has_docker_at(spec.isolation)),
-        has_files_of_runner: spec.parent.is_some() && session.origin.is_some(),
+        has_files_of_runner: (spec.parent.is_some() && session.origin.is_some()) || session.preview.is_some(),
         rules: state.session(session.id).map(|row| egress_rules(state, row)),
         gathers_evidence: project.is_some_and(|project| project.gathers_evidence),
         reviewer: project

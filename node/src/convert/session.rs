@@ -4,6 +4,7 @@
 use stratavore_model::session::checks::Checks;
 use stratavore_model::session::outage::{Outage, Service};
 use stratavore_model::session::plan::Plan;
+use stratavore_model::session::preview::{PreviewReport, PreviewSpec};
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
@@ -62,17 +63,37 @@ fn outage_to_proto(Outage { service, error, failures, retry_at_ms, deadline_ms }
 }
 
 fn start_from_proto(
-    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }: v1::SessionStart,
+    v1::SessionStart {
+        phases,
+        waits_for,
+        notes,
+        inputs,
+        cost_limit,
+        tools,
+        shortfalls,
+        has_preview,
+        preview,
+    }: v1::SessionStart,
 ) -> Start {
     let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
-    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }
+    let preview = preview.map(|v1::PreviewReport { port, failure, next_step }| PreviewReport {
+        port,
+        failure,
+        next_step,
+    });
+    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }
 
 fn start_to_proto(
-    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }: Start,
+    Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }: Start,
 ) -> v1::SessionStart {
     let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
-    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls }
+    let preview = preview.map(|PreviewReport { port, failure, next_step }| v1::PreviewReport {
+        port,
+        failure,
+        next_step,
+    });
+    v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }
 
 /// Converts a session to its API message. A session can be missing from the cluster's replicated state and known only from its
@@ -132,12 +153,18 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
         pull: state.contribution_of(record).map(|pull| forge::pull_to_proto(pull, state)),
         overlaps: forge::overlaps_to_proto(record, state),
+        preview: record.has_preview().then(v1::SessionPreview::default),
         after: record.predecessors().iter().map(|predecessor| predecessor.name.clone()).collect(),
         waits_for: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
         result: result::to_proto(record, state),
     }
+}
+
+fn preview_to_proto(spec: PreviewSpec) -> v1::PreviewSpec {
+    let PreviewSpec { source, is_base, checkpoint, base_commit, person, secrets } = spec;
+    v1::PreviewSpec { source: source.to_string(), is_base, checkpoint, base_commit, person, secrets }
 }
 
 pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
@@ -172,6 +199,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
             .map(|Checks { commands, rounds }| v1::Checks { commands, rounds }),
         publishing: spec.publishing.as_deref().map(forge::publishing_to_proto),
         guarded: spec.guarded,
+        preview: spec.preview.as_deref().cloned().map(preview_to_proto),
         profile: spec.profile.clone(),
         instructions: spec.instructions.clone(),
         mode: spec.mode.map_or("", session::Mode::as_str).into(),
@@ -226,6 +254,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         // A client can only ask for a new pull. Apply knows that of a resumed session.
         publishing: spec.publishing.filter(|asked| asked.pull.is_empty()).map(|_| Box::default()),
         guarded: spec.guarded,
+        preview: None,
         profile: spec.profile,
         instructions: spec.instructions,
         has_predecessors: false,

@@ -222,8 +222,12 @@ pub(super) fn classify_page(
             break;
         }
         let origin = event.runner.and_then(|id| {
-            let origin_from_runner =
-                state.runner(id).map(|row| (row.created_by.clone(), row.spec.session.is_some()));
+            let origin_from_runner = state.runner(id).map(|row| {
+                // The end of a preview is no news.
+                let is_session = row.spec.session.is_some()
+                    && (row.spec.preview().is_none() || event.kind == EventKind::QuestionOpened);
+                (row.created_by.clone(), is_session)
+            });
             origin_from_runner.or_else(|| origin_from_session(id))
         });
         let group = match event.kind {

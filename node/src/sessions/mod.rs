@@ -16,6 +16,7 @@ mod members;
 mod needs;
 mod open_run;
 pub(crate) mod overlaps;
+mod previews;
 mod prune;
 mod publishing;
 pub(crate) mod questions;

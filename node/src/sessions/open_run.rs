@@ -111,7 +111,10 @@ impl Sessions {
         if let Some(origin) =
             session.uncopied_origin().filter(|_| last_end.is_none_or(|last_end| last_end.epoch == 0))
         {
-            Box::pin(self.copy_origin(origin, session)).await?;
+            match session.spec.preview() {
+                Some(preview) => Box::pin(self.copy_for_preview(origin, preview, session)).await?,
+                None => Box::pin(self.copy_origin(origin, session)).await?,
+            }
             last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
         }
         if session.resume_point.is_none()

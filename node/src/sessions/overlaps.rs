@@ -89,7 +89,10 @@ impl Pause {
 /// The projects in which there is something to compare.
 fn fields(state: &State) -> BTreeMap<ProjectName, Field> {
     let mut fields = BTreeMap::<_, Field>::new();
-    for session in state.owned_sessions().filter(|session| session.summary.files_changed > 0) {
+    for session in state
+        .owned_sessions()
+        .filter(|session| session.summary.files_changed > 0 && session.spec.preview().is_none())
+    {
         let member = Member {
             name: session.name.to_string(),
             checkpoint: session.summary.checkpoint.clone(),

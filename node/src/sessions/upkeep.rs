@@ -77,6 +77,7 @@ impl Sessions {
                 self.store.archive_soon(&id.to_string());
             }
             archiving_queued_until = now;
+            Box::pin(self.clean_up_previews()).await;
             let mut result = self.clean_up_sessions(survey).await;
             if result.is_ok() && last_store_scan.is_none_or(|at| at.elapsed() > STORE_SCAN_INTERVAL) {
                 result = self.delete_scopes_without_rows().await;

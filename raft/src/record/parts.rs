@@ -102,7 +102,7 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec {
-    id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
+    preview, id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
     checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue,
     cost_limit, waits_for_busy_host, needs_test_reports, plan
 });
@@ -116,7 +116,11 @@ message!(model::repository::ProjectRepository as ProjectRepository { url, branch
 message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch, is_named });
 message!(model::session::start::Start as SessionStart {
-    phases, waits_for, notes, inputs, cost_limit, tools, shortfalls
+    phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview
+});
+message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step });
+message!(model::session::preview::PreviewSpec as PreviewSpec {
+    source, is_base, checkpoint, base_commit, person, secrets
 });
 message!(model::session::start::Phase as StartPhase { name, ms });
 numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);

@@ -86,7 +86,7 @@ pub use secrets::Secrets;
 pub use shared::{Check, PackDir, SharedHistory};
 pub use sources::Sources;
 pub use spare::{SpareDir, Template};
-pub use stratavore_settings::project::{CheckSettings, Services, Settings};
+pub use stratavore_settings::project::{CheckSettings, PreviewSettings, Services, Settings};
 pub use test_changes::TestChanges;
 pub use value_search::Searches;
 pub use variant::{Overlay, REVIEW_GUIDE, REVIEW_PATCH, REVIEW_TASK, Variant};

@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Baseline, CheckSettings, Checkpoint, MergePlan, Side, TestChanges};
+use stratavore_checkpoint::{
+    Baseline, CheckSettings, Checkpoint, MergePlan, PreviewSettings, Side, TestChanges,
+};
 use stratavore_proto::CheckState;
 
 /// A byte offset in the journal of one epoch of a session.
@@ -134,6 +136,9 @@ pub struct Terms {
     /// Tells where the session has worked. `None` if it began under an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,
+    /// The base's preview settings, if they are valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<PreviewSettings>,
 }
 
 /// How far a runner's checks and its commit have got. The default says that its task begins anew.

@@ -153,6 +153,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
     let prompt =
         task.or_else(|| kind.prompt(&spec.command)).filter(|_| mode == Mode::Task && kind != Kind::Command);
     SessionSpec {
+        preview: None,
         id,
         agent,
         chat,

@@ -94,7 +94,7 @@ pub(super) async fn prepare(
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     let is_fork = journal.pinned.as_ref().is_some_and(|pinned| pinned.session != session_dir.session);
-    if !is_same_tree && (journal.previous_run.is_some() || is_fork) {
+    if !is_same_tree && (journal.previous_run.is_some() || is_fork) && preparation.plan.preview.is_none() {
         preparation.name_what_has_stayed();
     }
     Box::pin(preparation.pin(&journal)).await?;
@@ -365,7 +365,8 @@ impl Preparation<'_> {
         let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
         self.plan.work = Box::pin(work).await?;
         self.plan.work.settle_mode(&mut self.plan.start);
-        if journal.previous_run.is_none() || self.merge.is_some() {
+        Box::pin(super::preview::prepare(self.session_dir, &mut self.plan)).await?;
+        if (journal.previous_run.is_none() || self.merge.is_some()) && self.plan.preview.is_none() {
             self.record_baseline(journal).await;
         }
         if let Some(merge) = self.merge.take() {
@@ -388,7 +389,9 @@ impl Preparation<'_> {
         let (mut recipe, trusted) = (self.plan.recipe.clone(), self.plan.work.terms.settings_commit.clone());
         // What the setup makes of a stranger's files must serve no other session.
         if self.plan.start.is_guarded && !recipe.person.is_empty() {
-            recipe.person = format!("session/{}", self.session_dir.session);
+            let session =
+                self.plan.preview.as_ref().map_or(&self.session_dir.session, |preview| &preview.source);
+            recipe.person = format!("session/{session}");
         }
         let read = move || {
             let mut problem =
@@ -516,7 +519,7 @@ impl Preparation<'_> {
         if journal.pinned.as_ref() != Some(&pinned) {
             self.records.push(Record::Pinned(Box::new(pinned.clone())));
         }
-        if self.plan.work.publishing.is_some() || self.plan.start.is_guarded {
+        if self.plan.work.publishing.is_some() || self.plan.start.is_guarded || self.plan.preview.is_some() {
             pinned.branch.clear();
         }
         self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));

@@ -147,7 +147,7 @@ pub(super) fn masked(git: Git<'_>) -> Vec<PathBuf> {
 }
 
 /// Gives the tree the branch's own files back.
-pub(super) fn unmask(git: Git<'_>) -> io::Result<()> {
+pub(crate) fn unmask(git: Git<'_>) -> io::Result<()> {
     let paths = masked(git);
     if paths.is_empty() {
         return Ok(());

@@ -43,8 +43,8 @@ pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response
 use self::branch::Branch;
 pub(super) use self::git::Git;
 use self::git::names;
-pub(super) use self::guard::is_agent_setting;
 use self::guard::{Guard, PROPOSED};
+pub(super) use self::guard::{is_agent_setting, unmask};
 use self::hooks::Hooks;
 pub(super) use self::live_commit::CommitOrder;
 pub use self::live_commit::commit_main;
@@ -177,7 +177,6 @@ impl<'a> Steward<'a> {
         self.report.statement.kind = None;
         let mut notes = self.merge_and_mask()?;
         if let Some(warning) = self.branch().and_then(|branch| lfs::warning(branch.git)) {
-            say(warning);
             notes.push(warning.into());
         }
         Ok(notes)
@@ -377,7 +376,7 @@ impl<'a> Steward<'a> {
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
         let commit = |branch: Branch<'_>| {
-            guard::unmask(branch.git).and_then(|()| branch.commit(&self.commit_message())).err()
+            unmask(branch.git).and_then(|()| branch.commit(&self.commit_message())).err()
         };
         let uncommitted = self
             .branch()

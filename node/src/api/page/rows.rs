@@ -33,6 +33,11 @@ impl Key {
         match self {
             Self::Session(id) => {
                 let session = state.session(id).filter(|session| !session.deleted);
+                // A preview shows its failures to its visitors, and needs a row only for a question about the network.
+                let session = session.filter(|session| {
+                    session.spec.preview().is_none()
+                        || state.questions().any(|question| question.session == id)
+                });
                 session.map(|session| session_entry(session, state))
             }
             Self::Runner(id) => state.runner(id).map(|runner| runner_entry(runner, state)),

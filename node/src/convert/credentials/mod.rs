@@ -33,12 +33,22 @@ pub(crate) struct Run<'a> {
     pub(crate) agent: Option<&'static CodingAgent>,
     pub(crate) command: &'a [String],
     pub(crate) is_guarded: bool,
+    /// For a preview, the only secrets that it may get.
+    pub(crate) preview_secrets: Option<&'a [String]>,
 }
 
 impl<'a> Run<'a> {
     /// A run with no coding agent and no variables of its own.
     pub(crate) const fn new(person: &'a Actor, project: &'a ProjectName) -> Self {
-        Self { person, project, env: &[], agent: None, command: &[], is_guarded: false }
+        Self {
+            person,
+            project,
+            env: &[],
+            agent: None,
+            command: &[],
+            is_guarded: false,
+            preview_secrets: None,
+        }
     }
 
     pub(crate) fn of(person: &'a Actor, project: &'a ProjectName, spec: &'a RunnerSpec) -> Self {
@@ -46,11 +56,23 @@ impl<'a> Run<'a> {
             .session
             .as_ref()
             .and_then(|session| AgentChoice::of(&session.agent, &spec.command)?.coding_agent());
-        Self { person, project, env: &spec.env, agent, command: &spec.command, is_guarded: spec.is_guarded() }
+        let preview_secrets = spec.preview().map(|preview| preview.secrets.as_slice());
+        Self {
+            person,
+            project,
+            env: &spec.env,
+            agent,
+            command: &spec.command,
+            is_guarded: spec.is_guarded(),
+            preview_secrets,
+        }
     }
 
     /// The stored values that the run can have been given, also if its keys were chosen differently at its start.
     pub(crate) fn stored_values(self, state: &State) -> Vec<SecretRecord> {
+        if self.preview_secrets.is_some() {
+            return self.credentials(state).entries().filter_map(|entry| entry.row.cloned()).collect();
+        }
         let is_key = |row: &&SecretRecord| {
             row.provider.is_some() || ModelApi::ALL.iter().any(|api| api.is_login_variable(&row.name))
         };
@@ -92,6 +114,9 @@ impl<'a> Credentials<'a> {
             value,
             row: None,
         }));
+        if let Some(listed) = run.preview_secrets {
+            variables.retain(|entry| is_for_preview(entry, listed));
+        }
         // Of a person's own variables, a guarded session has only those that pay for its model (rule G5).
         let is_visible = |entry: &Entry<'_>| {
             !run.is_guarded
@@ -296,6 +321,21 @@ impl<'a> Credentials<'a> {
         notes.extend(self.warnings().map(|warning| format!("warning: {warning}")));
         notes
     }
+}
+
+/// A preview gets no model key, git token or personal secret, even if `preview.secrets` lists it.
+fn is_for_preview(entry: &Entry<'_>, listed: &[String]) -> bool {
+    let is_login = entry.provider().is_some()
+        || entry.name == stratavore_proto::GIT_TOKEN
+        || is_for_model_proxy(entry.name)
+        || CLOUD_VARIABLES.contains(&entry.name)
+        || ModelApi::ALL.iter().any(|api| api.is_login_variable(entry.name));
+    !is_login
+        && match entry.scope {
+            Scope::Project => entry.is_plain() || listed.iter().any(|name| name == entry.name),
+            Scope::Person => false,
+            Scope::Launch => true,
+        }
 }
 
 fn variable(name: &str, value: &str) -> v1::EnvVar {

@@ -168,3 +168,18 @@ fn opencode_needs_only_the_key_for_its_model() {
         );
     }
 }
+
+#[test]
+fn a_preview_gets_only_listed_project_secrets_that_are_no_logins() {
+    let of_project = rows(
+        "LISTED=P OTHER=P key=P url=http://p ANTHROPIC_API_KEY__A=P GEMINI_API_KEY=P GIT_TOKEN=P openai@http://o=P",
+    );
+    let of_person = rows("LISTED=U OWN=U key=U anthropic@http://a=U");
+    let listed = Vec::from_iter(
+        of_project.iter().chain(&of_person).map(|row| row.name.clone()).filter(|name| name != "OTHER"),
+    );
+    let project = "web".parse().unwrap();
+    let run = Run { preview_secrets: Some(&listed), ..Run::new(&Actor::System, &project) };
+    let credentials = Credentials::decide(run, of_project.iter(), of_person.iter());
+    assert_eq!(credentials.environment(std::iter::empty()), [variable("LISTED", "P")]);
+}

@@ -46,6 +46,14 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         })),
         publishing: Some(Box::default()),
         guarded: true,
+        preview: Some(Box::new(model::session::preview::PreviewSpec {
+            source: SESSION_ID,
+            is_base: true,
+            checkpoint: "c".into(),
+            base_commit: Some("b".into()),
+            person: "p".into(),
+            secrets: vec!["S".into()],
+        })),
         profile: "p".into(),
         instructions: "t".into(),
         has_predecessors: true,
@@ -70,6 +78,12 @@ fn session_record() -> SessionRecord {
         cost_limit: Some(6),
         tools: vec!["Go 1.24.1".into()],
         shortfalls: vec!["no jq".into()],
+        has_preview: true,
+        preview: Some(model::session::preview::PreviewReport {
+            port: Some(80),
+            failure: Some("f".into()),
+            next_step: Some("n".into()),
+        }),
     }));
     let handed = Some(Handed {
         session: SESSION_ID,
