@@ -17,6 +17,7 @@ use crate::event::audit::Arguments;
 use crate::limits::check_spec;
 use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec};
+use crate::session::plan::Plan;
 use crate::session::{SessionRecord, Summary};
 use crate::state::State;
 
@@ -72,6 +73,15 @@ impl CommandHandler for AdoptSession {
         }
         if from_store.spec.is_guarded() {
             Arc::make_mut(&mut session.spec).session.iter_mut().for_each(|own| own.guarded = true);
+        }
+        // A row that is as new as the journal may already have the approval.
+        if from_store.is_planning()
+            && row.as_ref().is_some_and(|row| newest_epoch(row) < newest_epoch(&from_store))
+        {
+            Arc::make_mut(&mut session.spec)
+                .session
+                .iter_mut()
+                .for_each(|own| own.plan = Some(Plan::Unapproved));
         }
         if row.as_ref() != Some(&session) {
             tx.emit_session_event(EventKind::SessionAdopted, &session);

@@ -215,6 +215,7 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         image: spec.image.clone(),
         unattended: spec.unattended,
         guarded: session_spec.guarded,
+        planning: session.is_planning(),
         profile: session_spec.profile,
         instructions: session_spec.instructions,
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Totals, names};
+use stratavore_model::session::plan::Plan;
 use stratavore_model::session::{JournalPosition, ResumePoint, Summary, Workspace};
 use stratavore_model::{Actor, Isolation, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
 use stratavore_store::Error;
@@ -53,6 +54,8 @@ impl Sessions {
         };
         // The journal's first record, which describes the session.
         let mut begin_record = conversation::read_begin_record(self, &scope, journal_end).await?;
+        begin_record.planning &=
+            self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_9));
         if journal_end.epoch == 0 {
             // Journal 0 holds the content with which the session was created, before its first run. A client can upload that
             // journal, so its claims about the person, the host and the runner are not trusted.
@@ -121,6 +124,7 @@ fn build_row(
         needs,
         chat,
         guarded: begin_record.guarded,
+        plan: begin_record.planning.then_some(Plan::Unapproved),
         profile: begin_record.profile,
         instructions: begin_record.instructions,
         workspace: Workspace::Worktree,

@@ -320,6 +320,9 @@ pub struct Begin {
     pub unattended: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub guarded: bool,
+    /// The session has no approved plan yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub planning: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub profile: String,
     #[serde(skip_serializing_if = "String::is_empty")]
