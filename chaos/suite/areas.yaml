@@ -135,6 +135,7 @@ interfaces:
     - "programs/page::the_built_files"
     - "programs/page::the_first_page"
     - "outbound/"
+    - "preview/"
     - "signon/"
   rest:
     - "programs/sign_on::"

@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 30] = [
+const EDGES: [(&str, &[&str]); 31] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -29,6 +29,7 @@ const EDGES: [(&str, &[&str]); 30] = [
     ("store", &[]),
     ("outbound", &[]),
     ("signon", &["outbound"]),
+    ("preview", &["proto"]),
     ("test-report", &[]),
     ("forge", &["outbound", "settings"]),
     ("test-forge", &["forge"]),
