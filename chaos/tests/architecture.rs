@@ -61,6 +61,7 @@ const EDGES: [(&str, &[&str]); 31] = [
             "scheduler",
             "settings",
             "signon",
+            "preview",
             "store",
         ],
     ),

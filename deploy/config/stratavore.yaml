@@ -108,6 +108,7 @@ quotas:
 web:
   listen: null              # for example 0.0.0.0:8443
   url: null                 # what browsers type, for example https://farm.example.com:8443; the same on every node
+  preview_url: null         # for example https://*.previews.example.net; another registrable domain than that of url
   cert_file: null           # without these two it is plain HTTP, for a reverse proxy
   key_file: null
 

@@ -10,6 +10,7 @@ pub mod lease;
 pub mod messaging;
 pub mod metrics;
 pub mod notifications;
+pub(crate) mod preview_domain;
 pub mod quotas;
 pub mod raft;
 pub mod secret;
@@ -77,6 +78,13 @@ impl Problem {
 }
 
 impl Config {
+    /// What the links to previews begin with, if a preview domain is configured.
+    #[must_use]
+    pub fn preview_links(&self) -> Option<String> {
+        self.web.preview_domain().ok().flatten()?;
+        Some(format!("{}/preview", self.web.origin()?))
+    }
+
     /// Returns all problems of the configuration.
     #[must_use]
     pub fn validate(&self) -> Vec<Problem> {

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use url::Url;
 
 use crate::config::Problem;
+use crate::config::preview_domain::{PreviewDomain, PreviewDomainError};
 
 /// The settings in the `web` section.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub struct Web {
     /// The URL that people open in a browser. It can point to a reverse proxy or to another node. Links in notifications and QR
     /// codes begin with this URL.
     pub url: Option<String>,
+    /// The wildcard URL under which each preview gets its own host name, such as `https://*.previews.example.net`.
+    pub preview_url: Option<String>,
     /// The TLS certificate, as a PEM file. Without it the port speaks plain HTTP, for use behind a reverse proxy.
     pub cert_file: Option<PathBuf>,
     /// The certificate's private key, as a PEM file.
@@ -38,6 +41,10 @@ impl Web {
         (matches!(url.scheme(), "http" | "https") && url.as_str() == format!("{origin}/")).then_some(origin)
     }
 
+    pub(crate) fn preview_domain(&self) -> Result<Option<PreviewDomain>, PreviewDomainError> {
+        self.preview_url.as_ref().map(|url| PreviewDomain::parse(url, self.origin().as_deref())).transpose()
+    }
+
     pub(crate) fn validate(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
         if let Some(listen) = self.listen.as_ref().filter(|_| self.listen_address().is_none()) {
@@ -55,6 +62,9 @@ impl Web {
                 "web.url",
                 "set it to the URL that browsers use; it is required when web.listen is set",
             ));
+        }
+        if let Err(error) = self.preview_domain() {
+            problems.push(Problem::new("web.preview_url", error.to_string()));
         }
         if self.cert_file.is_some() != self.key_file.is_some() {
             problems

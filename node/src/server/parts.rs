@@ -368,7 +368,7 @@ impl NodeParts {
             gate: self.sessions.gate.clone(),
             backups: self.backups.clone(),
             web_origin: config.web.origin(),
-            preview_links: None,
+            preview_links: config.preview_links(),
             web_problem: web_listener.as_ref().map(WebPort::problem),
             environments: self.environment_calls(),
             // The list of sessions and other commands that the web page shows.

@@ -20,6 +20,7 @@ use super::connection::{Connection, sleep_until_optional, too_many_connections};
 use super::reply::{JSON, Problem};
 use super::{Web, files, header_text};
 use crate::api::bearers::SecretHolder;
+use crate::config::preview_domain::PreviewDomain;
 use crate::convert::{id, user};
 use crate::error::{ApiError, Kind};
 use crate::identity::admission::{ConnectionGuard, Peer};
@@ -36,6 +37,8 @@ pub(super) struct BrowserPort {
     pub(super) listen: SocketAddr,
     /// Serves the pages on which a person answers a coding agent's question after following the link in a notification.
     pub(super) answer_pages: axum::Router,
+    pub(super) preview_domain: Option<PreviewDomain>,
+    pub(super) previews: stratavore_preview::Proxy,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +59,7 @@ pub(super) struct Caller {
 }
 
 /// The host name and optional port to which the request is addressed.
-fn requested_authority(parts: &Parts) -> &str {
+pub(super) fn requested_authority(parts: &Parts) -> &str {
     parts.uri.authority().map_or_else(|| header_text(parts, header::HOST), http::uri::Authority::as_str)
 }
 
@@ -213,7 +216,7 @@ impl Web {
         self.check_credential_still_valid(caller).err().unwrap_or_else(Problem::interrupted)
     }
 
-    fn check_credential_still_valid(&self, caller: &Caller) -> Result<(), Problem> {
+    pub(super) fn check_credential_still_valid(&self, caller: &Caller) -> Result<(), Problem> {
         let is_removed = self.api.raft.read(|state| {
             state.key(&caller.peer.spki).is_none_or(|key| key.removed || key.is_suspended(state))
         });

@@ -17,6 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use super::Web;
 use super::access::BrowserPort;
 use crate::config;
+use crate::config::preview_domain::PreviewDomain;
 use crate::exit::{Code, Failure};
 use crate::listen::accept::ACCEPT_ERROR_PAUSE;
 use crate::listen::bounds::{HANDSHAKE_TIMEOUT, HANDSHAKES_MAX};
@@ -104,6 +105,7 @@ struct Listener {
     address: SocketAddr,
     /// The site's URL as browsers write it in the `Origin` header.
     origin: String,
+    preview_domain: Option<PreviewDomain>,
     tls: Option<Tls>,
 }
 
@@ -165,7 +167,13 @@ impl Listener {
                 "web.listen {address} speaks plain HTTP: let only a reverse proxy or a VPN reach it"
             );
         }
-        Ok(Some(Self { socket, address, origin, tls }))
+        Ok(Some(Self {
+            socket,
+            address,
+            origin,
+            preview_domain: config.preview_domain().ok().flatten(),
+            tls,
+        }))
     }
 
     /// Accepts connections until `tasks` is cancelled. `web` is the HTTP server that handles them. `answer_pages` serves the
@@ -182,6 +190,8 @@ impl Listener {
                 origin: self.origin,
                 listen: self.address,
                 answer_pages,
+                preview_domain: self.preview_domain,
+                previews: stratavore_preview::Proxy::default(),
             })),
             ..web
         };

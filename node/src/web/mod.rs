@@ -15,6 +15,7 @@ mod openapi;
 #[cfg(test)]
 mod page_types;
 mod plain_page;
+mod preview;
 mod reply;
 mod routes;
 mod sign_in;
@@ -98,8 +99,16 @@ impl Web {
 
     async fn handle(self, request: Request<Body>, connection: Arc<Connection>) -> Response {
         connection.record_activity();
+        let (parts, body) = request.into_parts();
+        // A preview's host serves nothing of the web UI or the API, and does not get their headers.
+        if let Some(port) = &self.browser_port
+            && let Some(label) = port.preview_label(&parts)
+        {
+            let served = Box::pin(self.serve_preview(port, &label, parts, body, &connection)).await;
+            return served.unwrap_or_else(stratavore_preview::Problem::into_response).map(Body::new);
+        }
         let mut response =
-            Box::pin(self.route(request, &connection)).await.unwrap_or_else(Problem::into_response);
+            Box::pin(self.route(parts, body, &connection)).await.unwrap_or_else(Problem::into_response);
         let headers = response.headers_mut();
         for (name, value) in [
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY_VALUE),
@@ -114,8 +123,7 @@ impl Web {
         response
     }
 
-    async fn route(&self, request: Request<Body>, connection: &Connection) -> Result<Response, Problem> {
-        let (parts, body) = request.into_parts();
+    async fn route(&self, parts: Parts, body: Body, connection: &Connection) -> Result<Response, Problem> {
         // The gRPC server handles the gRPC calls on its own connections. A gRPC call on any other connection is refused.
         if is_grpc(&parts.headers) {
             let next_step = "run `stratavore login` to get a certificate, and call the API port; tokens work only under /api/v1/";
@@ -147,6 +155,10 @@ impl Web {
             }
             if let Some(response) = Box::pin(self.serve_sign_in(&parts, browser_port)).await {
                 return Ok(response);
+            }
+            if parts.uri.path().starts_with("/preview/") {
+                let served = Box::pin(self.follow_preview_link(browser_port, &parts, connection)).await;
+                return Ok(served.unwrap_or_else(stratavore_preview::Problem::into_response).map(Body::new));
             }
             // A link in a notification leads to one of these pages, where a person answers a coding agent's question.
             if parts.uri.path().starts_with("/answer/") {

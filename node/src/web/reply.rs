@@ -117,6 +117,11 @@ impl Problem {
         Self { status: StatusCode::METHOD_NOT_ALLOWED, allowed_methods, ..problem }
     }
 
+    /// The same error, to be shown as a page to a preview's visitor.
+    pub(super) fn for_preview(&self) -> stratavore_preview::Problem {
+        stratavore_preview::Problem::new(self.status, &self.refusal.message, &self.refusal.next)
+    }
+
     /// Formats the error as `{"error": {…}}`, on one line.
     pub(super) fn to_json(&self) -> String {
         let Refusal { kind, reason, message, next: next_step, field, .. } = &*self.refusal;

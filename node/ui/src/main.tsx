@@ -2,7 +2,7 @@ import { render } from "preact";
 import { refusal, request } from "./api/http";
 import { App } from "./App";
 import { follow, topic } from "./state/live";
-import { admit, readMe } from "./state/me";
+import { admit, me, readMe } from "./state/me";
 import { followQuestions } from "./state/questions";
 import "./style/base.css";
 import "./style/frame.css";
@@ -18,6 +18,9 @@ render(<App />, root);
 addEventListener("hashchange", () => location.hash.startsWith("#login=") && location.reload());
 
 admit().then(() => {
+  // A preview's link has sent the browser here to sign in.
+  if (me.value && /^#\/preview\/[0-9a-f-]+(\/base)?(\?|$)/.test(location.hash))
+    return location.replace(location.hash.slice(1));
   follow();
   followQuestions();
   // Roles change. A failure here also shows in every other request.
