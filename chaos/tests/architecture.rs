@@ -90,6 +90,7 @@ const EDGES: [(&str, &[&str]); 31] = [
             "journal",
             "launch",
             "outbound",
+            "preview",
             "proposal",
             "proto",
             "screen",

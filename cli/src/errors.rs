@@ -142,6 +142,10 @@ impl Failure {
         &self.0.reason
     }
 
+    pub(crate) fn into_report(self) -> failure::Failure<Exit> {
+        self.0.report
+    }
+
     /// Converts a refusal by the cluster. `operation` completes the line "cannot …", as in `"launch in demo"`.
     pub(crate) fn from_status(status: &Status, operation: &str) -> Self {
         let details = RefusalDetails::from_status(status);

@@ -376,7 +376,8 @@ impl Client {
         });
         let channel = Endpoint::from_static("http://stratavore")
             .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(2 * WINDOW_BYTES)
+            // A preview's paused downloads must not stall the other calls.
+            .initial_connection_window_size(16 * WINDOW_BYTES)
             .max_frame_size(FRAME_BYTES)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)

@@ -39,6 +39,7 @@ mod outcomes;
 mod pause;
 mod pools;
 mod pr;
+mod preview;
 mod prices;
 mod profiles;
 mod projects;
@@ -226,6 +227,9 @@ pub(crate) enum Command {
     /// Run a shell or a command in a session's tree.
     #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
+    /// Run a session's application, and open it in a browser.
+    #[command(after_help = "Examples:\n  stratavore preview web-1\n  stratavore preview web-1 --base")]
+    Preview(preview::PreviewArgs),
     /// Forward a local port to a server in a session.
     #[command(after_help = "Example:\n  stratavore forward web-1 8080:3000")]
     Forward(forward::ForwardArgs),
@@ -414,6 +418,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Pull(args) => Box::pin(pull::run(app, args)).await,
         Command::Salvage(args) => Box::pin(salvage::run(app, args)).await,
         Command::Exec(args) => Box::pin(exec::run(app, args)).await,
+        Command::Preview(args) => Box::pin(preview::run(app, args)).await,
         Command::Forward(args) => Box::pin(forward::run(app, args)).await,
         Command::Cp(args) => Box::pin(cp::run(app, args)).await,
         Command::Mcp(args) => Box::pin(mcp::run(app, args)).await,

@@ -24,7 +24,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Daily",
         &["init", "run", "pull", "sessions", "inbox", "launch", "attach", "resume", "kill", "top", "ui"],
     ),
-    ("Session", &["pr", "send", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
+    ("Session", &["pr", "preview", "send", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
     (
         "Runner",
         &["runners", "describe", "explain", "screen", "logs", "pause", "unpause", "restart", "wait", "watch"],

@@ -42,7 +42,7 @@ struct Cli {
 const DAEMON_COMMANDS: [(&str, &str); 3] = [("start", "up"), ("stop", "down"), ("status", "status")];
 
 /// The commands that would do something quite different with a script's `stratavore PROJECT …`, and not just refuse it.
-const FORMER_PROJECT_NAMES: [&str; 3] = ["init", "run", "providers"];
+const FORMER_PROJECT_NAMES: [&str; 4] = ["init", "run", "providers", "preview"];
 
 /// A parsed command line.
 #[derive(Debug, Clone)]

@@ -45,7 +45,7 @@ pub(crate) async fn open(
 ) -> Result<(TunnelSender, TunnelReceiver)> {
     let verb = match purpose {
         Purpose::Exec(_) => "run a command in the directory of",
-        Purpose::Port(_) => "connect to",
+        Purpose::Port(_) | Purpose::Preview(_) => "connect to",
         Purpose::Checkpoint(_) => "save a checkpoint of",
         Purpose::HoldTurns(_) => "wait for the turn of",
         Purpose::Rewind(_) => "rewind",

@@ -141,8 +141,13 @@ impl Gate {
         )
     }
 
+    /// Identifies the login that a request belongs to.
+    pub(super) fn login_id(&self, parts: &Parts) -> [u8; 32] {
+        sha256(&self.credentials(parts))
+    }
+
     pub(super) fn check_admitted(&self, parts: &Parts) -> Result<(), Refusal> {
-        let is_admitted = self.browsers.borrow().contains(&sha256(&self.credentials(parts)));
+        let is_admitted = self.browsers.borrow().contains(&self.login_id(parts));
         if is_admitted { Ok(()) } else { Err(unauthenticated("this browser is not admitted")) }
     }
 
@@ -161,7 +166,7 @@ pub(super) fn can_tell_users_apart() -> bool {
 /// Whether another Unix user owns the client socket of the local connection between these two ports. It is false unless
 /// [`can_tell_users_apart`]. Root does not count as another user: port forwarders run as root, and root can read the user's
 /// client certificate for the cluster anyway.
-fn is_from_another_user(client_port: u16, server_port: u16) -> bool {
+pub(super) fn is_from_another_user(client_port: u16, server_port: u16) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
     let tables = SOCKET_TABLES.map(|file| std::fs::read_to_string(file).unwrap_or_default());
     tables

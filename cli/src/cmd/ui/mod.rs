@@ -2,36 +2,31 @@
 //! proxy on 127.0.0.1 that forwards the browser's requests with the user's certificate.
 
 mod gate;
+pub(super) mod listener;
 mod phone;
+pub(super) mod previews;
 mod proxy;
 
 use std::io::{BufRead, IsTerminal};
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use rustix::event::{PollFd, PollFlags, poll};
 use serde::Serialize;
 use stratavore_proto::v1::ListDevicesRequest;
-use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use self::gate::Gate;
+use self::listener::Listener;
+use self::previews::Previews;
 use self::proxy::Proxy;
 use crate::app::App;
 use crate::args::Output;
-use crate::errors::{Exit, Failure, Result};
-use crate::session::failed_to;
+use crate::errors::Result;
 use crate::view::json::{self, Object};
 use crate::{client, view};
-
-/// The maximum number of HTTP connections; further ones wait to be accepted. A browser opens about six. A connection no longer
-/// counts once it is upgraded to a WebSocket.
-const CONNECTIONS_MAX: usize = 256;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct UiArgs {
@@ -68,40 +63,14 @@ pub(crate) async fn run(app: &App, args: UiArgs) -> Result<ExitCode> {
         answer => answer.map(|answer| answer.map(drop)),
     };
     client.read("open the page", test_call).await?;
-    let listener =
-        TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await.map_err(|error| {
-            Failure::new(Exit::Conflict, "cannot listen on this machine")
-                .cause(error.to_string())
-                .advise("choose another --port")
-        })?;
+    let listener = Listener::bind(args.port).await?;
     let websocket_dialer = app.target()?.dialer()?.with_protocol(stratavore_certs::tls::ALPN_HTTP1);
     // The gate is the proxy's access control. It remembers the valid login links and the browsers that have logged in.
-    let proxy =
-        Proxy { client, websocket_dialer, gate: Gate::new(listener.local_addr()?.port()), files: args.files };
-    let link = show_link(app, &proxy.gate)?;
-    view::print_message(
-        "the link works for one browser; Enter prints another link, and Ctrl-C stops serving the page",
-    );
-    if !gate::can_tell_users_apart() {
-        view::print_message(
-            "warning: this system does not say which user a browser belongs to, so whoever opens the link first is let in; \
-             on a shared machine use --no-open, which keeps the link out of the process list",
-        );
-    }
-    if !args.no_open {
-        open_browser(&link);
-    }
-    let (mut enter_presses, mut connections) = (stdin_lines(), FuturesUnordered::new());
-    loop {
-        tokio::select! {
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let (stream, peer_address) = accepted.map_err(failed_to("accept a connection"))?;
-                connections.push(proxy.handle_connection(stream, peer_address));
-            }
-            Some(()) = connections.next() => {}
-            Some(()) = enter_presses.recv() => drop(show_link(app, &proxy.gate)?),
-        }
-    }
+    let gate = Gate::new(listener.port);
+    let previews = listener.check_exclusive().is_ok().then(Previews::default);
+    let proxy = Proxy { client, websocket_dialer, gate, previews, files: args.files };
+    let new_link = || show_link(app, "Page", proxy.gate.new_link());
+    listener.serve(!args.no_open, new_link, |stream, peer| proxy.handle_connection(stream, peer)).await
 }
 
 #[derive(Debug, Serialize)]
@@ -109,12 +78,11 @@ struct PageJson<'a> {
     url: &'a str,
 }
 
-/// Prints a new link with which one browser can log in, and returns the link.
-fn show_link(app: &App, gate: &Gate) -> Result<String> {
-    let url = gate.new_link();
+/// Prints a link with which one browser can log in, and returns it. `kind` names the JSON object.
+pub(super) fn show_link(app: &App, kind: &'static str, url: String) -> Result<String> {
     match app.output() {
         Output::Table => view::print(&format!("{url}\n"))?,
-        Output::Json => json::print_line(&Object::new("Page", PageJson { url: &url }))?,
+        Output::Json => json::print_line(&Object::new(kind, PageJson { url: &url }))?,
     }
     Ok(url)
 }

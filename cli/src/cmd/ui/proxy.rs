@@ -3,7 +3,6 @@
 //! own connection.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -15,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::{Value, json};
+use stratavore_preview::{Target, page};
 use tokio::net::TcpStream;
 use tonic::Status;
 use tonic::body::Body;
@@ -23,6 +23,8 @@ use tower::ServiceExt;
 use uuid::Uuid;
 
 use super::gate::{Gate, Refusal};
+use super::listener::Peer;
+use super::previews::{Previews, requested_host, requested_site};
 use crate::client::{AttemptError, Client, Dialer};
 
 type Response = http::Response<Body>;
@@ -51,6 +53,12 @@ const CERTIFICATE_REJECTED: Refusal = Refusal {
     message: "the cluster does not accept your certificate",
     next_step: "run `stratavore status` to see why",
 };
+const PORT_SHARED: Refusal = Refusal {
+    status: StatusCode::SERVICE_UNAVAILABLE,
+    reason: "port_shared",
+    message: "another program uses this port on ::1, and would receive the preview's requests",
+    next_step: "run `stratavore ui` with another --port",
+};
 const TOO_LARGE: Refusal = Refusal {
     status: StatusCode::PAYLOAD_TOO_LARGE,
     reason: "bad_argument",
@@ -65,6 +73,8 @@ pub(super) struct Proxy<'a> {
     pub(super) websocket_dialer: Dialer,
     /// Decides which browsers are allowed to use the proxy.
     pub(super) gate: Gate,
+    /// `None` if another program has the same port on `::1`.
+    pub(super) previews: Option<Previews>,
     /// With `--files`, the directory that the web UI's static files are served from.
     pub(super) files: Option<PathBuf>,
 }
@@ -103,13 +113,11 @@ fn forwarded_request<B>(parts: &Parts, headers: &[&'static str], body: B) -> Req
 }
 
 impl Proxy<'_> {
-    pub(super) async fn handle_connection(&self, stream: TcpStream, browser_address: SocketAddr) {
-        stream.set_nodelay(true).ok();
+    pub(super) async fn handle_connection(&self, stream: TcpStream, peer: Peer) {
+        let peer = &peer;
         let service = service_fn(move |request| async move {
             Ok::<_, Infallible>(
-                Box::pin(self.handle_request(request, browser_address))
-                    .await
-                    .unwrap_or_else(refusal_response),
+                Box::pin(self.handle_request(request, peer)).await.unwrap_or_else(refusal_response),
             )
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
@@ -117,14 +125,18 @@ impl Proxy<'_> {
         builder.serve_connection(TokioIo::new(stream), service).with_upgrades().await.ok();
     }
 
-    async fn handle_request(
-        &self,
-        request: Request<Incoming>,
-        browser_address: SocketAddr,
-    ) -> Result<Response, Refusal> {
+    async fn handle_request(&self, request: Request<Incoming>, peer: &Peer) -> Result<Response, Refusal> {
         let (mut parts, body) = request.into_parts();
+        if let Some(previews) = &self.previews
+            && requested_site(&parts).is_some()
+        {
+            return Ok(previews.serve(self.client, peer, parts, body).await.map(Body::new));
+        }
         // The `Host` header must name 127.0.0.1 or localhost, which prevents DNS rebinding.
         Gate::check_host(&parts)?;
+        if let Some(target) = Target::from_link_path(parts.uri.path()) {
+            return self.follow_preview_link(&parts, target);
+        }
         if matches!(parts.method, Method::GET | Method::HEAD) && is_static_file(parts.uri.path()) {
             // Even if the file is served from the `--files` directory, the content security policy comes from the node's
             // response.
@@ -147,13 +159,16 @@ impl Proxy<'_> {
             // `stratavore ui` prints a login link that contains a secret. Here that secret is exchanged for two credentials, a
             // cookie and a key. The browser must send both with every API request.
             let (cookie, key) =
-                self.gate.login(login["secret"].as_str().unwrap_or_default(), browser_address)?;
+                self.gate.login(login["secret"].as_str().unwrap_or_default(), peer.address)?;
             let mut response = uncached_response("application/json", json!({ "key": key }).to_string());
             response.headers_mut().extend(cookie.parse().map(|cookie| (header::SET_COOKIE, cookie)));
             return Ok(response);
         }
         if parts.method == Method::POST && parts.uri.path() == "/api/v1/logout" {
             self.gate.logout(&parts);
+            if let Some(previews) = &self.previews {
+                previews.logout(self.gate.login_id(&parts));
+            }
             return Ok(uncached_response("application/json", "{}"));
         }
         if parts.headers.contains_key(header::UPGRADE) {
@@ -168,6 +183,19 @@ impl Proxy<'_> {
             parts.headers.entry("idempotency-key").or_insert(id);
         }
         self.forward(&parts, body).await
+    }
+
+    /// A preview's link is a page that posts the browser's credentials to the same path, and gets a one-time link in return.
+    fn follow_preview_link(&self, parts: &Parts, target: Target) -> Result<Response, Refusal> {
+        if parts.method != Method::POST {
+            return Ok(page::sign_in_with(include_str!("open_preview.js")).map(Body::new));
+        }
+        Gate::check_origin(parts)?;
+        self.gate.check_admitted(parts)?;
+        let port = requested_host(parts).and_then(|host| host.port_u16()).unwrap_or(80);
+        let previews = self.previews.as_ref().ok_or(PORT_SHARED)?;
+        let url = previews.new_link(target, port, Some(self.gate.login_id(parts)));
+        Ok(uncached_response("application/json", json!({ "url": url }).to_string()))
     }
 
     /// Sends a request to the cluster, and tries other nodes if the connection fails.
