@@ -13,6 +13,7 @@ mod known_failures;
 mod omission;
 mod packages;
 mod pattern;
+mod preview;
 mod render;
 mod revise;
 mod script;
@@ -33,6 +34,7 @@ pub use self::containers::{Devcontainer, Services};
 pub use self::known_failures::with_known_failures;
 pub use self::omission::{Omission, Reason};
 pub use self::packages::{Language, Package};
+pub use self::preview::Preview;
 pub use self::script::Script;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
 use self::tree::{Tree, is_within};
@@ -70,6 +72,7 @@ pub struct Proposal {
     pub checks: Vec<Check>,
     /// The checks that were given up, because they fail on the unchanged repository.
     pub failing: Vec<String>,
+    pub preview: Option<Preview>,
     pub services: Option<Services>,
     pub devcontainer: Option<Devcontainer>,
     /// Lines of YAML for the end of the `workspace` section, without that section's indentation.
@@ -166,6 +169,8 @@ impl Proposal {
         fallback::add_untested(&mut proposal, &tree, &mut installed);
         proposal.tools = versions::choose(&tree, &proposal, &installed.languages, pins, &jobs);
         proposal.devcontainer = containers::devcontainer(&tree);
+        tree.renew_budget();
+        proposal.preview = preview::find(&tree, &proposal);
         (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
         proposal.fit_into_file();
         proposal

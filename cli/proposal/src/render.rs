@@ -68,8 +68,13 @@ impl Proposal {
     pub fn render(&self, existing: &str) -> String {
         let sections: Value = serde_saphyr::from_str(existing).unwrap_or_default();
         let mut added = String::new();
-        for (name, lines) in [("workspace", self.workspace_lines()), ("checks", self.check_lines())] {
-            if !lines.is_empty() && !entries(&sections).any(|(key, _)| key.eq_ignore_ascii_case(name)) {
+        let has = |name: &str| entries(&sections).any(|(key, _)| key.eq_ignore_ascii_case(name));
+        // The preview's command only fits the proposed setup.
+        let preview = if has("workspace") { Vec::new() } else { self.preview_lines() };
+        for (name, lines) in
+            [("workspace", self.workspace_lines()), ("checks", self.check_lines()), ("preview", preview)]
+        {
+            if !lines.is_empty() && !has(name) {
                 added += &format!("{name}:\n  {}\n", lines.join("\n  "));
             }
         }
@@ -84,6 +89,16 @@ impl Proposal {
             added.insert(0, '\n');
         }
         existing.to_owned() + &if existing.contains("\r\n") { added.replace('\n', "\r\n") } else { added }
+    }
+
+    /// The content of the `preview` section, which is empty if no web application was found.
+    #[must_use]
+    pub fn preview_lines(&self) -> Vec<String> {
+        let Some(preview) = self.usable_preview() else { return Vec::new() };
+        let mut lines = vec!["# `stratavore init` has not tried this command.".to_owned()];
+        lines.extend(command("command:", &preview.script.at_top(&self.shared_variables())));
+        lines.push(format!("port: {}", preview.port));
+        lines
     }
 
     fn workspace_lines(&self) -> Vec<String> {

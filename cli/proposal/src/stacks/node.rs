@@ -29,7 +29,7 @@ const MODERN_YARN: &str = "@yarnpkg/cli-dist";
 
 /// The package manager of a package, or of the workspace around it.
 pub(crate) struct Manager {
-    name: &'static str,
+    pub(crate) name: &'static str,
     /// Its own package on npm.
     package: &'static str,
     pinned: Option<String>,

@@ -1,8 +1,9 @@
 mod bad_input;
+mod previews;
 mod revisions;
 mod translation;
 
-use stratavore_settings::project::{CheckSettings, Settings};
+use stratavore_settings::project::{CheckSettings, PreviewSettings, Settings};
 
 use super::*;
 
@@ -29,6 +30,8 @@ fn assert_is_read_back(proposal: &Proposal) {
     let workspace = Settings::parse(text.as_bytes()).expect(&text);
     let checks = CheckSettings::parse(text.as_bytes()).expect(&text);
     assert!(text.len() < 64 << 10);
+    let preview = PreviewSettings::parse(text.as_bytes()).expect(&text);
+    assert_eq!(preview.is_some(), proposal.usable_preview().is_some(), "{text}");
     assert_eq!(checks.commands, proposal.check_commands(), "{text}");
     assert_eq!(workspace.env, proposal.shared_variables(), "{text}");
     assert!(

@@ -9,7 +9,7 @@ use std::path::Path;
 use stratavore_checkpoint::{CheckSettings, Settings};
 use stratavore_proposal::{FILE_BYTES_MAX, Proposal};
 use stratavore_settings::file;
-use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::project::{NAME, PreviewSettings, ProjectFile};
 
 use crate::cmd::shared::repository::Repository;
 use crate::errors::{Exit, Failure, Result};
@@ -29,6 +29,7 @@ pub(super) struct Draft {
     pub(super) project: ProjectFile,
     pub(super) workspace: Settings,
     pub(super) checks: CheckSettings,
+    pub(super) preview: Option<PreviewSettings>,
     pub(super) new_files: NewFiles,
 }
 
@@ -90,7 +91,15 @@ impl Draft {
             workspace.ca_file.as_ref() == Some(name)
                 || workspace.services.iter().any(|services| services.files.contains(name))
         });
-        Ok(Self { project, checks: CheckSettings::parse(text.as_bytes())?, new_files, workspace, text })
+        let preview = PreviewSettings::parse(text.as_bytes()).map_err(|error| error.to_string())?;
+        Ok(Self {
+            project,
+            preview,
+            checks: CheckSettings::parse(text.as_bytes())?,
+            new_files,
+            workspace,
+            text,
+        })
     }
 
     /// Gives a repaired file the default cost limit, if the `original` had that or was empty. A model often writes the file anew.

@@ -267,6 +267,13 @@ fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
             draft.checks.unchecked.join(", ")
         ));
     }
+    let suggested = proposal.preview_lines();
+    if draft.preview.is_some() {
+        say("note: `init` does not try the preview command; after a task, run `stratavore preview SESSION`");
+    } else if !suggested.is_empty() {
+        say(&format!("note: to open a task's result in a browser, add a section like this to {NAME}:"));
+        show(&format!("preview:\n  {}", suggested.join("\n  ")));
+    }
 }
 
 fn print_ready(app: &App, ready: ReadyJson<'_>) -> Result<ExitCode> {

@@ -111,7 +111,7 @@ async fn repaired_text(app: &App, session: &Session) -> Result<Option<String>> {
 /// A model may not lift a quota, or have ignored files and secrets sent to sandboxes.
 fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> {
     let others = |draft: &Draft| {
-        let Draft { mut project, workspace, checks, .. } = draft.clone();
+        let Draft { mut project, workspace, checks, preview, .. } = draft.clone();
         // A new limit lifts nothing.
         project.cost_per_task.take_if(|_| old.text.is_empty());
         project.needs_test_reports = false;
@@ -121,6 +121,7 @@ fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> 
             workspace.ca_file,
             workspace.carry,
             workspace.secrets,
+            preview.map(|preview| preview.secrets).unwrap_or_default(),
             checks.protect,
             checks.tests,
             checks.known_failures,

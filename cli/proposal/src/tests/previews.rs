@@ -1,0 +1,90 @@
+use super::*;
+
+const PAGE: (&str, &str) = ("index.html", "");
+const VITE: &str = r#"{"scripts": {"dev": "vite", "build": "vite build"}}"#;
+const NONE: &str = "!preview:";
+
+#[test]
+fn a_node_server_runs_with_its_package_manager_and_port() {
+    for (name, script, file, expected) in [
+        ("dev", "vite", "index.html", "command: npm run dev -- --port $PORT port: 5173"),
+        ("dev", "vite --port=4000", "index.html", "command: npm run dev port: 4000"),
+        ("dev", "vite dev", "src/routes/+page.svelte", "port: 5173"),
+        ("dev", "next dev --turbo", "pnpm-lock.yaml", "command: pnpm run dev --port $PORT port: 3000"),
+        ("dev", "next dev -p 3100", "yarn.lock", "command: yarn run dev port: 3100"),
+        ("dev", "nuxt dev", "bun.lock", "command: bun run dev --port $PORT port: 3000"),
+        ("dev", "tsc && astro dev", "README", "command: npm run dev -- --port $PORT port: 4321"),
+        ("dev", "astro dev | cat", "README", "command: npm run dev port: 4321"),
+        ("start", "ng serve", "README", "command: npm run start -- --port $PORT port: 4200"),
+        ("start", "react-scripts start", "README", "command: npm run start port: 3000"),
+        ("start", "PORT=3006 react-scripts start", "README", "port: 3006"),
+        ("serve", "vue-cli-service serve", "README", "port: 8080"),
+        ("start", "next start", "README", NONE),
+        ("dev", "vite", "src/lib.js", NONE),
+        ("dev", "vite build --watch", "index.html", NONE),
+        ("dev", "tsc --watch", "index.html", NONE),
+    ] {
+        let manifest = format!(r#"{{"scripts": {{"{name}": "{script}"}}}}"#);
+        assert_shows(&of(&[("package.json", &manifest), (file, "")]), &[expected]);
+    }
+}
+
+#[test]
+fn applications_get_a_preview_in_their_directory_and_libraries_get_none() {
+    let requirements = ("requirements.txt", "a");
+    let manage = ("manage.py", "");
+    let wsgi = ("shop/wsgi.py", "");
+    let ci = workflow(&["pip install -r requirements.txt", "pytest"]);
+    let cases: [(Files<'_>, &[&str]); 11] = [
+        (
+            &[requirements, manage, wsgi],
+            &[
+                "command: .venv/bin/python manage.py migrate --noinput && .venv/bin/python manage.py runserver",
+            ],
+        ),
+        (&[requirements, manage, wsgi, PYTEST, (WORKFLOW, &ci)], &["command: python manage.py migrate"]),
+        (
+            &[PROJECT, ("uv.lock", ""), ("app/main.py", "api = FastAPI()")],
+            &["command: uv run --no-sync python -m uvicorn app.main:api --port $PORT port: 8000"],
+        ),
+        (
+            &[PROJECT, ("poetry.lock", ""), ("app/__init__.py", "def create_app():\n  return Flask('a')")],
+            &["command: poetry run python -m flask --app app run --port $PORT port: 5000"],
+        ),
+        (
+            &[("Gemfile", ""), ("bin/rails", ""), ("config/application.rb", ""), ("config/database.yml", "")],
+            &["command: bundle exec rails db:prepare && bundle exec rails server --port $PORT port: 3000"],
+        ),
+        (
+            &[requirements, manage, wsgi, ("my web/package.json", VITE), ("my web/index.html", "")],
+            &["command: cd 'my web' && npm run dev", "does not start the server in the top directory"],
+        ),
+        (
+            &[
+                ("package.json", "{}"),
+                ("pnpm-workspace.yaml", "packages: [apps/*]"),
+                ("apps/web/package.json", VITE),
+                ("apps/web/index.html", ""),
+            ],
+            &["command: cd apps/web && pnpm run dev --port $PORT"],
+        ),
+        (&[("package.json", r#"{"exports": "./a.js", "scripts": {"dev": "vite"}}"#), PAGE], &[NONE]),
+        (&[PACKAGE, ("examples/package.json", VITE), ("examples/index.html", "")], &[NONE]),
+        (&[PROJECT, manage, ("tests/wsgi.py", "")], &[NONE]),
+        (&[("Gemfile", ""), ("bin/rails", "")], &[NONE]),
+    ];
+    for (files, expected) in cases {
+        assert_shows(&of(files), expected);
+    }
+}
+
+#[test]
+fn a_preview_is_written_only_with_its_setup_and_for_hosts_that_can_run_it() {
+    let proposal = of(&[("package.json", VITE), PAGE]);
+    assert_shows(&proposal, &["preview: # `stratavore init` has not tried this command."]);
+    for existing in ["workspace: {setup: make}\n", "Preview: {command: make, port: 1}\n"] {
+        assert!(!proposal.render(existing).contains("run dev"));
+    }
+    assert_shows(&Proposal { form: Form::Release040, ..proposal.clone() }, &[NONE]);
+    assert_shows(&Proposal { setup: Vec::new(), ..proposal }, &[NONE]);
+}
