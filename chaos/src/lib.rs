@@ -8,6 +8,7 @@
 
 pub mod api;
 pub mod binaries;
+pub mod docker_host;
 pub mod eventually;
 pub mod farm;
 pub mod forge;
@@ -20,6 +21,7 @@ pub mod numbered;
 pub mod page;
 pub mod podman;
 pub mod ports;
+pub mod previews;
 pub mod processes;
 pub mod ran;
 pub mod receivers;

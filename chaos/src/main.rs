@@ -159,14 +159,7 @@ fn main() -> ExitCode {
         }
         Command::Forge { keep } => {
             kill_children_on_signal();
-            let farm = stratavore_chaos::forge::story::tell(stratavore_test_forge::Kind::Gitea);
-            stratavore_chaos::forge::bent_test::tell(&farm);
-            stratavore_chaos::forge::regression::tell(&farm);
-            if keep {
-                let urls = Vec::from_iter(farm.repo.pulls().into_iter().map(|pull| pull.url));
-                println!("\nSee {}, and press Enter to end it.", urls.join(" and "));
-                std::io::stdin().read_line(&mut String::new()).ok();
-            }
+            demonstrate_forge(keep);
             ExitCode::SUCCESS
         }
     }
@@ -249,4 +242,27 @@ fn print(figure: &Figure) -> std::io::Result<()> {
         eprintln!("  {:<28} {:>10.3} {:<6} aim {}", figure.name, figure.value, figure.unit, figure.aim);
     }
     Ok(())
+}
+
+fn demonstrate_forge(keep: bool) {
+    use stratavore_chaos::forge::{bent_test, preview, regression, story};
+
+    let farm = story::tell_with(preview::plan(), stratavore_test_forge::Kind::Gitea);
+    bent_test::tell(&farm);
+    regression::tell(&farm);
+    let with_preview = preview::tell(&farm);
+    if !keep {
+        return;
+    }
+    let urls = Vec::from_iter(farm.repo.pulls().into_iter().map(|pull| pull.url));
+    println!("\nSee the pull requests:\n  {}", urls.join("\n  "));
+    loop {
+        let login = stratavore_chaos::rest::device_link(&farm, &farm.admin_context());
+        println!("\nTo open the preview in {with_preview}, sign in within five minutes at\n  {login}");
+        println!("Press Enter to end the demo, or type `link` for a new sign-in link.");
+        let mut answer = String::new();
+        if std::io::stdin().read_line(&mut answer).is_err() || answer.trim() != "link" {
+            return;
+        }
+    }
 }

@@ -4,46 +4,21 @@
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use stratavore_chaos::docker_host::{self, DATA};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::text;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
-use stratavore_chaos::spawned::Spawned;
-use stratavore_needs as needs;
 
 use super::sandbox::{NOW, PROJECT, farm, in_turns, since};
 use crate::bench::{Effort, Figure};
 
 /// Each round unpacks the image for the peer.
 const STARTS: u64 = 5;
-const DATA: &str = "home/tester/data";
 /// With this, no session needs a registry.
 const SETTINGS: &str = "workspace:
   setup: docker import -c 'CMD [\"start-postgres\"]' -c 'VOLUME /data' $(find /opt/registry -size +5M) listed.test/postgres:1
   services: compose.yaml
 ";
-
-fn start_host(farm: &mut SessionFarm, stacks: &Path) {
-    let installed = needs::require(needs::tool("chaos/tools/stacks.sh docker", "stacks/docker/installed"));
-    let disk = farm.disk(0);
-    farm.join_agent("host-0", &disk.join(DATA));
-    let mounts = [
-        (farm.binaries().agent(), "/opt/bin/stratavore-agent"),
-        (stacks.join("plain-docker.sh"), "/opt/bin/plain-docker"),
-        (needs::require(needs::program("docker-registry")), "/opt/bin/docker-registry"),
-        (installed.with_file_name("tools"), "/opt/tools"),
-        (installed.with_file_name("server/registry"), "/opt/registry"),
-    ];
-    let mut command = farm.command(&stacks.join("host.sh"));
-    command.arg(disk).args(mounts.map(|(from, to)| format!("{}={to}", from.display())));
-    command.args([
-        "--",
-        "PATH=/opt/bin:/opt/tools/bin:/usr/bin:/bin",
-        "STRATAVORE_AGENT__SANDBOX_DOCKER=true",
-    ]);
-    command.args(["stratavore-agent", "run", "--data-dir", &format!("/{DATA}")]);
-    farm.agents[0].process = Some(Spawned::start("host", &mut command, &farm.path("logs/agent-0.log")));
-    farm.await_host("host-0", "ready");
-}
 
 /// Returns what the script prints, once the session has ended.
 fn output(farm: &SessionFarm, project: &str, level: &str, script: &str) -> String {
@@ -61,7 +36,7 @@ fn output(farm: &SessionFarm, project: &str, level: &str, script: &str) -> Strin
 pub fn start(effort: Effort) -> Vec<Figure> {
     let stacks = Path::new(env!("CARGO_MANIFEST_DIR")).join("stacks");
     let mut farm = farm();
-    start_host(&mut farm, &stacks);
+    docker_host::add(&mut farm, &[]);
     farm.project("with");
     farm.cli(&["projects", "set", "with", "--allow", "@docker", "--network", "none"]).ok();
     let time =

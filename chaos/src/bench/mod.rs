@@ -24,6 +24,7 @@ pub mod open_pages;
 pub mod output;
 pub mod page;
 pub mod placed;
+pub mod previews;
 pub mod proxy;
 pub mod reads;
 pub mod rehome;
@@ -101,7 +102,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 47] = [
+pub const ALL: [Benchmark; 48] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -132,6 +133,7 @@ pub const ALL: [Benchmark; 47] = [
     Benchmark { name: "label", run: |_| forge::label() },
     Benchmark { name: "quiet-pulls", run: forge::quiet },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
+    Benchmark { name: "previews", run: previews::run },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },

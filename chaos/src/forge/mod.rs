@@ -1,6 +1,7 @@
 //! A test farm whose project `web` is connected to a private forge.
 
 pub mod bent_test;
+pub mod preview;
 pub mod regression;
 pub mod story;
 pub mod team;

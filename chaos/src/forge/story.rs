@@ -9,7 +9,7 @@ use stratavore_test_forge::{CiState, Kind, Pull, ReviewState};
 use super::ForgeFarm;
 use super::team::{change, state};
 use crate::eventually::eventually_true;
-use crate::farm::text;
+use crate::farm::{Plan, text};
 use crate::sessions::TIMEOUT;
 
 const ISSUE: &str = "[Idea]: greet.sh should know who I am!!";
@@ -35,7 +35,11 @@ fn description(more: &str) -> String {
 
 /// Prints each step, and panics if one goes wrong. The forge runs until the result is dropped.
 pub fn tell(kind: Kind) -> ForgeFarm {
-    let (farm, warnings) = ForgeFarm::of_team(kind, 2);
+    tell_with(Plan::default(), kind)
+}
+
+pub fn tell_with(plan: Plan, kind: Kind) -> ForgeFarm {
+    let (farm, warnings) = ForgeFarm::of_team_with(plan, kind, 2);
     println!("A private {}, two hosts, and Claude Code with a stand-in for its model.", kind.name());
     println!("\n$ stratavore forge connect web");
     warnings.lines().filter_map(|line| line.split("; next:").next()).for_each(|line| println!("{line}"));

@@ -31,8 +31,13 @@ impl ForgeFarm {
     /// With the real Claude Code. Also returns what `forge connect` has said before the project had a key.
     #[must_use]
     pub fn of_team(kind: Kind, hosts: usize) -> (Self, String) {
+        Self::of_team_with(Plan::default(), kind, hosts)
+    }
+
+    #[must_use]
+    pub fn of_team_with(plan: Plan, kind: Kind, hosts: usize) -> (Self, String) {
         let farm = Self::unconnected(
-            SessionFarm::with_real_agents(Plan::default(), hosts),
+            SessionFarm::with_real_agents(plan, hosts),
             TestForge::start(kind),
             &[("greet.sh", "echo Hello\n")],
         );

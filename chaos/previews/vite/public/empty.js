@@ -1,0 +1,1 @@
+// The page rules.html tries to load this from another preview.
