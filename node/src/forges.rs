@@ -39,6 +39,7 @@ pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
         base_branch: forge.base_branch(state).into(),
         leavers: forge.leavers(state),
         web_url: None,
+        preview_links: None,
         is_version_8: state.is_version_at_least(VERSION_8),
         is_version_9: state.is_version_at_least(VERSION_9),
     })

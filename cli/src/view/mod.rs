@@ -19,6 +19,7 @@ pub(crate) mod json;
 pub(crate) mod metrics;
 pub(crate) mod outcomes;
 pub(crate) mod pool;
+mod preview;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod quota;

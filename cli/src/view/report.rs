@@ -205,6 +205,7 @@ impl Report {
             url if pull.detail.is_empty() => ("pr", format!("{url} ({})", pull.state)),
             url => ("pr", format!("{url} ({}: {})", pull.state, pull.detail)),
         }));
+        rows.extend(super::preview::rows(&self.session));
         let of_all =
             if self.attempts > 1 { format!(", in all {} attempts", self.attempts) } else { String::new() };
         rows.push(("cost", self.cost_text() + &of_all));

@@ -9,6 +9,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Ranking, Session};
 
 use super::json::{self, Object, non_empty};
+use super::preview::{self, PreviewJson};
 use super::result::{self, ResultJson};
 use super::start::Beginning;
 use super::style::{BAD, CAUTION, GOOD, PLAIN, QUIET};
@@ -40,6 +41,7 @@ pub(crate) struct SessionJson {
     mode: Option<&'static str>,
     prompt: Option<String>,
     result: Option<ResultJson>,
+    preview: Option<PreviewJson>,
     /// The id that the coding agent itself gave the conversation.
     own_id: Option<String>,
     title: Option<String>,
@@ -133,6 +135,7 @@ impl From<&Session> for SessionJson {
                 .map(|spec| if report.task { Mode::Task } else { stratavore_launch::mode_of(spec) }.name()),
             prompt: non_empty(&session_spec.prompt),
             result: session.result.as_ref().map(ResultJson::from),
+            preview: session.preview.as_ref().map(PreviewJson::from),
             own_id: non_empty(&report.own_id),
             title: non_empty(&report.title),
             model: non_empty(&report.model),
@@ -424,6 +427,7 @@ pub(crate) fn details_text(session: &Session) -> String {
         &rows
             .into_iter()
             .chain(result::rows(session))
+            .chain(preview::rows(session))
             .chain(work::rows(session))
             .chain(Beginning::new(session.spec.as_ref(), report.start).rows())
             .filter(|(_, text)| !text.is_empty())

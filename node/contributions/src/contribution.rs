@@ -178,6 +178,8 @@ pub(crate) struct Report {
     pub(crate) is_partial: bool,
     /// The last push has undone all changes.
     pub(crate) is_empty: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_preview: bool,
     /// In Markdown.
     pub(crate) images: Vec<String>,
     /// Digests of the host's notes that people have been told.

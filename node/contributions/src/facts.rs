@@ -20,6 +20,8 @@ pub struct Setting {
     pub leavers: Vec<String>,
     /// Where the cluster's page is.
     pub web_url: Option<String>,
+    /// What the links to previews begin with, if the cluster has a preview domain.
+    pub preview_links: Option<String>,
     /// No node of release 0.3.0 reads the rows any more.
     pub is_version_8: bool,
     /// No node of release 0.4.0 reads the rows any more.
@@ -62,6 +64,7 @@ pub struct Session {
     pub is_sandboxed: bool,
     pub is_guarded: bool,
     pub has_model: bool,
+    pub has_preview: bool,
     pub checks: Option<CheckReport>,
     pub edited_tests: Vec<String>,
     pub assessment: Option<Box<Assessment>>,

@@ -78,6 +78,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             is_sandboxed: session.spec.isolation.is_sandboxed(),
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),
+            has_preview: session.has_preview(),
             checks: session.summary.checks.as_deref().cloned(),
             edited_tests: session.edited_tests().into(),
             assessment: session.assessment().cloned().map(Box::new),

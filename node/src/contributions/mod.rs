@@ -27,7 +27,14 @@ use crate::term::Term;
 const PAUSE: Duration = Duration::from_millis(200);
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(term: Term, sessions: Sessions, web_url: Option<String>, stop: CancellationToken) {
+/// What the links in comments and descriptions begin with.
+#[derive(Clone)]
+pub(crate) struct Links {
+    pub(crate) web: Option<String>,
+    pub(crate) previews: Option<String>,
+}
+
+pub(crate) async fn run(term: Term, sessions: Sessions, links: Links, stop: CancellationToken) {
     let (mut served, mut running) = (BTreeSet::<ProjectName>::new(), FuturesUnordered::new());
     loop {
         for project in
@@ -36,7 +43,7 @@ pub(crate) async fn run(term: Term, sessions: Sessions, web_url: Option<String>,
             if served.insert(project.clone()) {
                 running.push(Box::pin(serve(
                     ProjectCluster::new(term.clone(), sessions.clone(), project),
-                    web_url.clone(),
+                    links.clone(),
                 )));
             }
         }
@@ -51,11 +58,11 @@ pub(crate) async fn run(term: Term, sessions: Sessions, web_url: Option<String>,
 }
 
 /// Returns when the project has no forge any more.
-async fn serve(cluster: ProjectCluster, web_url: Option<String>) -> ProjectName {
+async fn serve(cluster: ProjectCluster, links: Links) -> ProjectName {
     // A new leader may not have applied its predecessor's last claim yet.
     if cluster.term.raft.linearize().await.is_ok() {
         let (shell, (caught_up, mut has_caught_up)) =
-            (Shell { cluster: &cluster, web_url }, watch::channel(false));
+            (Shell { cluster: &cluster, links }, watch::channel(false));
         let others = async {
             has_caught_up.wait_for(|has| *has).await.map(drop).ok()?;
             tokio::select! {
@@ -76,14 +83,18 @@ async fn serve(cluster: ProjectCluster, web_url: Option<String>) -> ProjectName 
 /// Its loops end only with `None`.
 struct Shell<'a> {
     cluster: &'a ProjectCluster,
-    web_url: Option<String>,
+    links: Links,
 }
 
 impl Shell<'_> {
     fn read(&self) -> Option<(Arc<dyn Forge>, Setting)> {
         let ProjectCluster { term, sessions, project, .. } = self.cluster;
         let setting = term.raft.read(|state| {
-            Some(Setting { web_url: self.web_url.clone(), ..crate::forges::setting(state, project)? })
+            Some(Setting {
+                web_url: self.links.web.clone(),
+                preview_links: self.links.previews.clone(),
+                ..crate::forges::setting(state, project)?
+            })
         })?;
         let client = sessions.forges.client(&setting.forge);
         Some((

@@ -168,7 +168,11 @@ impl Leader {
                 pools::run(permit, term, leader.notifier, leader.tasks, stop).boxed()
             },
             |leader, _, term, stop| {
-                crate::contributions::run(term, leader.sessions, leader.notifier.web_url, stop).boxed()
+                let links = crate::contributions::Links {
+                    web: leader.notifier.web_url,
+                    previews: leader.notifier.preview_links,
+                };
+                crate::contributions::run(term, leader.sessions, links, stop).boxed()
             },
             |leader, _, term, stop| notify::deliver::run(term, leader.notifier, stop).boxed(),
             |leader, _, term, stop| notify::listen::run(term, leader.notifier, stop).boxed(),

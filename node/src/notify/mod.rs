@@ -41,6 +41,8 @@ use crate::time_zone;
 pub(crate) struct Notifier {
     /// The base URL for links in messages, if `web.url` is configured.
     pub(crate) web_url: Option<String>,
+    /// See [`Config::preview_links`].
+    pub(crate) preview_links: Option<String>,
     /// The HTTP client. It is created on first use, because creating it is costly: it reads all of the machine's CA certificates.
     client: Arc<OnceLock<Result<Client, ServiceError>>>,
     proxy: Option<Arc<Proxy>>,
@@ -52,6 +54,7 @@ impl Notifier {
     pub(crate) fn new(config: &Config, gate: Gate) -> Self {
         Self {
             web_url: config.web.origin(),
+            preview_links: config.preview_links(),
             proxy: config.notifications.proxy().map(Arc::new),
             client: Arc::default(),
             counters: Counters::default(),

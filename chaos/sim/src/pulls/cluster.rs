@@ -114,6 +114,7 @@ impl Leader {
                 base_branch: "main".into(),
                 leavers: Vec::new(),
                 web_url: None,
+                preview_links: None,
                 is_version_8: true,
                 is_version_9: true,
             },

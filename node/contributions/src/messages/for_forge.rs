@@ -217,6 +217,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     );
     paragraphs(notes.report.images.iter().cloned().chain([
         "---".into(),
+        super::preview::line(contribution, setting).unwrap_or_default(),
         results,
         set_aside.unwrap_or_default(),
         skipped_jobs(contribution).unwrap_or_default(),

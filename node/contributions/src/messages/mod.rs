@@ -3,6 +3,7 @@
 pub(crate) mod assessment;
 pub(crate) mod for_forge;
 pub(crate) mod for_model;
+mod preview;
 
 use stratavore_forge::{CiJob, CiState, Update, text};
 use stratavore_model::session::checks;

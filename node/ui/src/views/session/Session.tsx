@@ -19,6 +19,7 @@ import { narrow } from "../../state/screen";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
 import { Order } from "./Order";
+import { Preview } from "./Preview";
 import { resume } from "./relaunch";
 import { Result } from "./Result";
 import { hasScreen } from "./send";
@@ -120,6 +121,7 @@ function Known({ row }: { row: Item }) {
         ))}
       </nav>
       {!row.live && tab !== "attempts" && <Result session={session} />}
+      {tab !== "attempts" && <Preview session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {!tab && <Loading />}
