@@ -134,7 +134,7 @@ demo-workflow: quick ## five tasks, one with three attempts, become one branch o
 	@chaos/demos/workflow.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
 
 demo-forge: export PATH := $(CACHE)/bin:$(PATH)
-demo-forge: quick ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict; then evidence exposes a bent test and a regression; KEEP=1 leaves it open
+demo-forge: quick ## an issue on a private Gitea becomes a merged pull request, through CI, a dead host, a review and a conflict; then evidence exposes a bent test and a regression, and a link opens a preview; KEEP=1 leaves it open
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude && chaos/tools/conda.sh gitea
 	@$(UP_BUILD) --quiet $(CHAOS)
 	@"$(UP_DIR)/stratavore-chaos" forge $(if $(KEEP),--keep)

@@ -173,6 +173,10 @@ packages:
   may_repeat:
     - "programs/deploy::monitoring::"
 
+previews:
+  rest:
+    - "programs/previews::"
+
 releases:
   gate:
     - "programs/releases::"

@@ -26,6 +26,7 @@ attempt ./unpack.sh docker-registry
 attempt ./unpack.sh nginx
 for program in actionlint gh gitea glab ntfy; do attempt ./conda.sh "$program"; done
 for script in agents archives clients github pgvector schemathesis; do attempt "./$script.sh"; done
+attempt ./venv.sh django
 attempt ./venv.sh generator
 attempt ./venv.sh python-gitlab
 attempt ./stacks.sh node

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Python packages for the tests into an environment of their own, ~/.cache/stratavore/NAME. Does nothing when they are there.
-# Usage: venv.sh generator|embedder|python-gitlab|recordings|ruff|mypy
+# Usage: venv.sh generator|embedder|django|python-gitlab|recordings|ruff|mypy
 # generator = what makes a client from the OpenAPI document; embedder = what runs a model of embeddings, and that model.
 set -euo pipefail
 
@@ -9,9 +9,11 @@ case "${1:-}" in
   embedder) packages=(onnxruntime==1.31.1 tokenizers==0.23.3) ;;
   python-gitlab) packages=(python-gitlab==7.1.0) ;;
   recordings) packages=(pip==25.2 pyyaml==6.0.3) ;;
+  # It runs in sandboxes, which have the system's Python.
+  django) packages=(django==5.2.20 psycopg==3.2.10 psycopg-binary==3.2.10) PATH=/usr/bin:$PATH ;;
   ruff) packages=(ruff==0.14.0) ;;
   mypy) packages=(mypy==1.18.2) ;;
-  *) echo "usage: $0 generator|embedder|python-gitlab|recordings|ruff|mypy" >&2; exit 2 ;;
+  *) echo "usage: $0 generator|embedder|django|python-gitlab|recordings|ruff|mypy" >&2; exit 2 ;;
 esac
 home=$HOME/.cache/stratavore/$1
 

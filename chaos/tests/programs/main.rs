@@ -51,6 +51,7 @@ mod placement;
 mod planned_stop;
 mod pools;
 mod power_cut;
+mod previews;
 mod providers;
 mod queue;
 mod quotas;

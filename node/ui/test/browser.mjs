@@ -80,7 +80,7 @@ export function serve(context = admin) {
 }
 
 export async function newContext(options = {}) {
-  // Playwright gives it a profile of its own. No name resolves, so it reaches nothing but loopback.
+  // Playwright gives it a profile of its own. Only made-up names resolve, so it reaches nothing but loopback.
   browser ??= await chromium.launch({
     executablePath: execFileSync("sh", ["-c", "command -v chromium || command -v chromium-browser"], {
       encoding: "utf8",
@@ -93,7 +93,7 @@ export async function newContext(options = {}) {
       "--no-pings",
       "--no-proxy-server",
       "--disable-gpu",
-      "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE 127.0.0.2",
+      "--host-resolver-rules=MAP *.test 127.0.0.1, MAP *.localhost 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE 127.0.0.2",
     ],
   });
   const context = await browser.newContext({ viewport: WIDE, locale: "en-GB", ...options });
