@@ -22,11 +22,12 @@ use stratavore_proto::v1::attach_response::Message as Response;
 use stratavore_proto::v1::host_stream_reply::Reply;
 use stratavore_proto::v1::tunnel_open::Purpose;
 use stratavore_proto::v1::{self, AttachRequest};
+use stratavore_proto::window::AGENT_STREAMS_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
@@ -43,6 +44,9 @@ const HOLD_TIMEOUT: Duration = Duration::from_mins(1);
 /// The values of the `stderr` flag of an output message.
 const STDOUT: bool = false;
 const STDERR: bool = true;
+
+/// Previews leave a quarter of the host's streams for terminals and logs.
+static PREVIEW_STREAMS: Semaphore = Semaphore::const_new(AGENT_STREAMS_MAX as usize * 3 / 4);
 
 type ServeResult = Result<(), StreamFailure>;
 
@@ -82,7 +86,7 @@ pub(super) async fn serve(
     writer.write(attach_reply(Response::Ready(v1::AttachReady::default()))).await?;
     // A `session_run` stands for one start of the session's coding agent. If the coding agent is not running now, `dir_guard`
     // holds a lock on the session's directory.
-    let (session_run, dir_guard) = sessions.newest_run(&open.session_id).await?;
+    let (session_run, dir_guard) = Box::pin(sessions.newest_run(&open.session_id)).await?;
     let mut exit = v1::Exit { code: Some(0), ..v1::Exit::default() };
     let runs_command = matches!(open.purpose, Some(Purpose::Exec(_)));
     match open.purpose {
@@ -100,6 +104,12 @@ pub(super) async fn serve(
         }
         Some(Purpose::Preview(_)) => {
             drop(dir_guard);
+            let _permit = PREVIEW_STREAMS.try_acquire().map_err(|_| {
+                StreamFailure::refused(
+                    "session",
+                    "the host has too many connections to previews; close some of their tabs",
+                )
+            })?;
             let stream = session_run.connect_to_application().await?;
             forward_connection(&session_run, stream, writer, reader).await?;
         }
@@ -123,7 +133,9 @@ pub(super) async fn serve(
         }
     }
     let mut checkpoint = Box::pin(maybe_done(async {
-        if runs_command && let Ok((session_run, _dir_guard)) = sessions.newest_run(&open.session_id).await {
+        if runs_command
+            && let Ok((session_run, _dir_guard)) = Box::pin(sessions.newest_run(&open.session_id)).await
+        {
             // The command might have changed files, so take a checkpoint. If that fails, the session's row says so.
             session_run.checkpoint_now().await.ok();
         }
