@@ -39,7 +39,7 @@ fn g8_evidence_is_for_the_commit_shown_and_cannot_be_imitated(kind: Kind) {
     assert_eq!(["<kbd>", "<details open>"].map(|tag| body.matches(tag).count()), [1, 1], "{body}");
 
     farm.repo.commit("writer", &pull.branch, "Mend", &[("app", "echo 12\n")]);
-    let body = farm.await_evidence(&pull, "pending", "has not been tried");
+    let body = farm.await_evidence(&pull, "pending", "no evidence for this commit");
     assert!(!body.contains("Old tests") && !body.contains("passed"), "{body}");
     let requests = farm.stub.requests().len();
     farm.repo.comment("writer", pull.number, "@bot retry");
@@ -69,7 +69,7 @@ fn what_fails_from_scratch_stays_a_draft_and_corrections_are_one_commit_with_the
     let issue = farm.repo.open_issue("writer", "Willing", "");
     farm.repo.label("writer", issue, "stratavore");
     let pull = farm.await_ready(&format!("web-issue-{issue}"));
-    let body = farm.await_evidence(&pull, "success", "these findings remain");
+    let body = farm.await_evidence(&pull, "success", "non-blocking findings remain");
     assert!(
         !body.contains(" @owner") && !body.contains("fixes #1") && body.matches("<kbd>").count() == 1,
         "{body}"

@@ -187,9 +187,7 @@ checks:
     assert!(checks[0]["fails_on_base"] == false && checks[1]["fails_on_base"] == true, "{checks}");
     farm.line(&format!("sessions accept {name}"));
     farm.await_ready(&name);
-    eventually_true("the acceptance", TIMEOUT, || {
-        farm.repo.pulls()[0].body.contains("a person has accepted")
-    });
+    eventually_true("the acceptance", TIMEOUT, || farm.repo.pulls()[0].body.contains("a person accepted"));
 
     let (_, name) = farm.assign("harmless", "run: git worktree add -q inner && touch inner/new");
     assert!(farm.repo.file(&farm.await_ready(&name).branch, "new").is_some());

@@ -107,7 +107,7 @@ fn text_of_issues_and_models_does_nothing_on_the_forge(kind: Kind) {
             )
         ),
     );
-    let reply = farm.await_comment(pull.number, "could not be put at its lines");
+    let reply = farm.await_comment(pull.number, "could not be posted as inline comments");
     let stated = farm.repo.pull(pull.number);
     assert!(
         stated.title.starts_with("new ") && stated.body.contains("[secret]") && reply.contains("[secret]"),

@@ -126,7 +126,7 @@ fn a_colleagues_pull_request_is_reviewed_as_it_is_now_and_mended(kind: Kind) {
     let (verdict, body) = repo.reviews_of("bot", theirs).remove(0);
     assert!(
         verdict.starts_with("COMMENT")
-            && ["Nearly right.", "not in the diff:\n\nNot here.", "changed files on the way"]
+            && ["Nearly right.", "not in the diff:\n\nNot here.", "also changed files"]
                 .iter()
                 .all(|words| body.contains(words)),
         "{body}"
@@ -276,7 +276,10 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
     farm.await_pull(&name, "stuck", "overdue");
     farm.line("forge set web --ci-timeout 2h");
     farm.pass_ci(&name, &pull);
-    assert!(repo.pull(pull.number).body.contains("left alone: `audit`") && !farm.has_model_read("unheard"));
+    assert!(
+        repo.pull(pull.number).body.contains("not try to fix them: `audit`")
+            && !farm.has_model_read("unheard")
+    );
     if kind != Kind::Gitea {
         farm.stub.teach("fails in the queue", &change("echo 3 >feature", "fix: three", "Fit for the queue."));
         repo.fail_in_queue(pull.number, "fails in the queue");
@@ -336,7 +339,7 @@ fn g4_writers_stop_and_retry_and_only_linked_people_approve_or_spend(kind: Kind)
     };
     farm.await_comment(issue, &format!("{} is open", repo.reference(2)));
     assert!(farm.session_names().is_empty());
-    says("writer", "@bot retry", "goes on when a linked operator");
+    says("writer", "@bot retry", "a linked operator can raise");
     says("writer", "@bot budget 20 USD", "linked to no person");
     farm.line("forge set web --link writer=dev --cost-limit 20");
     says("writer", "@bot budget 20 USD", "Nothing was done: ");

@@ -45,14 +45,14 @@ pub(crate) fn section(assessment: &Assessment, commit: &str) -> String {
 }
 
 pub(crate) fn coming(commit: &str) -> String {
-    block(commit, "The session is still at work. This is updated when it has finished.")
+    block(commit, "The session is still working. This section will be updated when it finishes.")
 }
 
 pub(crate) fn missing(commit: &str, setting: &Setting) -> String {
     block(
         commit,
         &format!(
-            "There is none, because this commit has not been tried. {} tries it.",
+            "There is no evidence for this commit yet. Comment {} to collect it.",
             mention(setting, " retry")
         ),
     )
@@ -89,8 +89,8 @@ fn opinion(Opinion { profile, findings, problem, rounds }: &Opinion) -> String {
     let head = format!("**Second opinion** of a model, with the profile {}:", code(profile));
     let earlier = match rounds {
         0 => "",
-        1 => " Findings have gone to the author once.",
-        _ => " Findings have gone to the author twice.",
+        1 => " Findings were sent to the author once.",
+        _ => " Findings were sent to the author twice.",
     };
     if let Some(problem) = problem {
         return format!("{head} there is none. {}{earlier}", sentence(problem));
@@ -102,7 +102,7 @@ fn opinion(Opinion { profile, findings, problem, rounds }: &Opinion) -> String {
         findings.iter().map(|finding| format!("> - {}", finding.replace(char::is_control, " "))),
     );
     format!(
-        "{head} these findings remain, and block nothing.{earlier}\n\n{}",
+        "{head} these non-blocking findings remain.{earlier}\n\n{}",
         fitted(&list.join("\n"), 2 * QUOTE_BYTES_MAX, harmless)
     )
 }

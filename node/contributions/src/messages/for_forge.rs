@@ -16,7 +16,7 @@ pub(crate) const PROSE_BYTES_MAX: usize = 40_000;
 pub(crate) const ANSWER_BY_MENTION: &str =
     "<sub>This thread is closed, so mention the bot in your answer.</sub>";
 pub(crate) const ANSWER_HERE: &str =
-    "<sub>The next comment of somebody with write access is taken as the answer.</sub>";
+    "<sub>The next comment from someone with write access is taken as the answer.</sub>";
 
 /// A model's Markdown.
 pub(crate) fn prose(text: &str) -> String {
@@ -112,11 +112,11 @@ fn session(contribution: &Contribution, setting: &Setting) -> String {
 }
 
 fn kept(contribution: &Contribution) -> String {
-    format!("What it has not published is kept: `stratavore pull {}`.", contribution.notes.report.session)
+    format!("To get its unpublished work, run `stratavore pull {}`.", contribution.notes.report.session)
 }
 
 pub(crate) fn held_back(contribution: &Contribution) -> String {
-    format!("The session has changed files on the way. {}", kept(contribution))
+    format!("The session also changed files. {}", kept(contribution))
 }
 
 fn working(contribution: &Contribution) -> String {
@@ -143,15 +143,19 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
                 if has_rest { kept(contribution) } else { String::new() }
             )
         }
-        ContributionState::Stuck => format!("Session {session} waits for a person. {detail}"),
+        ContributionState::Stuck => format!("Session {session} needs help from a person. {detail}"),
         ContributionState::Working if !status.detail.is_empty() => {
-            format!("Session {session} has taken this on. {detail}")
+            format!("Session {session} is assigned to this. {detail}")
         }
         ContributionState::Working => {
-            format!("Session {session} {}. {} stops it.", working(contribution), mention(setting, " stop"))
+            format!(
+                "Session {session} {}. Comment {} to stop it.",
+                working(contribution),
+                mention(setting, " stop")
+            )
         }
         _ if contribution.is_stopped() || request.is_none() || contribution.notes.shown_plan.is_some() => {
-            format!("{detail} A comment with {} wakes session {session} again.", mention(setting, ""))
+            format!("{detail} Mention {} to resume session {session}.", mention(setting, ""))
         }
         _ => format!("Session {session} waits for CI and reviews."),
     };
@@ -184,7 +188,7 @@ fn skipped_jobs(contribution: &Contribution) -> Option<String> {
     let (names, count) = &contribution.notes.head.ci.skipped;
     let more = (*count > names.len()).then(|| format!("and {} more", count - names.len()));
     let list = Vec::from_iter(names.iter().map(|name| code(name)).chain(more)).join(", ");
-    (*count > 0).then(|| format!("CI has skipped these jobs, so they have not tested this commit: {list}."))
+    (*count > 0).then(|| format!("CI skipped these jobs, so they did not test this commit: {list}."))
 }
 
 /// What the cluster adds to the description.
@@ -194,12 +198,15 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     let now = match status.state {
         ContributionState::Merged | ContributionState::Closed => "It has ended.".into(),
         ContributionState::Working if notes.answering.is_some() => format!("It {}.", working(contribution)),
-        _ => format!("A review, or a comment with {}, goes to the same conversation.", mention(setting, "")),
+        _ => format!("To request changes, leave a review or mention {}.", mention(setting, "")),
     };
     let set_aside =
         Vec::from_iter(notes.head.ci.set_aside.values().take(20).map(|name| code(name))).join(", ");
     let set_aside = (!set_aside.is_empty()).then(|| {
-        format!("These jobs fail on {} too, and are left alone: {set_aside}.", code(contribution.trunk()))
+        format!(
+            "These jobs fail on {} too, so the agent will not try to fix them: {set_aside}.",
+            code(contribution.trunk())
+        )
     });
     let results = match &notes.report.assessed {
         None => notes.report.checks.clone(),
@@ -268,9 +275,8 @@ pub(crate) fn checks(session: &Session) -> String {
     let edited = Vec::from_iter(session.edited_tests.iter().map(|path| code(path))).join(", ");
     let edited = (!session.edited_tests.is_empty())
         .then(|| format!("This changes existing tests or checks: {edited}"));
-    let accepted = session
-        .is_accepted
-        .then(|| "The task has not succeeded, and a person has accepted it as it is.".into());
+    let accepted =
+        session.is_accepted.then(|| "The task did not succeed, but a person accepted the work as is.".into());
     paragraphs([checks, edited.unwrap_or_default(), accepted.unwrap_or_default()])
 }
 
@@ -300,14 +306,14 @@ pub(crate) fn misplaced(comment: &Comment, reason: &str, marker: &str) -> String
     let text = paragraphs([comment.text.replace(marker, "").trim_end().into()].into_iter().chain(lines));
     paragraphs([
         prose(&text),
-        notes(&[format!("this could not be put at its lines: {reason}")]),
+        notes(&[format!("this could not be posted as inline comments: {reason}")]),
         marker.into(),
     ])
 }
 
 pub(crate) fn overruled(what: &str, markdown: &str) -> String {
     format!(
-        "<details><summary>A person has edited the {what}, so it stays. The session would now write this.</summary>\n\n{markdown}\n\n</details>"
+        "<details><summary>Someone edited the {what}, so it was not overwritten. Expand to see the agent's version.</summary>\n\n{markdown}\n\n</details>"
     )
 }
 
@@ -321,7 +327,7 @@ pub(crate) fn plan_footer(setting: &Setting) -> String {
 
 pub(crate) fn stopped(setting: &Setting) -> String {
     format!(
-        "Stopped. Nothing more is published, and the session keeps its work. {} or a new request goes on from there.",
+        "Stopped. Nothing more will be published, and the session keeps its work. To continue, comment {} or make a new request.",
         mention(setting, " retry")
     )
 }
@@ -330,7 +336,7 @@ pub(crate) fn asked(question: &OpenQuestion, verb: &str) -> String {
     let text = &question.asked.text;
     let (what, shown) = match &question.permission {
         Some(Permission::Network(destination)) => {
-            ("network access to a destination that is not on its list".into(), destination)
+            ("network access to a destination that is not on its allowlist".into(), destination)
         }
         Some(Permission::Tool(name)) => (format!("permission to use the tool {}", code(name)), text),
         Some(Permission::Plan) => ("permission to carry out this plan".into(), text),
@@ -346,7 +352,7 @@ pub(crate) fn asked(question: &OpenQuestion, verb: &str) -> String {
 pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
     let next = if question.permission.is_some() {
         format!(
-            "A linked developer allows it with {}. Any other comment with {} refuses it.",
+            "A linked developer can comment {} to allow it. Any other comment that mentions {} denies it.",
             mention(setting, " approve"),
             mention(setting, "")
         )
@@ -359,11 +365,11 @@ pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
 pub(crate) fn ended_question(asked: &str, is_answered: Option<bool>, setting: &Setting) -> String {
     let how = match is_answered {
         Some(true) => "It was answered.",
-        Some(false) => "It has expired without an answer.",
+        Some(false) => "It expired without an answer.",
         None => "The cluster has no record of how it ended.",
     };
     let lead = format!(
-        "**This is no longer open.** {how} A comment with {} reaches the session.",
+        "**This is no longer open.** {how} Mention {} to send the session a message.",
         mention(setting, "")
     );
     paragraphs([lead, asked.into()])
@@ -383,10 +389,10 @@ pub(crate) fn stuck(contribution: &Contribution, obstacle: &Obstacle, setting: &
         _ if obstacle.reason == HAS_QUESTION => return paragraphs([quote, ANSWER_HERE.into()]),
         _ if obstacle.reason == DUPLICATE => {
             return format!(
-                "{quote} is open, and says that it closes this issue. Should a session work on it all the same? If so, comment {retry}."
+                "{quote} is open, and says that it closes this issue. Should a session work on it anyway? If so, comment {retry}."
             );
         }
-        _ if contribution.session.is_none() => format!("{retry} tries again."),
+        _ if contribution.session.is_none() => format!("Comment {retry} to try again."),
         ObstacleKind::Approval(_) => {
             quote = fenced("diff", &obstacle.quote);
             let cut = if obstacle.quote.len() > ANSWER_BYTES_MAX {
@@ -406,11 +412,11 @@ pub(crate) fn stuck(contribution: &Contribution, obstacle: &Obstacle, setting: &
         _ if contribution.notes.spent_budget.is_some() => {
             let more = (contribution.notes.report.cost.micro_usd / 1_000_000 + 5).next_multiple_of(5);
             format!(
-                "The work is kept, and goes on when a linked operator comments something like {}.",
+                "The work is saved. To continue, a linked operator can raise the budget with a comment such as {}.",
                 mention(setting, &format!(" budget {more} USD"))
             )
         }
-        _ => format!("Comment {retry} to try again, or {plain} with what to do."),
+        _ => format!("Comment {retry} to try again, or mention {plain} with instructions."),
     };
     paragraphs([format!("**This needs a person.** {}", sentence(&obstacle.reason)), quote, next])
 }
@@ -420,7 +426,7 @@ pub(crate) fn farewell(contribution: &Contribution, has_leftovers: bool) -> Stri
     paragraphs([
         format!("The session has ended. It has cost {}.", cost(contribution.notes.report.cost)),
         if has_leftovers { kept(contribution) } else { String::new() },
-        if unread { "It has not read the last comments." } else { "" }.into(),
+        if unread { "It did not read the latest comments." } else { "" }.into(),
     ])
 }
 

@@ -104,7 +104,7 @@ fn names_outputs_and_findings_fit_into_a_description_and_stay_text() {
 
 #[test]
 fn a_head_that_is_seen_before_its_result_is_not_called_untried() {
-    for (is_working, words) in [(true, "still at work"), (false, "has not been tried")] {
+    for (is_working, words) in [(true, "still working"), (false, "no evidence for this commit")] {
         let mut scene = published(Some("own"), Some(true), "a quince");
         if is_working {
             scene.act("writer", comment("@bot again"));

@@ -42,7 +42,7 @@ fn a_description_gets_only_the_new_parts_of_a_report() {
 #[test]
 fn an_ended_request_says_how_it_has_ended() {
     for (is_answered, words) in
-        [(Some(true), "was answered"), (Some(false), "has expired"), (None, "no record")]
+        [(Some(true), "was answered"), (Some(false), "It expired"), (None, "no record")]
     {
         let mut scene = Scene::labelled();
         let asked = Question { text: "make deploy".into(), choices: Vec::new() };
