@@ -214,7 +214,7 @@ fn the_project_file_in_an_uploaded_tree_limits_tokens_and_sets_the_model() {
     };
     write(10);
     let launched = farm.cli(&["launch", "--from", ".", "--", "claude", "-p", "say: one"]).ok();
-    launched.says(&["made project web", "claude.temperature has no effect"]);
+    launched.says(&["created project web", "claude.temperature has no effect"]);
     farm.await_session("web-1", "parked", |it| {
         it["state"] == "parked" && it["detail"].to_string().contains("file:web")
     });

@@ -91,12 +91,12 @@ use crate::errors::{Exit, Failure, Result};
 #[derive(Debug, Clone, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
-    /// Make this repository ready: find its setup and checks, and prove them in a sandbox.
+    /// Detect this repository's setup and checks, and verify them in a sandbox.
     #[command(
         after_help = "Examples:\n  stratavore init\n  stratavore init --dry-run   # only print the proposal"
     )]
     Init(init::InitArgs),
-    /// Give a coding agent a task in this repository, and see what comes of it.
+    /// Give a coding agent a task in this repository, and follow it to the result.
     #[command(after_help = "Examples:\n  \
         stratavore run 'fix the flaky test'\n  \
         stratavore run --continue web-1 'now update the changelog'\n  \
@@ -141,7 +141,7 @@ pub(crate) enum Command {
     /// Show the pull requests, or publish a session's work as one.
     #[command(after_help = "Examples:\n  stratavore pr\n  stratavore pr web-1")]
     Pr(pr::PrArgs),
-    /// Show what has become of the pull requests, and what they have cost.
+    /// Show the outcomes and costs of pull requests.
     #[command(
         after_help = "Examples:\n  stratavore outcomes\n  stratavore outcomes --project web --by model,week"
     )]
@@ -155,7 +155,7 @@ pub(crate) enum Command {
     /// Show everything about one runner.
     #[command(after_help = "Example:\n  stratavore describe web-1")]
     Describe(RunnerArg),
-    /// Explain why a runner is on its host, or why it still waits.
+    /// Explain why a runner is on its host, or why it is still waiting.
     #[command(after_help = "Example:\n  stratavore explain web-1")]
     Explain(RunnerArg),
     /// Connect your terminal to a runner's terminal.
@@ -198,7 +198,7 @@ pub(crate) enum Command {
         stratavore sessions --project web --state waiting\n  \
         stratavore sessions --search flaky test")]
     Sessions(sessions::SessionsArgs),
-    /// Show and answer what coding agents ask: permissions, questions and plans.
+    /// Show and answer coding agents' questions, permission requests and plans.
     #[command(
         args_conflicts_with_subcommands = true,
         after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
@@ -224,7 +224,7 @@ pub(crate) enum Command {
     /// Recover files from resting sessions, from disconnected hosts, or from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
-    /// Run a shell or a command in a session's tree.
+    /// Run a shell or a command in a session's working tree.
     #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
     /// Run a session's application, and open it in a browser.
@@ -233,7 +233,7 @@ pub(crate) enum Command {
     /// Forward a local port to a server in a session.
     #[command(after_help = "Example:\n  stratavore forward web-1 8080:3000")]
     Forward(forward::ForwardArgs),
-    /// Copy a file into a session's tree, or out of it.
+    /// Copy a file to or from a session's working tree.
     #[command(after_help = "Examples:\n  \
         stratavore cp notes.md web-1:docs/\n  \
         stratavore cp web-1:report.html .")]
@@ -251,10 +251,10 @@ pub(crate) enum Command {
     /// Store credentials that runners get as environment variables, on every host.
     #[command(after_help = "Examples:\n  stratavore secrets\n  stratavore secrets set ANTHROPIC_API_KEY")]
     Secrets(secrets::SecretsArgs),
-    /// Set up a model provider, gateway or server, with a key that goes nowhere else.
+    /// Set up a model provider, gateway or server, and the key to use only with it.
     #[command(after_help = "Examples:\n  stratavore providers\n  stratavore providers set anthropic")]
     Providers(Box<providers::ProvidersArgs>),
-    /// Keep named sets of launch options and instructions.
+    /// Manage named sets of launch options and instructions.
     #[command(after_help = "Examples:\n  \
         stratavore profiles\n  \
         stratavore profiles set reviewer --model opus --instructions 'Review, and change nothing.'")]
@@ -281,10 +281,10 @@ pub(crate) enum Command {
     /// Show the cluster at a glance.
     #[command(after_help = "Examples:\n  stratavore status\n  stratavore status --metrics")]
     Status(status::StatusCommandArgs),
-    /// Open a dashboard of the farm, in which you can answer, attach to, move and kill sessions.
+    /// Open a terminal dashboard to monitor and manage sessions.
     #[command(after_help = "Examples:\n  stratavore top        # ? shows the keys\n  stratavore top web")]
     Top(top::TopArgs),
-    /// Open the web page: sessions, questions, terminals and diffs.
+    /// Open the web UI: sessions, questions, terminals and diffs.
     #[command(
         after_help = "Examples:\n  stratavore ui\n  stratavore ui --no-open --port 8080   # for ssh -L 8080:127.0.0.1:8080\n  \
         stratavore ui --phone --name tablet"
@@ -297,7 +297,7 @@ pub(crate) enum Command {
     #[command(visible_alias = "host", args_conflicts_with_subcommands = true)]
     #[command(after_help = "Example:\n  stratavore hosts -o wide")]
     Hosts(hosts::HostsArgs),
-    /// Show and manage pools, which create hosts when work waits and remove them when they are idle.
+    /// Show and manage pools, which create hosts when work is queued and remove them when they are idle.
     #[command(
         after_help = "Examples:\n  stratavore pools\n  stratavore pools set cloud --max 5 -- /usr/local/bin/scale"
     )]

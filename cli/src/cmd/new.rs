@@ -161,7 +161,7 @@ pub(crate) async fn create_project_if_missing(
     match create(app, &NewArgs { name: name.into(), path, max_runners, agent, ..NewArgs::default() }).await {
         // Somebody else has created the project since the check above.
         Err(failure) if failure.reason() == "project_exists" => Ok(()),
-        created => created.map(|_| view::print_message(&format!("made project {name}"))),
+        created => created.map(|_| view::print_message(&format!("created project {name}"))),
     }
 }
 

@@ -105,7 +105,7 @@ pub(super) async fn pull_session(
     view::result::announce(&session);
     if has_later_edits(&session, &content) {
         view::print_message(
-            "note: its files have changed since that result, and no check has seen those changes",
+            "note: the session's files have changed since that result, and those changes were not checked",
         );
     }
     if session.result.is_none()
@@ -264,7 +264,7 @@ pub(crate) async fn pull_into_branch(
     // The list only improves the message. The pull itself reports a damaged checkpoint.
     let (message, notes) = describe_commit(session, content, &uncommitted.await.unwrap_or_default());
     let options = PullOptions { session: session.id.clone(), branch, message, root };
-    let action = "make the branch";
+    let action = "create the branch";
     let pulled = temp_vault.run_blocking(action, move |vault, progress| {
         Ok(vault.pull(&checkpoint, &repository, &options, progress))
     });

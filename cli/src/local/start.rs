@@ -104,7 +104,7 @@ pub(crate) async fn create_if_missing(
     if let Some(first) = record.nodes.first()
         && !record.nodes.iter().any(|node| layout.is_initialised(&node.name))
     {
-        view::print_message(&format!("making a cluster of {}", record.describe_size()));
+        view::print_message(&format!("creating a cluster of {}", record.describe_size()));
         init_first_node(layout, programs, first, record.listen).await?;
     }
     if !args.keep_context {
@@ -292,7 +292,7 @@ impl RestartCounts {
             let before =
                 self.0.iter().find(|(name, _)| *name == member.name).map_or(0, |(_, restarts)| *restarts);
             if member.restarts >= before + RESTARTS_MAX {
-                return Err(Failure::new(Exit::Generic, format!("{} does not stay up", member.name))
+                return Err(Failure::new(Exit::Generic, format!("{} keeps exiting", member.name))
                     .cause(summarize_log(&member.log))
                     .advise(format!("see {}", member.log.display())));
             }

@@ -13,7 +13,7 @@ use stratavore_proto::SessionState;
 use stratavore_proto::v1::Session;
 use stratavore_proto::v1::tunnel_open::Purpose;
 
-use super::store::Store;
+use super::store::{Operation, Store};
 use super::tunnel;
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
@@ -52,7 +52,7 @@ pub(crate) async fn read_current(
     session: &Session,
     with_transcript_files: bool,
 ) -> Result<Content> {
-    let store = Store::new(app, "read the session");
+    let store = Store::new(app, Operation::ReadSession);
     // The journals are listed oldest first, so the end of the last one is the end of the conversation.
     let end = conversation::journal_ends(&store, &session.id).await?.pop();
     let report = super::latest_report(session);
@@ -106,7 +106,7 @@ pub(crate) async fn checkpoint_and_read(
 /// Reads the late content. Its records are kept, but are not part of the conversation (rule S2 in docs/internals/protocol.md). The result
 /// has one item for each epoch with late content.
 pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Content>> {
-    let store = Store::new(app, "read the session");
+    let store = Store::new(app, Operation::ReadSession);
     let ends = conversation::journal_ends(&store, &session.id).await?;
     let parts = conversation::parts(&store, &session.id, ends.last().copied()).await?;
     let mut late_contents = Vec::new();
@@ -129,7 +129,7 @@ pub(crate) async fn read_late(app: &App, session: &Session) -> Result<Vec<Conten
 
 /// Reads the session as it was at the position `end`, which can also lie within late content.
 pub(crate) async fn read_until(app: &App, session: &Session, end: Point) -> Result<Content> {
-    let store = Store::new(app, "read the session");
+    let store = Store::new(app, Operation::ReadSession);
     collect_records(&store, Records::until(&store, &session.id, Some(end)).await?, end, false).await
 }
 

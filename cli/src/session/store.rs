@@ -14,18 +14,56 @@ use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{client, filter, view};
 
+/// What the store is used for, which errors and progress lines name.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Operation {
+    UploadFiles,
+    DownloadFiles,
+    UploadImage,
+    UploadConversation,
+    UploadSettings,
+    FindSettings,
+    ReadSession,
+}
+
+impl Operation {
+    /// Follows "cannot" in an error.
+    const fn action(self) -> &'static str {
+        match self {
+            Self::UploadFiles => "upload files",
+            Self::DownloadFiles => "download files",
+            Self::UploadImage => "upload the image",
+            Self::UploadConversation => "upload the conversation",
+            Self::UploadSettings => "upload your settings",
+            Self::FindSettings => "look for your settings",
+            Self::ReadSession => "read the session",
+        }
+    }
+
+    const fn progress_label(self) -> &'static str {
+        match self {
+            Self::UploadFiles => "uploading files",
+            Self::DownloadFiles => "downloading files",
+            Self::UploadImage => "uploading the image",
+            Self::UploadConversation => "uploading the conversation",
+            Self::UploadSettings => "uploading your settings",
+            Self::FindSettings => "looking for your settings",
+            Self::ReadSession => "reading the session",
+        }
+    }
+}
+
 /// Access to the store for one operation.
 #[derive(Debug)]
 pub(crate) struct Store<'a> {
     app: &'a App,
-    /// The operation as it appears in progress lines and errors, such as "send the files".
-    operation: &'static str,
+    operation: Operation,
     /// Decides when a progress line is due, and formats it.
     meter: RefCell<Meter>,
 }
 
 impl<'a> Store<'a> {
-    pub(crate) fn new(app: &'a App, operation: &'static str) -> Self {
+    pub(crate) fn new(app: &'a App, operation: Operation) -> Self {
         Self { app, operation, meter: RefCell::default() }
     }
 }
@@ -36,14 +74,14 @@ impl Remote for Store<'_> {
     /// A leader election must not abort a long transfer. Every store call is safe to repeat.
     async fn call(&self, request: StoreRequest) -> Result<StoreResponse> {
         let call = async |channel| client::sessions(channel).use_store(request.clone()).await;
-        self.app.client()?.insist(self.operation, call).await
+        self.app.client()?.insist(self.operation.action(), call).await
     }
 
     /// Reports that `done` of `total` bytes have been transferred.
     fn report_progress(&self, done: u64, total: u64) {
         self.meter
             .borrow_mut()
-            .line_if_due(Instant::now(), self.operation, Unit::Bytes, done, total)
+            .line_if_due(Instant::now(), self.operation.progress_label(), Unit::Bytes, done, total)
             .inspect(|line| view::print_message(line));
     }
 }
@@ -105,7 +143,7 @@ pub(crate) async fn upload_settings(
             home.left_out.len() - LINES_MAX
         ));
     }
-    let (store, content) = (Store::new(app, "send your settings"), home.to_bytes());
+    let (store, content) = (Store::new(app, Operation::UploadSettings), home.to_bytes());
     // All sessions of the project share the object. Its name, `object_key.file`, contains a hash of the content.
     let object_key =
         names::project_object(project, &names::with_content_hash(names::SETTINGS_PREFIX, &content));
@@ -118,7 +156,7 @@ pub(crate) async fn upload_settings(
 /// Whether the store has the settings called `name`. It can lack them after a restore. A store that does not answer gets the benefit of the
 /// doubt, and so does a runner, which may not list settings.
 pub(crate) async fn has_settings(app: &App, project: &str, name: &str) -> bool {
-    let (store, key) = (Store::new(app, "look for your settings"), names::project_object(project, name));
+    let (store, key) = (Store::new(app, Operation::FindSettings), names::project_object(project, name));
     !name.is_empty()
         && (app.runner_access().is_some()
             || !remote::list(&store, &key).await.is_ok_and(|stored| stored.is_empty()))

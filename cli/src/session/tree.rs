@@ -15,7 +15,7 @@ use stratavore_proto::v1::Session;
 use tempfile::TempDir;
 
 use super::failed_to;
-use super::store::Store;
+use super::store::{Operation, Store};
 use crate::app::App;
 use crate::errors::{Failure, Result};
 use crate::{filter, view};
@@ -43,12 +43,12 @@ impl TempVault {
     pub(crate) async fn fetch(&self, app: &App, session: &Session, checkpoint: &Checkpoint) -> Result<()> {
         // `Trees` locates the session's checkpoints in the store, and transfers them.
         let trees = Trees { scope: &session.id, project: &session.project };
-        let store = Store::new(app, "fetch the files");
+        let store = Store::new(app, Operation::DownloadFiles);
         trees.fetch(&store, &self.vault, &self.vault.missing_packs(checkpoint)).await?;
         let mut shared_packs = self.shared_packs.lock().await;
         shared_packs.extend(checkpoint.packs.iter().filter(|pack| pack.shared).cloned());
         let checkpoint = checkpoint.clone();
-        if self.run_blocking("fetch the files", move |vault, _| vault.confirm_borrowed(&checkpoint)).await? {
+        if self.run_blocking("download files", move |vault, _| vault.confirm_borrowed(&checkpoint)).await? {
             return Ok(());
         }
         let more = Vec::from_iter(shared_packs.drain().filter(|pack| !self.vault.pack_path(pack).exists()));
@@ -127,7 +127,7 @@ pub(crate) async fn upload_first_checkpoint(
     tree: PathBuf,
     turn: u32,
 ) -> Result<CheckpointRecord> {
-    let (store, temp) = (Store::new(app, "send the files"), TempVault::new()?);
+    let (store, temp) = (Store::new(app, Operation::UploadFiles), TempVault::new()?);
     // List the Git history that the store already has for this project, so that it is not sent again.
     let histories = trees.histories(&store).await?;
     let action = format!("read {}", tree.display());
@@ -174,7 +174,7 @@ pub(crate) async fn upload_first_checkpoint(
     }
     trees.describe(&store, &new_checkpoint).await?;
     if !trees.has(&store, &new_checkpoint.checkpoint.packs).await? {
-        return Err(failed_to("send the files")("stored history that they build on was freed meanwhile")
+        return Err(failed_to("upload files")("stored history that they build on was freed meanwhile")
             .advise("try again in two minutes"));
     }
     warn_about_omitted_files(&new_checkpoint.checkpoint);

@@ -92,13 +92,13 @@ fn evidence_lines(evidence: &Evidence) -> Vec<String> {
 fn opinion_lines(opinion: &Opinion) -> Vec<String> {
     let earlier = match opinion.rounds {
         0 => "",
-        1 => "; findings have gone to the author once",
-        _ => "; findings have gone to the author twice",
+        1 => "; findings were sent to the author once",
+        _ => "; findings were sent to the author twice",
     };
     let head = match &opinion.problem {
         Some(problem) => format!("there is no second opinion: {problem}"),
         None if opinion.findings.is_empty() => format!("no findings{earlier}"),
-        None => format!("these findings remain, and block nothing{earlier}"),
+        None => format!("these non-blocking findings remain{earlier}"),
     };
     [head].into_iter().chain(opinion.findings.iter().map(|finding| format!("- {finding}"))).collect()
 }

@@ -82,7 +82,7 @@ pub(crate) fn describe_request(question: &Question) -> String {
     match question.kind.as_str() {
         "tool" | "network" => one_line(&format!("wants to use {}", question.tool)),
         "plan" => "has a plan".into(),
-        "terminal" => "waits for an answer in its terminal".into(),
+        "terminal" => "is waiting for an answer in its terminal".into(),
         _ => "asks".into(),
     }
 }
@@ -151,7 +151,7 @@ pub(crate) fn print_list(
             json::print(&json::Object::new("QuestionList", InboxJson { items, tasks }))?;
         }
         Output::Table if questions.is_empty() && tasks.is_empty() => {
-            super::print_message("nobody waits for an answer")
+            super::print_message("no open questions")
         }
         Output::Table => {
             let texts = questions.iter().map(|question| format_question(question, LISTED_LINES_MAX));

@@ -143,7 +143,9 @@ impl Report {
             None if latest_report(session).task => {
                 (BAD, "no result, because its host has not stored its files".into())
             }
-            None => (CAUTION, format!("{}; it is no task, so no checks have run", session.state)),
+            None => {
+                (CAUTION, format!("{}; this session is not a task, so no checks were run", session.state))
+            }
         };
         let mut text = format!("{}\n\n", paint(style, &one_line(&format!("{}: {headline}", session.name))));
         if let Some(answer) = &self.answer {

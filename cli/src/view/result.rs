@@ -139,7 +139,7 @@ fn advice(session: &Session, result: &TaskResult) -> Option<String> {
         _ => return None,
     };
     let accept = non_empty(&result.checkpoint)
-        .map(|_| format!(", and `stratavore sessions accept {name}` takes it as it is"));
+        .map(|_| format!(", and `stratavore sessions accept {name}` accepts the work as is"));
     Some(resume + &accept.unwrap_or_default())
 }
 

@@ -16,7 +16,7 @@ fn s7_a_second_answer_is_refused_and_an_earlier_answer_at_the_terminal_wins() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let name = farm.asking_script();
     let watcher = farm.terminal(&["inbox", "--watch"], 40, 160);
-    watcher.shows("nobody waits");
+    watcher.shows("no open questions");
     let id = farm.ask(&name, "one");
     watcher.shows("| echo one >>went-on");
     answer(&farm, &id, &["always"]).refused(2, &["allow, deny"]);
@@ -67,7 +67,7 @@ fn s7_a_question_closes_when_its_session_moves_or_ends() {
     farm.cli(&["move", &name, "--to", &to, "--now"]).ok();
     // On its new host the session gets the message "Continue", and the scripted agent asks whether it may run that as a command.
     let after = farm.await_question(&name, "Continue");
-    assert!(answer(&farm, &before, &["allow"]).ok().stderr.contains("as text, which allows nothing"));
+    assert!(answer(&farm, &before, &["allow"]).ok().stderr.contains("as text, which grants no permission"));
     assert_eq!(farm.question(&after)["state"], "open");
     farm.rest(&name);
     answer(&farm, &after, &["allow"]).refused(5, &["is closed"]);

@@ -134,7 +134,7 @@ fn a_setup_that_fails_hangs_or_is_killed_leaves_nothing_half_made() {
     launch(&farm, "killed", "--isolation sandbox");
     await_output(&farm, "killed", "hangs");
     farm.await_session("killed", "waiting", |session| {
-        session["start"]["waits_for"] == "providing the environment"
+        session["start"]["waits_for"] == "preparing dependencies"
     });
     farm.laptop("rm slow");
     launch(&farm, "waits", "--isolation sandbox");

@@ -37,7 +37,7 @@ fn no_file_is_changed_and_no_destination_allowed_without_a_yes() {
 #[test]
 fn what_works_only_on_the_laptop_or_in_spite_of_its_setup_is_no_proof() {
     let Some(farm) = Farm::start(1) else { return };
-    farm.cli(&words("init --project web")).exits(1).says(&["nothing to prove", "no known manifest"]);
+    farm.cli(&words("init --project web")).exits(1).says(&["nothing to verify", "no known manifest"]);
     farm.laptop("echo local >.gitignore; touch local");
     for (content, cause) in [
         ("checks: cat local", "no such file"),
@@ -62,7 +62,7 @@ fn a_repair_counts_only_if_the_file_alone_makes_real_checks_pass() {
         farm.cli(&words("init --project web --repair"))
     };
     for (other, content, cause) in [
-        ("touch made; echo >test.sh;", r"checks: sh test.sh\n", "other files are not taken"),
+        ("touch made; echo >test.sh;", r"checks: sh test.sh\n", "other files were not applied"),
         ("", r"checks: sh test.sh || true\n", "they test nothing"),
         ("", r"workspace: {setup: echo >test.sh}\nchecks: sh test.sh\n", "change tracked files"),
         ("", r"workspace: {setup: touch made}\n", "it has no checks"),

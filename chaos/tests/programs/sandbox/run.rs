@@ -114,7 +114,7 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
     farm.laptop("test -e second");
 
     farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();
-    assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks have run"]);
+    assert_screen(farm.cli(&["run", "-c", "talk", "two\nlines"]), 0, &["Heard: two", "no checks were run"]);
     assert_eq!(farm.said("talk", "transcript", "person"), ["two\nlines"]);
     farm.rest("talk");
     assert_screen(farm.cli(&["run", "-c", "talk", "say: Again."]), 0, &["talk: succeeded", "| Again."]);
@@ -147,7 +147,7 @@ fn a_question_is_answered_at_the_terminal_and_an_outage_is_waited_out() {
     terminal.type_bytes(b"y\r");
     terminal.shows("/tmp/go");
     farm.farm.kill_node();
-    terminal.shows("the cluster does not answer");
+    terminal.shows("the cluster is not responding");
     farm.farm.start_node();
     eventually_true("the host to be back", TIMEOUT, || {
         farm.cli(&words("exec web-1 -- touch /tmp/go")).code == Some(0)

@@ -117,6 +117,6 @@ fn a_change_that_its_author_leaves_as_it_is_is_not_reviewed_again() {
     farm.stub.teach(REQUEST, OBJECTS);
     launch(&farm, "--name work", &format!("run: {FIX}"));
     assert_eq!(result(&farm, "work")["second_opinion"]["rounds"], 1);
-    farm.cli(&words("wait work --propagate-exit")).ok().says(&["block nothing", "why two?"]);
+    farm.cli(&words("wait work --propagate-exit")).ok().says(&["non-blocking", "why two?"]);
     assert_eq!(reviews(&farm).len(), 1);
 }

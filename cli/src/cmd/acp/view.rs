@@ -21,7 +21,7 @@ use super::{text, wire};
 use crate::app::App;
 use crate::errors::Result;
 use crate::filter::one_line;
-use crate::session::store::Store;
+use crate::session::store::{Operation, Store};
 use crate::session::tree::TempVault;
 
 /// A changed file whose diff cannot be shown is listed by name only. This is the maximum length of that list.
@@ -96,7 +96,7 @@ impl View {
 
     /// Sends the new journal records to the editor, and returns whether there were any.
     pub(super) async fn show_new_records(&mut self, app: &App, session: &Session) -> Result<bool> {
-        let (store, start) = (Store::new(app, "read the session"), self.position);
+        let (store, start) = (Store::new(app, Operation::ReadSession), self.position);
         // A part is represented by its end position. `end` is that of the newest part.
         let Some(end) = conversation::journal_ends(&store, &session.id).await?.pop() else {
             return Ok(false);

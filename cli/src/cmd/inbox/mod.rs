@@ -29,10 +29,10 @@ const RECEIPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct InboxArgs {
     #[command(subcommand)]
     command: Option<InboxCommand>,
-    /// Only the questions of this project.
+    /// Show only questions from this project.
     #[arg(long, add = complete::projects())]
     project: Option<String>,
-    /// Only the questions of this session.
+    /// Show only questions from this session.
     #[arg(long, add = complete::sessions())]
     session: Option<String>,
     /// Also list questions that were recently answered or closed.
@@ -139,7 +139,7 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
     // coding agent's terminal.
     if question.passed_on {
         view::print_message(
-            "the session has moved since it asked: the model gets your answer as text, which allows nothing",
+            "the session has moved since it asked: the model gets your answer as text, which grants no permission",
         );
     } else if question.state == "closed" || question.answered_through == "terminal" {
         return Err(Failure::new(Exit::Conflict, "your answer did not count")
@@ -169,7 +169,7 @@ async fn watch(app: &App, request: WatchQuestionsRequest) -> Result<()> {
             };
             if !std::mem::replace(&mut has_received_list, true) && current.is_empty() {
                 // No coding agent has an open question.
-                view::print_message("nobody waits for an answer; new questions appear here");
+                view::print_message("no open questions; new questions appear here");
             }
             let mut previously_listed = std::mem::take(&mut last_listed);
             for question in current {

@@ -17,7 +17,7 @@ pub(super) struct PolicyArgs {
 #[derive(Debug, Clone, Subcommand)]
 enum PolicyCommand {
     /// Add a policy that automatically answers permission requests in your name, in projects where you have the developer role. Without
-    /// --project it applies to all of them, and takes that role for the whole cluster.
+    /// --project it applies to all of them, and requires that role for the whole cluster.
     #[command(
         after_help = "Examples:\n  stratavore inbox policy add allow --project web --tool Bash --pattern 'git status*'\n  \
         stratavore inbox policy add deny --tool Bash --pattern 'git push*'"

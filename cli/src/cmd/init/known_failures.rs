@@ -63,7 +63,7 @@ impl KnownFailures {
             ));
             return Ok(false);
         }
-        say("these tests fail without any change:");
+        say("these tests already fail on the unchanged code:");
         let more = (new.len() > NAMES_SHOWN).then(|| format!("and {} more", new.len() - NAMES_SHOWN));
         show(&Vec::from_iter(new.iter().take(NAMES_SHOWN).cloned().chain(more)).join("\n"));
         self.was_declined = !args.record_failures

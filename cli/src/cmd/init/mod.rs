@@ -34,7 +34,7 @@ use crate::term::prompt::{Usually, can_ask, offer};
 use crate::view::json::{self, Object};
 use crate::{cluster_reads, complete, view};
 
-const PROOF_FAILED: &str = "the proof has failed";
+const PROOF_FAILED: &str = "verification failed";
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InitArgs {
@@ -50,7 +50,7 @@ pub(crate) struct InitArgs {
     /// Let the project's sandboxes reach this destination too.
     #[arg(long, value_name = "DESTINATION", value_delimiter = ',')]
     allow: Vec<String>,
-    /// If the proof fails, have a coding agent repair the file without asking. That costs tokens.
+    /// If verification fails, have a coding agent repair the file without asking. That costs tokens.
     #[arg(long)]
     repair: bool,
     /// Record the tests that fail without any change as known failures, without asking.
@@ -59,7 +59,7 @@ pub(crate) struct InitArgs {
     /// Store the tokens for your package mirrors as your secrets, without asking.
     #[arg(long)]
     store_tokens: bool,
-    /// Continue with the draft that a failed run has kept, including your edits to it.
+    /// Continue with the draft saved by a failed run, including your edits to it.
     #[arg(long)]
     resume: bool,
     /// Print the JSON Schema of .stratavore.yaml, for an editor.
@@ -169,7 +169,7 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         return print_proposal(app, &parts.proposal, &first);
     }
     if !existing.trim().is_empty() && first.text != existing && !args.yes && !can_ask(app) {
-        return Err(declined().cause("it exists, and nobody can be asked whether to add to it"));
+        return Err(declined().cause("the file exists, and changing it needs confirmation"));
     }
     preflight::offer_local_cluster(app).await?;
     let project = match &args.project {
@@ -198,7 +198,7 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         let next = advice(&prover, &draft, &proof)?;
         if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
         {
-            let what = if draft.is_empty() { "there is nothing to prove" } else { PROOF_FAILED };
+            let what = if draft.is_empty() { "there is nothing to verify" } else { PROOF_FAILED };
             return Err(unproven(what, failure, format!("{next}; or add --repair")));
         }
         (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
@@ -249,7 +249,7 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
     if !draft.is_empty() {
         warn_of_gaps(proposal, draft);
     }
-    say(if draft.is_empty() { proof::NOTHING_FOUND } else { "dry run: nothing was proved or written" });
+    say(if draft.is_empty() { proof::NOTHING_FOUND } else { "dry run: nothing was run or written" });
     OK
 }
 
@@ -308,7 +308,7 @@ async fn prove_and_adapt(
         } else if known.offer(prover.app, args, &proof.failed_tests)? {
             say("trying again with the known failures");
         } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
-            say("a check that fails without any change cannot judge a task, so it is left out");
+            say("a check that already fails on the unchanged code cannot judge a task, so it is left out");
             *proposal = smaller;
         } else if let Some(smaller) = proof
             .failed_step

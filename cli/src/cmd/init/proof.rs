@@ -123,7 +123,7 @@ impl<'a> Prover<'a> {
         let mut all = Box::pin(launch_to_follow(self.app, &launch)).await?;
         drop(temp);
         let interrupt = OnInterrupt::say(format!(
-            "nothing was written; {name} runs to its end, unless you run `stratavore kill {name}`"
+            "nothing was written; {name} keeps running until it finishes or you run `stratavore kill {name}`"
         ));
         Box::pin(follow(self.app, &mut all, &mut self.questions)).await?;
         interrupt.cancel();
@@ -223,7 +223,7 @@ pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
         let failed_step = draft.workspace.steps.iter().position(is_named).map(|at| at + 1);
         return Proof { failed_step, ..Proof::failed(why) };
     }
-    let Some(result) = &session.result else { return Proof::failed("its host has reported no result") };
+    let Some(result) = &session.result else { return Proof::failed("the host did not report a result") };
     let results = Vec::from_iter(result.checks.iter().flat_map(|checks| &checks.results));
     // The cluster keeps only the beginning of a long command.
     let result_of = |command: &String| {
@@ -259,7 +259,7 @@ impl Proof {
     pub(super) fn show_output(&self) {
         if let Some((name, output)) = &self.output {
             let lines = Vec::from_iter(output.trim_end().lines().map(|line| format!("| {line:.200}")));
-            say(&format!("`stratavore logs {name}` has all of the output, which ends like this:"));
+            say(&format!("`stratavore logs {name}` shows the full output, which ends with:"));
             show(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
         }
     }
@@ -275,7 +275,7 @@ impl Proof {
             None => "files".into(),
         };
         say(&format!(
-            "warning: the setup or the checks write {names}; commit that or add it to .gitignore, or every task will bring it along"
+            "warning: the setup or the checks write {names}; commit these files or add them to .gitignore, or they will appear in every task's diff"
         ));
     }
 }

@@ -40,12 +40,11 @@ pub(super) async fn repair(
         // The session's own checks are those of the broken file.
         launch.session.check_rounds = Some(0);
         preflight::complete(prover.app, &mut launch).await?;
-        say(&format!("{} repairs the file", launch.name.as_deref().unwrap_or_default()));
+        say(&format!("{} is repairing the file", launch.name.as_deref().unwrap_or_default()));
         let session = Box::pin(prover.run(launch, &draft)).await?;
         say(&format!("cost: {}", report::gather(prover.app, &session, &[&session]).await.cost_text()));
         let Some(text) = Box::pin(repaired_text(prover.app, &session)).await? else {
-            let why =
-                format!("{0} has not changed the file, and `stratavore logs {0}` says why", session.name);
+            let why = format!("{0} did not change the file; `stratavore logs {0}` shows why", session.name);
             return Ok((draft, Proof::failed(why)));
         };
         proof = match Draft::parse(text, original.new_files.clone())
@@ -101,7 +100,7 @@ async fn repaired_text(app: &App, session: &Session) -> Result<Option<String>> {
         .await?;
     if changed.iter().any(|file| file.change.path != NAME) {
         say(&format!(
-            "note: its changes to other files are not taken; `stratavore sessions diff {}` shows them",
+            "note: the agent's changes to other files were not applied; `stratavore sessions diff {}` shows them",
             session.name
         ));
     }

@@ -22,7 +22,7 @@ use crate::args::value;
 use crate::cmd::new;
 use crate::command_line::help::heading;
 use crate::errors::{Exit, Failure, Result};
-use crate::session::store::{Store, has_settings, preview_settings, upload_settings};
+use crate::session::store::{Operation, Store, has_settings, preview_settings, upload_settings};
 use crate::session::tree;
 use crate::{cluster_reads, view};
 
@@ -400,7 +400,7 @@ async fn upload_initial_tree(app: &App, project: &str, local: &Project) -> Resul
         .for_each(|record| record.write(&mut journal));
     // A session has one journal for each of its starts, numbered by `epoch`. An upload has only this journal.
     let epoch = 0;
-    remote::put(&Store::new(app, "send the files"), &names::journal(&scope, epoch), &journal).await?;
+    remote::put(&Store::new(app, Operation::UploadFiles), &names::journal(&scope, epoch), &journal).await?;
     // The sessions copy the whole journal: `offset` is its end. `turn: Some(n)` would stop the copy after turn `n`.
     Ok(SessionOrigin { scope, epoch, offset: journal.len() as u64, turn: None })
 }

@@ -32,7 +32,7 @@ pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnU
         Ok(paths) if paths.is_empty() => return Ok(()),
         Ok(paths) => format!("your uncommitted work: {}", view::name_first(&paths, NAMES_MAX)),
         // Git refuses another user's repository, for example, which need not stop the launch.
-        Err(_) => "any uncommitted work, which `git status` has failed to list".into(),
+        Err(_) => "any uncommitted work, which `git status` could not list".into(),
     };
     warn(&warning);
     if on_uncommitted == OnUncommitted::Ask && can_ask(app) && !offer(app, "Publish that too?", Usually::No)?
@@ -58,7 +58,7 @@ pub(crate) async fn warn_for_session(app: &App, session: &Session) {
     }
     if can_ask(app) {
         view::print_message(&format!(
-            "publishing in {} seconds; press Ctrl-C to publish nothing",
+            "publishing in {} seconds; press Ctrl-C to cancel",
             TIME_TO_INTERRUPT.as_secs()
         ));
         tokio::time::sleep(TIME_TO_INTERRUPT).await;

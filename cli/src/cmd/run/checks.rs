@@ -40,7 +40,7 @@ pub(super) async fn warn_of_new(app: &App, session: &Session) {
     let is_here = |commit: &String| repository.list_with_git(&["cat-file", "-e", "--", commit]).is_ok();
     if !new.is_empty() && !is_read_again && terms.first_commit.as_ref().is_some_and(is_here) {
         view::print_message(&filter::one_line(&format!(
-            "warning: {} keeps the checks that it began with, so only a new task runs these of your {NAME}: `{}`",
+            "warning: {} keeps the checks that it began with; start a new task to run these checks from your {NAME}: `{}`",
             session.name,
             new.join("`, `")
         )));

@@ -27,7 +27,7 @@ pub(super) async fn begin(
 ) -> Result<Vec<Followed>> {
     if name.trim().contains(' ') {
         return Err(Failure::usage("the session is missing")
-            .cause("--continue takes its name, which `stratavore sessions` lists")
+            .cause("--continue needs a session name; `stratavore sessions` lists them")
             .advise(format!("stratavore run --continue SESSION {}", shell_quote(name))));
     }
     preflight::offer_local_cluster(app).await?;
@@ -62,14 +62,17 @@ pub(super) async fn begin(
     }
     if session.live && has_own_screen(&session) && prompt.has_images() {
         return Err(Failure::new(Exit::Conflict, format!("{name} cannot be given an image"))
-            .cause("it shows the coding agent's own screen")
+            .cause("it runs the coding agent's terminal UI")
             .advise(format!("run `stratavore kill {name}`, and then this command again")));
     }
     let mut followed = Followed::from_now_on(app, session).await?;
     if followed.session.live {
         // Not knowing who pays is no reason to hold the message back.
         followed.billing_note = Box::pin(billing_note(app, &followed.session)).await.unwrap_or_else(|_| {
-            Some("a live session is billed to whoever has started it, which cannot be looked up now".into())
+            Some(
+                "a live session is billed to the user who started it, whose name is not available right now"
+                    .into(),
+            )
         });
         followed.billing_note.iter().for_each(|note| view::print_message(&format!("note: {note}")));
     }
@@ -90,10 +93,7 @@ async fn billing_note(app: &App, session: &Session) -> Result<Option<String>> {
     let caller = cluster_reads::fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?.whoami;
     let name = payer.strip_prefix("user/").unwrap_or(&payer);
     Ok((payer != caller).then(|| {
-        format!(
-            "{} runs with the keys that {name} has started it with, and is billed to {name}",
-            session.name
-        )
+        format!("{} runs with the keys that {name} started it with, and is billed to {name}", session.name)
     }))
 }
 

@@ -39,17 +39,17 @@ const PUBLISHING_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct RunArgs {
-    /// What to do. Without it, or after a last `-`, stdin is read.
+    /// The prompt; read from stdin if omitted. To add piped input to it, pass `-` last.
     #[arg(value_name = "TASK")]
     task: Vec<String>,
-    /// Give the task to this session, live or resting. Without a task, follow it again.
+    /// Send the prompt to an existing session. Without a prompt, follow its progress.
     #[arg(short = 'c', long = "continue", value_name = "SESSION", add = complete::sessions())]
     #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "model", "profile", "name", "project", "isolation", "max_cost"])]
     session: Option<String>,
     /// A PNG or JPEG file for the model to see; can be repeated.
     #[arg(short = 'i', long = "image", value_name = "FILE")]
     images: Vec<PathBuf>,
-    /// A command that must succeed, besides the checks of .stratavore.yaml.
+    /// A command that must succeed, besides the checks in .stratavore.yaml.
     #[arg(long = "check", value_name = "COMMAND")]
     checks: Vec<String>,
     /// Publish the work as a pull request.
@@ -58,7 +58,7 @@ pub(crate) struct RunArgs {
     /// Have the agent propose a plan first, and wait for your approval.
     #[arg(long, conflicts_with_all = ["session", "attempts", "approve"])]
     plan: bool,
-    /// With --continue: approve the plan with this id, and have it carried out.
+    /// With --continue: approve the plan with this id and start the work.
     #[arg(long, value_name = "PLAN", requires = "session", conflicts_with_all = ["task", "images", "max_runtime"])]
     approve: Option<String>,
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
@@ -67,16 +67,16 @@ pub(crate) struct RunArgs {
     /// Stop the task after this time, like 2h; 0 means no limit. With --continue, it replaces the earlier limit.
     #[arg(long, value_name = "DURATION", value_parser = value::parse_duration)]
     max_runtime: Option<Duration>,
-    /// Make several attempts and keep the best: their number, or a list like claude:opus,codex.
+    /// Make several attempts and keep the best: a count, or a list such as claude:opus,codex.
     #[arg(long, value_name = "N|LIST", value_delimiter = ',', value_parser = parse_attempts)]
     attempts: Vec<Attempts>,
-    /// Print the session's name, and return at once.
+    /// Print the session's name and exit without waiting.
     #[arg(short = 'd', long)]
     detach: bool,
     /// The coding agent; by default the project's.
     #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<AgentChoice>,
-    /// The model that it should use.
+    /// The model for the coding agent to use.
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,
     /// Name of the session; by default PROJECT-<n>.
@@ -88,7 +88,7 @@ pub(crate) struct RunArgs {
     /// The project; by default this repository's. Outside a repository, the task starts from the project's files.
     #[arg(long, value_name = "PROJECT", add = complete::projects(), help_heading = heading::SESSION)]
     project: Option<String>,
-    /// By default a sandbox. With `process` and `user`, the coding agent asks for permissions.
+    /// Defaults to a sandbox. With `process` or `user`, the agent asks for permissions.
     #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL", help_heading = heading::SESSION)]
     isolation: Option<Isolation>,
 }
@@ -223,7 +223,7 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     let all = launch_to_follow(app, &launch).await?;
     if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
         view::print_message(
-            "warning: this repository has no checks, so nothing tests the work; `stratavore init` finds them, and the setup",
+            "warning: this repository has no checks, so the work will not be tested; run `stratavore init` to detect the setup and checks",
         );
     }
     Ok(all)
@@ -257,7 +257,7 @@ async fn conclude(app: &App, all: &[Followed]) -> Result<ExitCode> {
             .or(chosen);
     }
     let Some(chosen) = chosen else {
-        return Err(Failure::new(Exit::Generic, "the cluster has started no session"));
+        return Err(Failure::new(Exit::Generic, "the cluster did not start a session"));
     };
     let session = with_pull_request(app, chosen.session.clone()).await?;
     let mut report = report::gather(app, &session, &Vec::from_iter(all.iter().map(|one| &one.session))).await;
@@ -294,7 +294,7 @@ async fn with_pull_request(app: &App, mut session: Session) -> Result<Session> {
             return Ok(session);
         }
         if !std::mem::replace(&mut has_said, true) {
-            view::print_message("the cluster publishes the work, also after Ctrl-C");
+            view::print_message("the cluster will publish the work even if you press Ctrl-C");
         }
         tokio::time::sleep(PUBLISHING_PAUSE).await;
     }

@@ -11,7 +11,7 @@ use super::RunArgs;
 use crate::app::App;
 use crate::cmd::shared::chat::FIRST_MESSAGE_BYTES_MAX;
 use crate::errors::{Failure, Result};
-use crate::session::store::Store;
+use crate::session::store::{Operation, Store};
 use crate::term::input::{self, Input};
 use crate::view;
 
@@ -35,7 +35,7 @@ pub(super) fn missing() -> Failure {
 
 fn too_long() -> Failure {
     Failure::usage("the task is too long")
-        .cause(format!("it can have {} KiB, and {} KiB with --continue", TASK_BYTES_MAX / 1024, FIRST_MESSAGE_BYTES_MAX / 1024))
+        .cause(format!("the limit is {} KiB, or {} KiB with --continue", TASK_BYTES_MAX / 1024, FIRST_MESSAGE_BYTES_MAX / 1024))
         .advise(
             "put the text into a file of the repository or, with `stratavore cp`, of the session, and name that file in the task",
         )
@@ -50,7 +50,9 @@ impl Prompt {
             _ => {
                 // In a loop or in CI, stdin belongs to somebody else, and may never end.
                 if is_redirected {
-                    view::print_message("note: stdin is not read; a last argument `-` adds it to the task");
+                    view::print_message(
+                        "note: stdin is not read; to add piped input to the prompt, pass `-` as the last argument",
+                    );
                 }
                 args.task.join(" ")
             }
@@ -77,7 +79,8 @@ impl Prompt {
     /// Stores the images, and returns the text that names them.
     pub(super) async fn upload(self, app: &App) -> Result<String> {
         for (name, content) in &self.images {
-            Box::pin(remote::put(&Store::new(app, "send the image"), &names::image(name), content)).await?;
+            Box::pin(remote::put(&Store::new(app, Operation::UploadImage), &names::image(name), content))
+                .await?;
         }
         Ok(self.text)
     }
@@ -100,7 +103,7 @@ async fn read_stdin() -> Result<String> {
     text.map(|text| text.replace("\r\n", "\n")).ok_or_else(|| {
         Failure::usage("cannot read the task from stdin")
             .cause("it is not text in UTF-8 or UTF-16")
-            .advise("save it as UTF-8; an image goes after --image")
+            .advise("save it as UTF-8; to attach an image, use --image")
     })
 }
 

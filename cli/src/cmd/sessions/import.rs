@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::app::App;
 use crate::cmd::new;
 use crate::errors::{Exit, Failure, Result};
-use crate::session::store::Store;
+use crate::session::store::{Operation, Store};
 use crate::session::{self, env_variable as env_var, failed_to, tree};
 use crate::{complete, view};
 
@@ -90,7 +90,7 @@ pub(super) async fn run(app: &App, args: ImportArgs) -> Result<()> {
         .iter()
         .for_each(|record| record.write(&mut journal));
     // Each start of a session gets its own numbered journal. Journal 0 holds the content with which the session was created.
-    remote::put(&Store::new(app, "send the conversation"), &names::journal(&id, 0), &journal).await?;
+    remote::put(&Store::new(app, Operation::UploadConversation), &names::journal(&id, 0), &journal).await?;
     // So far the session exists only as stored files. Adopting it registers it in the cluster.
     let session = session::get_or_adopt(app, &id).await?;
     let next_step = format!("next: stratavore resume {}", session.name);

@@ -11,7 +11,7 @@ use stratavore_proto::v1::Session;
 use crate::app::App;
 use crate::args::{Output, isolation};
 use crate::errors::Result;
-use crate::session::store::Store;
+use crate::session::store::{Operation, Store};
 use crate::view::table::Table;
 use crate::{complete, session, view};
 
@@ -35,7 +35,7 @@ struct HostJson<'a> {
 
 /// By destination, over all of the session's runs.
 pub(in crate::cmd) async fn traffic(app: &App, session: &Session) -> Result<BTreeMap<String, Traffic>> {
-    let store = Store::new(app, "read the session");
+    let store = Store::new(app, Operation::ReadSession);
     // Whole journals, because what a cut-off host has reached counts too.
     let mut records =
         Records::from_parts(&session.id, conversation::journal_ends(&store, &session.id).await?);

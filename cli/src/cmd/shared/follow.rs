@@ -173,8 +173,7 @@ impl Followed {
         }
         let output = Box::pin(cluster_reads::fetch_last_output(app, &self.session.runner, 1)).await.ok()?;
         let output = view::session::sanitized(output.as_bytes());
-        let line =
-            format!("  {}", shortened(output.trim().lines().last()?.trim_start_matches("stratavore: ")));
+        let line = output_line(&output)?;
         (self.output.replace(line.clone()).as_ref() != Some(&line)).then_some(line)
     }
 }
@@ -194,6 +193,12 @@ async fn is_being_stored(app: &App, session: &Session) -> Result<bool> {
     }
 }
 
+/// Labels the last line of a setup's or a check's output, so that it is not mistaken for a step.
+fn output_line(output: &str) -> Option<String> {
+    let line = output.trim().lines().next_back()?.trim_start_matches("stratavore: ");
+    Some(format!("  still running; last output: {}", shortened(line)))
+}
+
 fn shortened(text: &str) -> String {
     let line = Vec::from_iter(text.split_whitespace()).join(" ");
     if line.chars().count() > LINE_CHARS_MAX { format!("{line:.LINE_CHARS_MAX$}…") } else { line }
@@ -206,7 +211,7 @@ fn status_of(session: &Session) -> Option<String> {
     match (session.state(), checks.state()) {
         _ if session.wait.is_some() => session.wait.clone(),
         _ if !session.live => None,
-        (SessionState::Lost, _) => Some(format!("its host {} does not answer", session.host)),
+        (SessionState::Lost, _) => Some(format!("host {} is not responding", session.host)),
         (SessionState::Paused, _) => Some(format!("paused until `stratavore unpause {}`", session.name)),
         (SessionState::Throttled, _) => Some("waiting for the model's provider".into()),
         (SessionState::Parked, _) => Some(format!("parked: {}", report.detail)),
@@ -217,7 +222,7 @@ fn status_of(session: &Session) -> Option<String> {
             let failed =
                 checks.results.iter().find(|check| !check.failure.is_empty() && !check.is_explained)?;
             Some(format!(
-                "`{}` {}, so the coding agent goes on (round {})",
+                "`{}` {}, so the agent is working on a fix (round {})",
                 shortened(failed.name.as_ref().unwrap_or(&failed.command)),
                 failed.failure,
                 checks.round
@@ -238,7 +243,7 @@ pub(crate) async fn follow(app: &App, all: &mut [Followed], questions: &mut Ques
             Ok(()) => is_cut_off = false,
             Err(failure) if !chat::is_transient(&failure) => return Err(failure),
             Err(_) if std::mem::replace(&mut is_cut_off, true) => {}
-            Err(_) => print_step(began, "the cluster does not answer; trying again"),
+            Err(_) => print_step(began, "the cluster is not responding; trying again"),
         }
         if all.iter().all(|one| one.is_over) {
             return Ok(());
@@ -269,4 +274,20 @@ fn print_step(began: Instant, text: &str) {
     let seconds = began.elapsed().as_secs();
     let time = format!("{:>3}:{:02}", seconds / 60, seconds % 60);
     view::print_message(&format!("{}  {}", paint(QUIET, &time), one_line(text)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn output_is_labelled_so_that_it_does_not_look_like_a_step() {
+        for (output, expected) in [
+            ("added 3 packages\nnpm notice\n\n", Some("  still running; last output: npm notice")),
+            ("stratavore: running npm ci\n", Some("  still running; last output: running npm ci")),
+            (" \n", None),
+        ] {
+            assert_eq!(output_line(output).as_deref(), expected, "{output:?}");
+        }
+    }
 }

@@ -142,7 +142,7 @@ async fn ask_for_key(app: &App, secret: &str) -> Result<()> {
         // A gateway's key must not go to the provider, so its address is stored first.
         let all = Vec::from_iter(of_shell(&secret.replace("API_KEY", "BASE_URL")).into_iter().chain([key]));
         let names = Vec::from_iter(all.iter().map(|(name, _)| name.as_str())).join(" and ");
-        if offer(app, &format!("Store {names} of this shell?"), Usually::Yes)? {
+        if offer(app, &format!("Store {names} from this shell?"), Usually::Yes)? {
             for (name, value) in all {
                 store(&name, value).await?;
             }

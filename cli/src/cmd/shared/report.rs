@@ -63,7 +63,7 @@ async fn await_diff(app: &App, session: &Session, request: GetDiffRequest) -> Re
         }
         tokio::time::sleep(PAUSE).await;
     }
-    Err(failed_to("list the changes")("the node still verifies the project's history")
+    Err(failed_to("list the changes")("the node is still verifying the project's history")
         .advise(format!("stratavore sessions diff {} --stat", session.name)))
 }
 

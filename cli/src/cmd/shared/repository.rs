@@ -93,7 +93,7 @@ impl Repository {
                 // Two products can begin as clones of one template, and nothing tells them from two clones of one product.
                 if own.main_work_tree != Addresses::of_project(only).main_work_tree {
                     view::print_message(&format!(
-                        "this is a clone of the project {}, and gets its secrets and budget; --project names another",
+                        "this is a clone of the project {}, and gets its secrets and budget; use --project to choose another",
                         only.name
                     ));
                 }
@@ -101,11 +101,11 @@ impl Repository {
             }
             ([], Some(_)) => Err(Failure::usage(format!("the project {name} belongs to another repository"))
                 .cause(
-                    "its remote is none of those here, and a task would get its secrets and spend its budget",
+                    "its remote matches none of this repository's remotes, and a task would get its secrets and spend its budget",
                 )
                 .advise(choose)),
             ([first, second, ..], _) => Err(Failure::usage("this repository has several projects")
-                .cause(format!("both {} and {} fit", first.name, second.name))
+                .cause(format!("both {} and {} match", first.name, second.name))
                 .advise(choose)),
         }
     }
