@@ -20,7 +20,7 @@ static PRINTED_NOTES: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
 
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct TuningArgs {
-    /// The model that Claude Code or Codex should use.
+    /// The model for the coding agent to use.
     #[arg(long, value_name = "MODEL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) model: Option<String>,
     /// Total tokens that each session is allowed to use, like 500k; after that, the session's requests to the model fail.

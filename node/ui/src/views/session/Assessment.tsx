@@ -95,7 +95,7 @@ function SecondOpinion({ profile, findings, problem, rounds }: Opinion) {
       ))}
       <p class="quiet">
         The reviewer is a model, with the profile <code>{profile}</code>, and blocks nothing.
-        {rounds > 0 && ` Findings have gone to the author ${rounds === 1 ? "once" : "twice"}.`}
+        {rounds > 0 && ` Findings were sent to the author ${rounds === 1 ? "once" : "twice"}.`}
       </p>
     </section>
   );
