@@ -1466,6 +1466,7 @@ export interface Session {
   created_by: string;
   excerpt: string;
   has_weak_fence: boolean;
+  preview?: { url: string; base_url: string };
   host: string;
   id: string;
   left_behind: string[];
