@@ -16,10 +16,6 @@ fn a_preview_has_the_newest_results_files_and_leaves_the_session_alone() {
     let task = "run: echo first >version; rm README; touch added build.ignored ;; say: Done.";
     let screen = farm.cli(&["run", "--project", "web", "--name", "shop", task]).ok().stdout;
     assert!(screen.contains("preview shop\n") && screen.contains("preview shop --base"), "{screen}");
-    assert!(
-        farm.request_with("echo first").contains("python3 server.py"),
-        "the agent was not told the command"
-    );
     let before = closed(&farm, "shop");
     assert_eq!(before["preview"], json!({"url": null, "base_url": null}));
     let requests = farm.stub.requests().len();

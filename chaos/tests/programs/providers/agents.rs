@@ -117,3 +117,23 @@ fn opencode_without_a_model_sends_nothing_to_its_hosted_service() {
     let session = finish(&farm(), "--name task --agent opencode", "hello");
     assert!(session["result"]["reason"].to_string().contains("Choose one with --model"), "{session}");
 }
+
+#[test]
+fn every_agent_plans_first_and_is_told_about_commits_and_previews() {
+    for (agent, api) in
+        [("claude", "anthropic"), ("codex", "openai"), ("gemini", "gemini"), ("opencode", "openai")]
+    {
+        let farm = farm();
+        with_key(&farm, None, &format!("providers set {api} --url {} --model own", farm.stub.url()), KEY)
+            .ok();
+        farm.laptop("echo 'preview: {command: serve-the-shop, port: 8000}' >>.stratavore.yaml");
+        farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
+        let planned = finish(&farm, &format!("--name task --plan --agent {agent}"), "say: One step.");
+        let id = planned["result"]["plan"].as_str().unwrap_or_else(|| panic!("{agent}: {planned}"));
+        farm.cli(&["run", "--continue", "task", "--approve", id]).ok();
+        let request = farm.request_with("touch made");
+        for part in ["wants a plan first", "One step.", "commit_message", "serve-the-shop"] {
+            assert!(request.contains(part), "{agent}: {part}");
+        }
+    }
+}
