@@ -77,7 +77,7 @@ impl Assessed {
         let (state, summary) = if self.is_for(commit) {
             known
         } else {
-            (StatusState::Pending, "This commit has not been tried".into())
+            (StatusState::Pending, "There is no evidence for this commit yet".into())
         };
         Some(Update::Status { commit: commit.into(), name: EVIDENCE_STATUS.into(), state, summary })
     }
@@ -159,7 +159,7 @@ impl Contribution {
         if self.awaits_assessment()
             && let Some(Update::Status { summary, .. }) = &mut evidence
         {
-            *summary = "The session is still at work".into();
+            *summary = "The session is still working".into();
         }
         evidence.into_iter().chain(approval).collect()
     }
