@@ -46,8 +46,18 @@ pub(crate) const AWAITING_BUILD_FILE: &str = "awaiting-build";
 /// A task that has waited this long for a build no longer counts as busy.
 pub(crate) const LONG_BUILD: Duration = Duration::from_secs(30);
 /// These concern the terminal, the model or the proxies. No build gets them.
-const UNRELATED_VARIABLES: [&str; 8] =
-    ["TERM", "COLORTERM", "GIT_TOKEN", "GIT_USERNAME", "ANTHROPIC_", "CLAUDE_", "OPENAI_", "CODEX_"];
+const UNRELATED_VARIABLES: [&str; 10] = [
+    "TERM",
+    "COLORTERM",
+    "GIT_TOKEN",
+    "GIT_USERNAME",
+    "ANTHROPIC_",
+    "CLAUDE_",
+    "OPENAI_",
+    "CODEX_",
+    "GOOGLE_GEMINI_",
+    "STRATAVORE_",
+];
 
 /// The part of a run's plan that says how its tree is set up.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -169,5 +179,28 @@ pub(crate) fn some_of(names: &[String]) -> String {
     match names.split_at_checked(NAMED_MAX) {
         Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", first.join(", "), rest.len()),
         _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_adapter::providers::{DEFAULT_API_VARIABLE, model_variable};
+    use stratavore_proto::model_api::ModelApi;
+
+    use super::Recipe;
+
+    #[test]
+    fn a_model_provider_does_not_change_the_environment() {
+        for api in ModelApi::ALL {
+            let variables = vec![
+                api.binding_variable(),
+                api.url_variable().into(),
+                model_variable(api.name()),
+                DEFAULT_API_VARIABLE.into(),
+                "TZ".into(),
+            ];
+            let recipe = Recipe { variables, ..Recipe::default() };
+            assert_eq!(Vec::from_iter(recipe.variables.iter().filter(|name| recipe.passes(name))), ["TZ"]);
+        }
     }
 }
