@@ -64,8 +64,8 @@ pub(crate) struct StartLog {
     pub(crate) tools: Vec<String>,
     /// The warnings about what `.stratavore.yaml` asks for and the session lacks.
     pub(crate) shortfalls: Vec<String>,
-    /// Set once a preview's application answers.
-    pub(crate) preview_port: Option<u16>,
+    /// The host name and port under which a preview's application answers.
+    pub(crate) preview_address: Option<(String, u16)>,
     /// Why a preview ended, and what to do next.
     pub(crate) preview_failure: Option<(String, String)>,
     /// The program has been started.

@@ -35,6 +35,7 @@ impl StartLog {
         if let Some(note) = failure.map(|at| notes.remove(at)) {
             notes.insert(0, format!("{}{note}", stratavore_proto::SETUP_FAILURE_NOTE));
         }
+        let (host, port) = self.preview_address.clone().unzip();
         let (failure, next_step) = self.preview_failure.clone().unzip();
         v1::SessionStart {
             phases: self
@@ -49,7 +50,8 @@ impl StartLog {
             tools: self.tools.clone(),
             has_preview: plan.preview.is_none() && plan.work.terms.preview.is_some(),
             preview: plan.preview.as_ref().map(|_| v1::PreviewReport {
-                port: self.preview_port.map(u32::from),
+                host,
+                port: port.map(u32::from),
                 failure: failure.map(|text| super::journal::redact(secrets, text)),
                 next_step,
             }),

@@ -34,6 +34,8 @@ pub struct PreviewSpec {
 pub struct PreviewReport {
     /// Set once the application answers.
     pub port: Option<u32>,
+    /// The name under which it answers.
+    pub host: Option<String>,
     pub failure: Option<String>,
     pub next_step: Option<String>,
 }

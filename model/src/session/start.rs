@@ -78,6 +78,7 @@ impl Start {
                 .failure
                 .iter_mut()
                 .chain(&mut preview.next_step)
+                .chain(&mut preview.host)
                 .for_each(|text| cut(text, NOTE_BYTES_MAX));
         }
         cut(&mut self.waits_for, super::SHORT_TEXT_BYTES_MAX);

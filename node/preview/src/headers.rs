@@ -141,6 +141,7 @@ pub(crate) fn isolate(headers: &mut HeaderMap) {
 pub(crate) struct Rewriter<'a> {
     pub(crate) origin: &'a str,
     pub(crate) instance_id: &'a str,
+    pub(crate) host: &'a str,
     pub(crate) port: u32,
 }
 
@@ -149,7 +150,7 @@ impl Rewriter<'_> {
         // Files of two results can have the same date, so only entity tags validate the browser's cache.
         let unwanted: &[&str] = &["cookie", "stratavore-", "expect", "if-modified-since"];
         let mut headers = copy_without(&request.headers, &[FROM_PROXIES, unwanted]);
-        let host = format!("localhost:{}", self.port);
+        let host = format!("{}:{}", self.host, self.port);
         set(&mut headers, "host", &host);
         edit(&mut headers, "origin", |origin| {
             Some(if origin == self.origin { format!("http://{host}") } else { origin.to_owned() })
@@ -204,7 +205,7 @@ impl Rewriter<'_> {
 
     fn public_url(&self, url: &str) -> String {
         let address = url.trim_start_matches("http:").trim_start_matches("https:");
-        ["localhost", "127.0.0.1", "0.0.0.0", "[::1]"]
+        [self.host, "localhost", "127.0.0.1", "0.0.0.0", "[::1]"]
             .iter()
             .find_map(|host| after_origin(address, &format!("//{host}:{}", self.port)))
             .map_or_else(|| url.to_owned(), |path| format!("{}{path}", self.origin))

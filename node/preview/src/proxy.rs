@@ -192,7 +192,8 @@ impl<C: Cluster> Exchange<'_, C> {
     async fn send(&mut self, lookup: &Lookup, idle_max: Duration) -> Result<Response, Problem> {
         let site = self.site;
         let instance_id = &lookup.preview.instance_id;
-        let rewriter = Rewriter { origin: &site.origin, instance_id, port: lookup.preview.port };
+        let host = lookup.preview.host.as_deref().unwrap_or("localhost");
+        let rewriter = Rewriter { origin: &site.origin, instance_id, host, port: lookup.preview.port };
         let mut lease = lookup.pool.clone().lease(self.cluster, idle_max).await?;
         let mut request = Request::new(self.body.take().unwrap_or_default());
         *request.method_mut() = self.request.method.clone();

@@ -51,6 +51,7 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
         Status::Ready { port } => {
             preview.state = PreviewState::Ready.as_str().into();
             preview.port = port;
+            preview.host = row.preview_report().and_then(|report| report.host.clone());
         }
         Status::Failed => {
             let report = row.preview_report().cloned().unwrap_or_default();

@@ -76,10 +76,11 @@ fn start_from_proto(
     }: v1::SessionStart,
 ) -> Start {
     let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
-    let preview = preview.map(|v1::PreviewReport { port, failure, next_step }| PreviewReport {
+    let preview = preview.map(|v1::PreviewReport { port, failure, next_step, host }| PreviewReport {
         port,
         failure,
         next_step,
+        host,
     });
     Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }
@@ -88,10 +89,11 @@ fn start_to_proto(
     Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }: Start,
 ) -> v1::SessionStart {
     let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
-    let preview = preview.map(|PreviewReport { port, failure, next_step }| v1::PreviewReport {
+    let preview = preview.map(|PreviewReport { port, failure, next_step, host }| v1::PreviewReport {
         port,
         failure,
         next_step,
+        host,
     });
     v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }

@@ -118,7 +118,7 @@ message!(model::repository::SessionRepository as SessionRepository { url, branch
 message!(model::session::start::Start as SessionStart {
     phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview
 });
-message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step });
+message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step, host });
 message!(model::session::preview::PreviewSpec as PreviewSpec {
     source, is_base, checkpoint, base_commit, person, secrets
 });

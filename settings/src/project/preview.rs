@@ -29,6 +29,9 @@ pub struct PreviewSettings {
     /// The port on which the server accepts plain HTTP. The command also gets it as `$PORT`.
     #[schemars(example = 5173)]
     pub port: u16,
+    /// The host name that the application expects in requests. The default is `localhost`, or `127.0.0.1` if it accepts only that.
+    #[schemars(example = &"shop.test")]
+    pub host: Option<String>,
     /// The project secrets that the preview and its setup get. A task cannot extend this list for its own preview.
     #[schemars(with = "Texts", extend("examples" = [["STRIPE_TEST_KEY"]]))]
     pub secrets: Vec<String>,
@@ -67,6 +70,14 @@ fn port(leaf: &Leaf) -> Result<u16, String> {
     number.ok_or_else(|| format!("the port \"{text:.20}\" is not a number from 1 to 65535"))
 }
 
+fn host(text: String) -> Result<String, String> {
+    let is_name = (1..=NAME_BYTES_MAX).contains(&text.len())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c));
+    is_name
+        .then(|| text.to_ascii_lowercase())
+        .ok_or_else(|| "write the host like shop.test, without a scheme or port".into())
+}
+
 fn parse(bytes: &[u8]) -> Result<Option<PreviewSettings>, String> {
     let text = file::decode(bytes).map_err(|error| error.to_string())?;
     let mut settings = PreviewSettings::default();
@@ -78,6 +89,7 @@ fn parse(bytes: &[u8]) -> Result<Option<PreviewSettings>, String> {
             _ if !seen.insert(leaf.path.clone()) => return Err(format!("{:.60} is given twice", leaf.path)),
             Some("command") => settings.command = leaf.text()?.unwrap_or_default().trim().into(),
             Some("port") => settings.port = port(leaf)?,
+            Some("host") => settings.host = leaf.text()?.map(host).transpose()?,
             Some("secrets") => settings.secrets = leaf.texts()?,
             Some("idle") => settings.idle = leaf.duration()?,
             Some("timeout") => settings.timeout = leaf.duration()?,
@@ -137,6 +149,7 @@ mod tests {
             ("{command: a, port: 0}", "1 to 65535"),
             ("{command: [a, b], port: 80}", "not a list"),
             ("{command: a, port: 80, idle: soon}", "soon"),
+            ("{command: a, port: 80, host: 'a:80'}", "without a scheme or port"),
             ("{cmd: a, port: 80}", "no key cmd"),
         ] {
             let error = PreviewSettings::parse(format!("preview: {section}").as_bytes()).unwrap_err();

@@ -59,7 +59,7 @@ pub(in crate::sessions) fn run(plan: &Plan, mut log: StartLog) -> ExitCode {
     }
     let failure = serve(&plan.settings, &mut log).map_or_else(|failure| failure, Failure::Exited);
     say(&failure.to_string());
-    log.preview_failure = Some(match log.setup_failure.as_ref().filter(|_| log.preview_port.is_none()) {
+    log.preview_failure = Some(match log.setup_failure.as_ref().filter(|_| log.preview_address.is_none()) {
         Some(setup) => (
             format!("{setup}, and then {failure}"),
             "read the log and fix the setup; if it needs a secret, also list that under `preview.secrets`"
@@ -82,27 +82,28 @@ fn serve(settings: &PreviewSettings, log: &mut StartLog) -> Result<ExitStatus, F
         .spawn()?;
     // Several development servers exit at the end of their input, and `wait` would close it.
     let _input = child.stdin.take();
-    log.time(Phase::Application, |_| wait_for_answer(settings, &mut child, &ports_before))?;
-    log.preview_port = Some(settings.port);
+    let host = log.time(Phase::Application, |_| wait_for_answer(settings, &mut child, &ports_before))?;
+    log.preview_address = Some((host, settings.port));
     log.current = None;
     log.is_complete = true;
     log.save();
     Ok(child.wait()?)
 }
 
+/// Returns the host name that the application accepts.
 fn wait_for_answer(
     settings: &PreviewSettings,
     child: &mut Child,
     ports_before: &BTreeSet<u16>,
-) -> Result<(), Failure> {
+) -> Result<String, Failure> {
     let began = Instant::now();
     let mut has_hinted = false;
     while let Some(left) = settings.timeout().checked_sub(began.elapsed()) {
         if let Some(status) = child.try_wait()? {
             return Err(Failure::Exited(status));
         }
-        if answers(settings.port, left).unwrap_or(false) {
-            return Ok(());
+        if let Some(host) = accepted_host(settings, |host| request_status(host, settings.port, left)) {
+            return Ok(host.into());
         }
         // A command can start an API server first and the front end later, so another port is not yet a failure.
         if !has_hinted
@@ -117,20 +118,31 @@ fn wait_for_answer(
     Err(diagnose(settings, ports_before))
 }
 
-/// Any HTTP status counts, because the reviewer should see the application's own error page.
-fn answers(port: u16, timeout: Duration) -> io::Result<bool> {
+/// `None` while the application does not answer. Any status counts, because the reviewer should see its own error page.
+fn accepted_host(settings: &PreviewSettings, status_of: impl Fn(&str) -> Option<u16>) -> Option<&str> {
+    const ADDRESS: &str = "127.0.0.1";
+    // Django refuses an unknown host with 400, and Vite and Rails with 403.
+    let is_refusal = |status| matches!(status, 400 | 403);
+    let host = settings.host.as_deref().unwrap_or("localhost");
+    let needs_address = is_refusal(status_of(host)?)
+        && settings.host.is_none()
+        && status_of(ADDRESS).is_some_and(|status| !is_refusal(status));
+    Some(if needs_address { ADDRESS } else { host })
+}
+
+fn request_status(host: &str, port: u16, timeout: Duration) -> Option<u16> {
     let loopback: [SocketAddr; 2] = [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
-    let mut stream = TcpStream::connect(&loopback[..])?;
-    stream.set_read_timeout(Some(timeout))?;
-    stream.write_all(
-        format!("HEAD / HTTP/1.1\r\nHost: localhost:{port}\r\nConnection: close\r\n\r\n").as_bytes(),
-    )?;
-    let mut beginning = [0; 5];
-    stream.read_exact(&mut beginning)?;
+    let mut stream = TcpStream::connect(&loopback[..]).ok()?;
+    stream.set_read_timeout(Some(timeout)).ok()?;
+    stream
+        .write_all(format!("HEAD / HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: close\r\n\r\n").as_bytes())
+        .ok()?;
+    let mut beginning = [0; "HTTP/1.1 200".len()];
+    stream.read_exact(&mut beginning).ok()?;
     // Some servers log a traceback if the rest is not read.
-    stream.set_read_timeout(Some(POLL_INTERVAL))?;
+    stream.set_read_timeout(Some(POLL_INTERVAL)).ok()?;
     io::copy(&mut stream.take(1 << 16), &mut io::sink()).ok();
-    Ok(beginning == *b"HTTP/")
+    str::from_utf8(&beginning).ok()?.strip_prefix("HTTP/")?.split_once(' ')?.1.parse().ok()
 }
 
 fn diagnose(settings: &PreviewSettings, ports_before: &BTreeSet<u16>) -> Failure {
@@ -156,4 +168,24 @@ fn listening_ports() -> BTreeSet<u16> {
     let tables =
         ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default());
     tables.iter().flat_map(|table| table.lines()).filter_map(port_of).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_address_replaces_only_a_refused_default_host() {
+        for (configured, by_name, by_address, expected) in [
+            (None, None, 200, None),
+            (None, Some(500), 200, Some("localhost")),
+            (None, Some(400), 302, Some("127.0.0.1")),
+            (None, Some(403), 403, Some("localhost")),
+            (Some("shop.test"), Some(403), 200, Some("shop.test")),
+        ] {
+            let settings = PreviewSettings { host: configured.map(Into::into), ..Default::default() };
+            let status_of = |host: &str| if host == "127.0.0.1" { Some(by_address) } else { by_name };
+            assert_eq!(accepted_host(&settings, status_of), expected);
+        }
+    }
 }

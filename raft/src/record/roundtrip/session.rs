@@ -81,6 +81,7 @@ fn session_record() -> SessionRecord {
         has_preview: true,
         preview: Some(model::session::preview::PreviewReport {
             port: Some(80),
+            host: Some("h".into()),
             failure: Some("f".into()),
             next_step: Some("n".into()),
         }),
