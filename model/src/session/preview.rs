@@ -27,6 +27,8 @@ pub struct PreviewSpec {
     pub base_commit: Option<String>,
     pub person: String,
     pub secrets: Vec<String>,
+    /// How many turns of the source were stored at its launch.
+    pub turn: u32,
 }
 
 /// The host's report on a preview's application.
@@ -155,12 +157,15 @@ impl SessionRecord {
         }
     }
 
-    /// While its source works on a new turn, a preview keeps showing the previous result.
+    /// While its source works on a new turn, a preview keeps showing the previous result. It does not wait for the checks.
     fn is_current_preview(&self, state: &State) -> bool {
         let Some(spec) = self.spec.preview() else { return false };
         let Some(source) = state.session(spec.source).filter(|source| !source.deleted) else { return false };
         let shows_first_files = spec.is_base && spec.base_commit.is_none();
-        shows_first_files || source.settled_checkpoint(state).is_none_or(|commit| commit == spec.checkpoint)
+        let summary = &source.summary;
+        let has_newer_result =
+            source.settled_checkpoint(state).is_some() || summary.checkpoint_turn > spec.turn;
+        shows_first_files || !has_newer_result || summary.checkpoint == spec.checkpoint
     }
 
     /// Refuses to resume, fork or enter a preview, which would bring the caller's keys to the application.

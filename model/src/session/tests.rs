@@ -290,7 +290,12 @@ impl PreviewLab {
     }
 
     fn report_source(&mut self, activity: &str, checkpoint: &str) {
-        self.report(self.source, activity, Summary { checkpoint: checkpoint.into(), ..Summary::default() });
+        let checkpoint_turn = (checkpoint == "after a turn").into();
+        self.report(
+            self.source,
+            activity,
+            Summary { checkpoint: checkpoint.into(), checkpoint_turn, ..Summary::default() },
+        );
     }
 
     fn launch(&mut self, is_base: bool) -> Result<(RunnerId, Uuid), Rejected> {
@@ -336,6 +341,7 @@ fn a_preview_runs_until_it_is_idle_outdated_or_lost() {
         (false, "running", "idle", "one", true),
         (false, "idle", "idle", "one", false),
         (false, "running", "working", "two", true),
+        (false, "running", "working", "after a turn", false),
         (false, "running", "idle", "two", false),
         (true, "running", "idle", "two", true),
     ] {

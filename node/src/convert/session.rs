@@ -165,7 +165,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
 }
 
 fn preview_to_proto(spec: PreviewSpec) -> v1::PreviewSpec {
-    let PreviewSpec { source, is_base, checkpoint, base_commit, person, secrets } = spec;
+    let PreviewSpec { source, is_base, checkpoint, base_commit, person, secrets, turn: _ } = spec;
     v1::PreviewSpec { source: source.to_string(), is_base, checkpoint, base_commit, person, secrets }
 }
 

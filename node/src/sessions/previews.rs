@@ -108,6 +108,7 @@ impl Sessions {
         let is_trusted = !source.spec.is_guarded() || terms.settings_commit.is_some();
         let spec = PreviewSpec {
             source: source.id,
+            turn: source.summary.checkpoint_turn,
             is_base,
             checkpoint: version.record.checkpoint.commit,
             base_commit,

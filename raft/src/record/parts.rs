@@ -120,7 +120,7 @@ message!(model::session::start::Start as SessionStart {
 });
 message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step, host });
 message!(model::session::preview::PreviewSpec as PreviewSpec {
-    source, is_base, checkpoint, base_commit, person, secrets
+    source, is_base, checkpoint, base_commit, person, secrets, turn
 });
 message!(model::session::start::Phase as StartPhase { name, ms });
 numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);

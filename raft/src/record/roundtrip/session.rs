@@ -49,6 +49,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         preview: Some(Box::new(model::session::preview::PreviewSpec {
             source: SESSION_ID,
             is_base: true,
+            turn: 2,
             checkpoint: "c".into(),
             base_commit: Some("b".into()),
             person: "p".into(),
