@@ -254,6 +254,9 @@ impl SessionRun {
         let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
         let _guard = self.checkpoint_lock.lock().await;
         let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
+        if reason == CheckpointReason::End {
+            Box::pin(self.record_added_preview()).await?;
+        }
         if reason == CheckpointReason::End && self.plan.work.is_task {
             Box::pin(self.record_test_changes(checkpoint)).await?;
         }

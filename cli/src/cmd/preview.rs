@@ -41,7 +41,7 @@ pub(crate) async fn run(app: &App, args: PreviewArgs) -> Result<ExitCode> {
     let listener = Listener::bind(args.port).await?;
     listener.check_exclusive()?;
     // This reports a refusal in the terminal, and lets the application start while the browser does.
-    let request = OpenPreviewRequest { session: args.session, base: args.base, restart: false };
+    let request = OpenPreviewRequest { session: args.session, base: args.base, restart: true };
     let preview = previews::open(client, request).await?;
     let session = preview.session_id.parse().map_err(|_| {
         Failure::new(Exit::Generic, "cannot open the preview")

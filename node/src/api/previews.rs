@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::Launch;
-use stratavore_model::session::not_found;
+
 use stratavore_model::session::preview::{Status, runner_name};
 use stratavore_model::{Code, Command, Rejected, RunnerId, SessionRecord, State, VERSION_9};
 use stratavore_proto::{PreviewState, v1};
@@ -60,7 +60,12 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
                 .failure
                 .or_else(detail)
                 .unwrap_or_else(|| "the preview ended before the application answered".into());
-            preview.next_step = report.next_step.unwrap_or_else(|| {
+            let edit = if is_base {
+                "The base has the files from before the task, so changes apply to new tasks.".into()
+            } else {
+                how_to_edit(source)
+            };
+            preview.next_step = report.next_step.map(|step| format!("{step}. {edit}")).unwrap_or_else(|| {
                 format!(
                     "read the log or run `stratavore describe {}`, then start the preview again",
                     row.name
@@ -73,6 +78,26 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
         }
     }
     Observation { status, runner: row.runner, preview }
+}
+
+/// An edit in the user's own checkout does not reach a session.
+fn how_to_edit(source: &SessionRecord) -> String {
+    if source.spec.is_guarded() {
+        "This session reads .stratavore.yaml from the base branch at each turn.".into()
+    } else {
+        format!(
+            "The session has its own copy of the files, so ask the agent with `stratavore run --continue {} TASK`.",
+            source.name
+        )
+    }
+}
+
+fn deleted_session() -> Rejected {
+    Rejected::new(
+        Code::SessionNotFound,
+        "the session was deleted, or has not been used for thirty days",
+        "resume it if `stratavore sessions` still lists it, or start a new task from its branch",
+    )
 }
 
 fn check_is_configured(state: &State, source: &SessionRecord) -> Result<(), Rejected> {
@@ -90,7 +115,10 @@ fn check_is_configured(state: &State, source: &SessionRecord) -> Result<(), Reje
         "session {} has no preview, because .stratavore.yaml {place} has no valid `preview` section",
         source.name
     );
-    let next = "add a section such as `preview: {command: npm run dev, port: 5173}`; it applies to the tasks that you start afterwards";
+    let next = format!(
+        "add a section such as `preview: {{command: npm run dev, port: 5173}}`. {}",
+        how_to_edit(source)
+    );
     Err(Rejected::bad_argument("session", message, next))
 }
 
@@ -130,10 +158,7 @@ impl Api {
     ) -> Result<(), ApiError> {
         self.check_not_quarantined()?;
         Ok(self.raft.read(|state| {
-            let row = state
-                .session(session)
-                .filter(|row| !row.deleted)
-                .ok_or_else(|| not_found(&session.to_string()))?;
+            let row = state.session(session).filter(|row| !row.deleted).ok_or_else(deleted_session)?;
             caller.require_permission(state, Some(&row.project))
         })?)
     }
@@ -144,6 +169,9 @@ impl Api {
         request: v1::OpenPreviewRequest,
     ) -> Result<v1::Preview, ApiError> {
         self.prepare_read(None).await?;
+        if let Ok(id) = request.session.parse() {
+            self.check_preview_access(&caller, id)?;
+        }
         let source =
             Box::new(self.raft.read(|state| resolve_task(state, &caller, &request.session).cloned())?);
         self.check_preview_access(&caller, source.id)?;
@@ -192,10 +220,7 @@ impl Api {
         source: Uuid,
         is_base: bool,
     ) -> Result<(), ApiError> {
-        let source = self
-            .raft
-            .read(|state| state.session(source).cloned())
-            .ok_or_else(|| not_found(&source.to_string()))?;
+        let source = self.raft.read(|state| state.session(source).cloned()).ok_or_else(deleted_session)?;
         let (preview, origin) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
         let mut spec = source.spec_for_preview(preview, origin);
         // A colleague's fork would get the same variables.

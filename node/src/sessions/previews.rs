@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use stratavore_checkpoint::PreviewSettings;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Pinned, Point, Record, Terms, names};
 use stratavore_model::command::{DeleteSession, Kill, Selector};
@@ -27,6 +28,7 @@ struct SourceJournal {
     result: Option<Version>,
     terms: Box<Terms>,
     pinned: Option<Box<Pinned>>,
+    added_settings: Option<PreviewSettings>,
     /// The commit with which published work was last compared.
     assessed_base: Option<String>,
 }
@@ -36,6 +38,7 @@ impl SourceJournal {
         match record {
             Record::Terms(terms) => self.terms = terms,
             Record::Pinned(pinned) => self.pinned = Some(pinned),
+            Record::Preview(settings) => self.added_settings = Some(*settings),
             Record::Assessment(assessment) => self.assessed_base = assessment.base,
             Record::Checkpoint(record) => {
                 let is_result = wanted.map_or(record.why != CheckpointReason::Work, |commit| {
@@ -136,7 +139,10 @@ impl Sessions {
         // The checkpoint may lack a commit that the source fetched later.
         let terms = Terms {
             settings_commit: terms.settings_commit,
-            preview: source.terms.preview,
+            preview: source
+                .terms
+                .preview
+                .or_else(|| source.added_settings.filter(|_| !session.spec.is_guarded())),
             ..Terms::default()
         };
         let mut buffer = Vec::new();

@@ -59,6 +59,8 @@ pub enum Record {
     /// Of a task's last checkpoint.
     TestChanges(Box<TestChanges>),
     Assessment(Box<crate::assessment::Assessment>),
+    /// The section that a session added to a base without one. The base's preview then runs the same command.
+    Preview(Box<PreviewSettings>),
     /// Of a run's last checks.
     Tests(crate::test_list::TestList),
     /// Of a session whose work is published, or with the commit message for `pull`.

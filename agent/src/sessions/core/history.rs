@@ -221,7 +221,7 @@ impl History {
                 self.assessment = Some(*assessment);
             }
             Record::TestChanges(changes) => self.test_changes = *changes,
-            Record::Said { .. } | Record::Traffic(_) => {}
+            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
         }
     }
 

@@ -475,7 +475,8 @@ impl Preparation<'_> {
 
     /// Fetches a checkpoint and writes it into the session's tree. `branch` names a git branch to create there.
     async fn restore(&mut self, checkpoint: Checkpoint, branch: Option<String>) -> Result<(), Error> {
-        if !checkpoint.left_out.is_empty() {
+        // In a preview's log, ignored files that the setup recreates would look like the cause of a failure.
+        if !checkpoint.left_out.is_empty() && (self.plan.preview.is_none() || checkpoint.unsaved > 0) {
             self.show_and_record_note(format!(
                 "left out of the checkpoint, and therefore missing here: {}",
                 checkpoint.left_out.join(", ")

@@ -4,9 +4,11 @@ pub(super) mod application;
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Instant;
 
 use serde::{Deserialize, Serialize};
+use stratavore_journal::Record;
 use stratavore_proto::{SessionState, v1};
 use stratavore_settings::project::{NAME, PreviewSettings};
 use tokio::net::TcpStream;
@@ -87,6 +89,19 @@ pub(super) fn prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -
 }
 
 impl SessionRun {
+    pub(super) async fn record_added_preview(self: &Arc<Self>) -> Result<(), Error> {
+        if self.plan.work.terms.preview.is_some() {
+            return Ok(());
+        }
+        self.with_journal(|run, journal| {
+            let Ok(mut settings) = read_settings(&run.session_dir, &run.plan) else { return Ok(()) };
+            settings.command = super::journal::redact(&run.secrets(), settings.command);
+            settings.secrets.clear();
+            journal.append([Record::Preview(settings.into())])
+        })
+        .await
+    }
+
     pub(crate) fn record_visit(&self) {
         *self.visited_at.lock() = Instant::now();
     }

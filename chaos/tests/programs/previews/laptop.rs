@@ -69,3 +69,14 @@ fn an_idle_preview_stops_and_twenty_visitors_start_one_again() {
     assert!(earlier.iter().all(|instance| !instances.contains(instance)));
     assert_eq!(visitors[0].read("/version"), "first");
 }
+
+#[test]
+fn a_section_that_the_task_adds_serves_the_base_too() {
+    let farm = farm_with(&format!("{SERVER}, host: shop.test"));
+    farm.laptop("mv .stratavore.yaml later.yaml");
+    finish(&farm, "without", ".", "true");
+    farm.cli(&words("preview without --no-open")).refused(2, &["run --continue without"]);
+    finish(&farm, "shop", ".", "mv later.yaml .stratavore.yaml; echo first >version");
+    assert_eq!(visit(&farm, "shop --base").read("/version"), "base");
+    assert!(visit(&farm, "shop").read("/headers").contains("Host: shop.test:8000"));
+}

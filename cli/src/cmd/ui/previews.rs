@@ -13,12 +13,14 @@ use hyper::body::Incoming;
 use stratavore_preview::{
     Cluster, Cookie, ENTER_PATH, Problem, Proxy, Response, Site, Target, Tunnel, page, query_parameter,
 };
+use stratavore_proto::PreviewState;
 use stratavore_proto::v1::{OpenPreviewRequest, Preview};
 use tokio::sync::watch;
 
 use super::listener::Peer;
 use crate::client::{self, Client};
 use crate::errors::{Exit, Failure};
+use crate::filter::one_line;
 use crate::token::{new_secret, sha256};
 
 /// When there are more grants, the oldest ends.
@@ -46,6 +48,8 @@ struct Grant {
 pub(crate) struct Previews {
     proxy: Proxy,
     grants: RefCell<VecDeque<Grant>>,
+    /// The instance whose failure was printed last.
+    reported: RefCell<Option<String>>,
 }
 
 pub(super) fn requested_host(request: &Parts) -> Option<Authority> {
@@ -128,7 +132,7 @@ impl Previews {
             )
             .into_response();
         };
-        let visitor = Visitor { client, alive };
+        let visitor = Visitor { client, alive, reported: &self.reported };
         Box::pin(self.proxy.serve(&visitor, &site, request, Proxy::body(body))).await
     }
 }
@@ -156,11 +160,23 @@ fn problem(failure: Failure) -> Problem {
 struct Visitor<'a> {
     client: &'a Client,
     alive: watch::Receiver<()>,
+    reported: &'a RefCell<Option<String>>,
 }
 
 impl Cluster for Visitor<'_> {
     async fn open(&self, request: OpenPreviewRequest) -> Result<Preview, Problem> {
-        open(self.client, request).await.map_err(problem)
+        let preview = open(self.client, request).await.map_err(problem)?;
+        let instance = Some(preview.instance_id.clone());
+        if preview.preview_state() == PreviewState::Failed
+            && self.reported.replace(instance.clone()) != instance
+        {
+            let what = format!("the preview of {} failed", preview.session_name);
+            Failure::new(Exit::Generic, what)
+                .cause(one_line(&preview.message))
+                .advise(one_line(&preview.next_step))
+                .print();
+        }
+        Ok(preview)
     }
 
     async fn connect(&self, instance_id: String) -> Result<Tunnel, Problem> {
