@@ -1,6 +1,7 @@
 //! Prompts the user on stderr and reads the reply from stdin.
 
-use std::io::{BufRead, Write};
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex};
+use std::io::{BufRead, Read, Write};
 
 use crate::app::App;
 use crate::errors::{Failure, Result};
@@ -28,7 +29,7 @@ pub(crate) fn can_ask(app: &App) -> bool {
 
 /// What was typed before a question appeared is no answer to it.
 pub(crate) fn discard_typed_input() {
-    rustix::termios::tcflush(std::io::stdin(), rustix::termios::QueueSelector::IFlush).ok();
+    termios::tcflush(std::io::stdin(), termios::QueueSelector::IFlush).ok();
 }
 
 /// What Enter alone means.
@@ -54,6 +55,40 @@ pub(crate) fn offer(app: &App, question: &str, usually: Usually) -> Result<bool>
         }
     }
     Ok(false)
+}
+
+/// Asks for free text, and takes all lines of a paste. Asks again if the terminal may have damaged the text.
+pub(crate) fn ask_for_text(question: &str) -> Result<String> {
+    /// A terminal drops the rest of a longer line.
+    const LINE_BYTES_MAX: usize = 4000;
+    loop {
+        discard_typed_input();
+        let first_line = ask_for_line(question)?;
+        let text = format!("{first_line}\n{}", read_pending_input()?);
+        let problem = if first_line.len() > LINE_BYTES_MAX {
+            "that line is too long for this prompt; pass it as an argument instead"
+        } else if text.contains('\x1b') {
+            "arrow keys do not work at this prompt; use Backspace to correct the text"
+        } else {
+            return Ok(text.trim().to_owned());
+        };
+        writeln!(std::io::stderr(), "nothing was sent, because {problem}")?;
+    }
+}
+
+/// Reads until the terminal is silent for a fifth of a second, including a last line that has no line break.
+fn read_pending_input() -> std::io::Result<String> {
+    let mut stdin = std::io::stdin().lock();
+    let usual = termios::tcgetattr(&stdin)?;
+    let mut timed = usual.clone();
+    timed.local_modes.remove(LocalModes::ICANON);
+    timed.special_codes[SpecialCodeIndex::VMIN] = 0;
+    timed.special_codes[SpecialCodeIndex::VTIME] = 2;
+    termios::tcsetattr(&stdin, OptionalActions::Now, &timed)?;
+    let mut text = String::new();
+    let read = stdin.read_to_string(&mut text);
+    termios::tcsetattr(&stdin, OptionalActions::Now, &usual)?;
+    read.map(|_| text)
 }
 
 /// Asks for a line, and returns it without surrounding whitespace.

@@ -8,7 +8,7 @@ use crate::cmd::launch::is_interactive_output;
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{chat, preflight};
 use crate::errors::{Exit, Failure, Result};
-use crate::term::prompt::{ask_for_line, can_ask, discard_typed_input};
+use crate::term::prompt::{ask_for_text, can_ask};
 use crate::{client, cluster_reads, session};
 
 const PLANS_VERSION: u32 = 9;
@@ -44,11 +44,17 @@ pub(super) fn ask(app: &App, session: &Session, args: RunArgs) -> Result<Option<
     if plan.is_none() || !can_ask(app) || !is_interactive_output(app) {
         return Ok(None);
     }
-    discard_typed_input();
+
     let line =
-        ask_for_line("\nApprove this plan? Type yes or a correction, or press Enter to decide later: ")?;
+        ask_for_text("\nApprove this plan? Type yes or a correction, or press Enter to decide later: ")?;
     let (approve, task) = match line.to_lowercase().as_str() {
-        "" | "n" | "no" => return Ok(None),
+        "" | "n" | "no" => {
+            let name = &session.name;
+            crate::view::print_message(&format!(
+                "nothing was sent, and the plan keeps waiting; `stratavore run --continue {name}` shows it again, and `stratavore sessions delete {name}` drops it"
+            ));
+            return Ok(None);
+        }
         "y" | "yes" => (plan, Vec::new()),
         _ => (None, vec![line]),
     };
