@@ -237,7 +237,13 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
     verdict.tests.truncate(RESULTS_MAX);
     let texts = texts.chain(verdict.tests.iter_mut().flat_map(Summary::texts_mut));
     let strays = verdict.strays.iter_mut().flat_map(|strays| {
-        [&mut strays.by_products, &mut strays.ignored, &mut strays.refs, &mut strays.scratch]
+        [
+            &mut strays.by_products,
+            &mut strays.ignored,
+            &mut strays.refs,
+            &mut strays.scratch,
+            &mut strays.from_planning,
+        ]
     });
     let lists =
         [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure, &mut verdict.skipped]

@@ -202,6 +202,9 @@ pub struct Strays {
     /// The uncommitted files that may be scratch files, and that the model has not removed. They are handed on, and named.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scratch: Vec<String>,
+    /// The untracked files from before the approval of a plan. They count as new in the first turn after it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub from_planning: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

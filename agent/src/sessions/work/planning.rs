@@ -6,6 +6,7 @@ use stratavore_adapter::Start;
 use stratavore_adapter::mail::NOTICE_MARK;
 
 use super::Steward;
+use super::strays::list;
 
 const REQUEST: &str = "The user wants a plan first, and has not approved one yet. Investigate as much as you need, but change \
     no file in the repository, and do not use a tool to enter or leave a plan mode. End your turn with the whole plan, which says \
@@ -29,8 +30,12 @@ pub(in crate::sessions) fn ask_for_plan(start: &mut Start, begins: bool) {
 impl Steward<'_> {
     pub(super) fn run_planning(mut self, start: &Start) -> io::Result<u8> {
         let before = self.fingerprint();
+        let untracked = || list(&start.tree, "ls-files -zo --exclude-standard");
+        let untracked_before = untracked();
         let code = self.watch(|| stratavore_adapter::run(start))?;
         self.take_statement();
+        self.strays.from_planning.extend(&untracked() - &untracked_before);
+        self.save(&Default::default());
         // A title or description of the plan must not become that of the pull request.
         self.report.statement = Default::default();
         if self.fingerprint() != before {

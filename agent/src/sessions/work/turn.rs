@@ -141,7 +141,10 @@ impl Steward<'_> {
             self.drop_used_message(stated_before.as_deref());
         }
         let is_unexplained = is_committed && self.report.statement.commit_message.is_none();
-        let mut strays = Vec::from_iter(now.untracked.iter().filter(|path| !before.has(path)).cloned());
+        let from_planning = std::mem::take(&mut self.strays.from_planning);
+        let mut strays = Vec::from_iter(
+            now.untracked.iter().filter(|path| !before.has(path) || from_planning.contains(path)).cloned(),
+        );
         // Worktrees and proposed settings have their own handling.
         strays.retain(|path| !path.ends_with('/') && !path.ends_with(PROPOSED));
         strays.retain(|path| is_unexplained || has_scratch_name(path));

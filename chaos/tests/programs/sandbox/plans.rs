@@ -10,10 +10,11 @@ fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
     let Some(farm) = Farm::start_with(SessionFarm::real_when_long, 1, &[]) else { return };
     farm.laptop("printf 'project: {name: web}\nchecks: {commands: test -e made}' >.stratavore.yaml");
     farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
+    farm.stub.teach("You may have left scratch files", "run: rm repro.py ;; say: Removed it.");
     let plan_id = || farm.session("job")["result"]["plan"].as_str().unwrap().to_owned();
     let approve = |id: &str| farm.cli(&["run", "--continue", "job", "--approve", id]);
 
-    let task = format!("run: touch early ;; say: {}The last step.", "One more step. ".repeat(400));
+    let task = format!("run: touch repro.py ;; say: {}The last step.", "One more step. ".repeat(400));
     let shown = farm.cli(&["run", "--plan", "--name", "job", &task]).exits(12);
     let first = plan_id();
     for part in ["The last step.", "changed files already", &format!("--approve {first}")] {
@@ -32,7 +33,7 @@ fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
 
     let second = plan_id();
     let done = approve(&second).ok();
-    assert!(done.stdout.contains("passed: test -e made"), "{done}");
+    assert!(done.stdout.contains("passed: test -e made") && done.stdout.contains("Removed it."), "{done}");
     let request: Value = serde_json::from_str(&farm.request_with("I approve your last plan")).unwrap();
     for part in ["wants a plan first", "The last step.", "A shorter plan."] {
         assert!(request["messages"].to_string().contains(part), "{part}");
