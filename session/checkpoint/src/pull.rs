@@ -245,7 +245,7 @@ impl Pull<'_> {
             &files,
             state.is_some_and(|state| state.lfs),
         )?;
-        self.commit_tree(local, &tree, parent)
+        self.commit_tree(local, &tree, parent, notes)
     }
 
     /// The names that `local` ignores by rules which the session's host might have lacked: the person's own, and for a session in a

@@ -14,7 +14,13 @@ const PULLED_TRAILER: &str = "Stratavore-Pulled: ";
 impl Pull<'_> {
     /// Returns a commit with this tree that descends from `head`, the session's newest commit. It is a new one only if neither its
     /// parent nor the last pulled commit will do.
-    pub(super) fn commit_tree(&self, local: &Repository, tree: &str, head: Option<String>) -> Result<String> {
+    pub(super) fn commit_tree(
+        &self,
+        local: &Repository,
+        tree: &str,
+        head: Option<String>,
+        notes: &mut Vec<String>,
+    ) -> Result<String> {
         let has_tree =
             |commit: &str| Result::Ok(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree));
         let last = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?;
@@ -23,6 +29,10 @@ impl Pull<'_> {
         if let [parent] = &parents[..]
             && has_tree(parent)?
         {
+            let earlier_pull = self.pulled_parents(local, parent)?.pop();
+            if self.should_reword(local, parent, &self.full_message(earlier_pull.as_ref()))? {
+                notes.push(format!("The commit keeps its old message, because {} is checked out or merged. To get the new message, switch to a branch without that commit and pull again.", self.branch));
+            }
             return Ok(parent.clone());
         }
         if let Some(last) = last
