@@ -199,7 +199,9 @@ fn summary(
 ) -> String {
     match runner.shown_state() {
         ShownState::Pending => pending_summary(view, runner, hosts, reservations, now),
-        ShownState::Terminated | ShownState::Failed => ended_summary(runner),
+        ShownState::Terminated | ShownState::Failed => {
+            ended_summary(runner) + &task_note(view, runner).unwrap_or_default()
+        }
         ShownState::Lost
             if runner.lost == Some(LostReason::HostRebooted)
                 && runner
@@ -222,6 +224,17 @@ fn summary(
             format!("it is {} on host {host} since placement {epoch}{restarts}", runner.state.as_str())
         }
     }
+}
+
+/// Viewers may read this, so it leaves out the reason, which can quote the conversation.
+fn task_note(view: &View<'_>, runner: &RunnerRecord) -> Option<String> {
+    let session = stratavore_model::session::session_of_runner(view.state, runner)
+        .filter(|session| session.is_task() && runner.spec.has_coding_agent())?;
+    let outcome = session.result(view.state)?.outcome.as_str();
+    Some(format!(
+        "; the task's outcome is {outcome}, and `stratavore run --continue {}` shows its report",
+        session.name
+    ))
 }
 
 fn ended_summary(runner: &RunnerRecord) -> String {

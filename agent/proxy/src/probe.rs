@@ -121,7 +121,7 @@ impl Probe {
         if !answer.is_success() {
             return Err(answer.problem(None));
         }
-        let names = ModelList(answer.body).names().unwrap_or_else(|| "none".into());
+        let names = ModelList(answer.body).names().unwrap_or_else(|| "no models in its list".into());
         Ok(Vec::from_iter((!self.is_official()).then(|| format!("without --model, only the list of models was tested, and each coding agent asks for its own default model; the server has {names}"))))
     }
 

@@ -68,7 +68,7 @@ pub(crate) fn resolve_member_counts(
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster already exists with a different size")
             .cause(format!("it has {nodes} node(s) and {agents} agent(s)"))
-            .advise("run `stratavore up` without --nodes and --agents to keep this size; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
+            .advise("run `stratavore up` without --nodes and --agents to keep this size; `stratavore token create --role host` adds a host without losing anything; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
     }
     Ok((nodes, agents))
 }
