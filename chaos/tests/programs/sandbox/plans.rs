@@ -1,7 +1,8 @@
 //! Tests `stratavore run --plan`.
 
 use serde_json::{Value, json};
-use stratavore_chaos::sessions::SessionFarm;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
 use super::{Farm, words};
 
@@ -42,4 +43,27 @@ fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
     let requests = farm.stub.requests().len();
     approve(&second).ok();
     assert_eq!(farm.stub.requests().len(), requests);
+}
+
+#[test]
+fn a_terminal_sends_the_whole_of_a_pasted_correction_and_approves() {
+    let Some(farm) = Farm::start_with(SessionFarm::start, 1, &[]) else { return };
+    farm.stub.teach("last line", "say: Plan two.");
+    farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
+    let mut terminal = farm.terminal(&["run", "--project", "web", "--plan", "say: Plan one."], 100, 200);
+    for (shown, typed) in
+        ["chek\x1b[Dc\r", "first line\rsecond line\rlast line", "yes\r"].into_iter().enumerate()
+    {
+        eventually_true("the prompt", TIMEOUT, || {
+            String::from_utf8_lossy(&terminal.raw()).matches("Approve this plan?").count() > shown
+        });
+        terminal.type_bytes(typed.as_bytes());
+    }
+    terminal.shows("| It is made.");
+    assert!(terminal.wait().success());
+    let request = farm.request_with("I approve your last plan");
+    assert!(
+        request.contains(r"first line\nsecond line\nlast line") && !request.contains("chek"),
+        "{request}"
+    );
 }
