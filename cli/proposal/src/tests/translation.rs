@@ -307,3 +307,16 @@ fn a_matrix_over_the_operand_of_the_tests_gives_a_check_for_each() {
     let ci = job("strategy: {matrix: {a: [one, two]}}, steps: [{run: 'pytest ${{ matrix.a }}'}]");
     assert_shows(&of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]), &["- pytest one", "- pytest two"]);
 }
+
+#[test]
+fn an_unknown_command_of_a_setup_step_is_no_check() {
+    for (name, is_setup) in
+        [("Install Node.js", true), ("Setup the tools", true), ("Install and verify", false)]
+    {
+        let ci = job(&format!(
+            "steps: [{{name: {name}, run: \"echo a\\nif [ 1 = 2 ]; then frob; fi\"}}, {{run: pytest}}]"
+        ));
+        let as_check = if is_setup { "!checks: - if [" } else { "checks: - if [" };
+        assert_shows(&of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]), &["frob", as_check]);
+    }
+}

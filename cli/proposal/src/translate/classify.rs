@@ -37,7 +37,7 @@ fn written_files(words: &[String]) -> Vec<&str> {
     files
 }
 
-/// The name of a step says what an unknown command does, but only if that is all of the step.
+/// The name of a step says what an unknown command does, but only if that is all of the step. No part of a setup step is a check.
 pub(super) fn interpret_by_name(effects: &mut Effects, step: &Step, job: &Job) {
     let name = step.name.as_ref().unwrap_or(&job.name);
     let applies = match kind_of_name(name) {
@@ -48,6 +48,17 @@ pub(super) fn interpret_by_name(effects: &mut Effects, step: &Step, job: &Job) {
     if applies {
         effects.interpret(0, name);
     }
+    if step.name.as_deref().is_some_and(only_sets_up) {
+        let unknown = effects.all.iter_mut().filter(|effect| effect.kind == Kind::Unknown);
+        unknown.for_each(|effect| effect.kind = Kind::Prepare);
+    }
+}
+
+fn only_sets_up(step_name: &str) -> bool {
+    let name = step_name.to_lowercase();
+    ["install ", "setup ", "set up ", "configure "].iter().any(|verb| name.starts_with(verb))
+        && !name.contains(['&', ','])
+        && !mentions(&name, "and")
 }
 
 /// A program that an omitted step would have installed or built.
