@@ -180,7 +180,7 @@ pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> R
         |limit| format!("{} USD", super::spending::format_dollars(limit).trim_start_matches('$')),
     );
     let [poll, ci_wait, ci_timeout] = [forge.poll_ms, forge.ci_wait_ms, forge.ci_timeout_ms]
-        .map(|ms| time::format_duration(ms.cast_signed()));
+        .map(|ms| humantime::format_duration(std::time::Duration::from_millis(ms)));
     let links = Vec::from_iter(forge.links.iter().map(|(login, person)| format!("{login}={person}")));
     print_fields([
         ("repository", &format!("{} ({})", forge.repository, forge.kind)),
