@@ -418,3 +418,16 @@ fn projects_named_like_the_new_commands_keep_their_lines() {
         farm.cli(&[name, "."]).refused(2, &["not in a git repository"]);
     }
 }
+
+#[test]
+fn a_report_that_no_last_screen_has_shown_is_printed_before_the_next() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    let check = "test ! -e first || test -e second || sleep 600";
+    farm.cli(&["run", "-d", "--check", check, "run: touch first ;; say: Mind the quince."]).ok();
+    farm.await_session("web-1", "checked", |session| session["turns"] == 1);
+    farm.cli(&words("kill web-1")).ok();
+    farm.await_session("web-1", "closed", |session| session["closed"] == true);
+    farm.cli(&["run", "-c", "web-1", "run: touch second ;; say: A medlar."]).ok().says(&["mind the quince"]);
+    let again = farm.cli(&["run", "-c", "web-1", "say: Nothing else."]).ok();
+    assert!(!again.stderr.contains("medlar") && !again.stderr.contains("quince"), "{again}");
+}

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use stratavore_adapter::answer::Answer;
+use stratavore_adapter::answer::{Answer, is_feedback};
 use stratavore_proto::CheckState;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
@@ -40,6 +40,10 @@ pub(crate) struct Followed {
     pub(crate) answer: Answer,
     /// Says that somebody else pays for the caller's message.
     pub(crate) billing_note: Option<String>,
+    /// No last screen has shown `answer`.
+    is_answer_unread: bool,
+    /// Set while the conversation so far is skipped.
+    is_catching_up: bool,
     cursor: String,
     messages_seen: usize,
     status: Option<String>,
@@ -78,8 +82,11 @@ impl Followed {
 
     /// Leaves out what the session has done so far.
     pub(crate) async fn from_now_on(app: &App, session: Session) -> Result<Self> {
-        let mut followed = Self::new(session);
+        let mut followed = Self { is_catching_up: true, ..Self::new(session) };
         followed.new_messages(app).await?;
+        followed.is_catching_up = false;
+        followed.is_answer_unread = session::latest_report(&followed.session).task
+            && followed.session.result.as_ref().is_none_or(|result| result.outcome == "stopped");
         Ok(followed)
     }
 
@@ -106,11 +113,28 @@ impl Followed {
         }
         self.cursor = cursor;
         self.messages_seen = position;
-        all.iter().for_each(|message| self.answer.see(&message.role, &message.text));
+        all.iter().for_each(|message| self.see(message));
         if let Some(last) = all.iter().rfind(|message| ["agent", "person"].contains(&message.role.as_str())) {
             self.last_words = (last.role == "agent").then(|| last.text.clone());
         }
         Ok(all)
+    }
+
+    /// A user's message begins a new report, so a report that nobody has seen is printed first.
+    fn see(&mut self, message: &ConversationMessage) {
+        if message.role == "person"
+            && !is_feedback(&message.text)
+            && std::mem::take(&mut self.is_answer_unread)
+            && let Some(report) = self.answer.report(usize::MAX)
+        {
+            let quoted = view::session::sanitized(report.as_bytes()).trim_end().replace('\n', "\n  | ");
+            view::print_message(&format!(
+                "before the next message, {} said:\n  | {quoted}",
+                self.session.name
+            ));
+        }
+        self.is_answer_unread |= message.role == "agent" && !self.is_catching_up;
+        self.answer.see(&message.role, &message.text);
     }
 
     /// Returns what is new.
