@@ -93,7 +93,8 @@ impl SessionRun {
         session_dir: &SessionDir,
         plan: RunPlan,
     ) -> Result<Arc<Self>, Error> {
-        Self::load_with(sessions, session_dir, sessions.gateway(&session_dir.session, plan.epoch), plan).await
+        let gateway = sessions.gateway(&session_dir.session, plan.epoch);
+        Box::pin(Self::load_with(sessions, session_dir, gateway, plan)).await
     }
 
     pub(super) async fn load_with(
@@ -401,7 +402,7 @@ impl SessionRun {
                 asking,
             };
             let start = (!run.has_started() || has_ended)
-                .then(|| Event::Starting(run.read_start(secrets, has_ended)));
+                .then(|| Event::Starting(Box::new(run.read_start(secrets, has_ended))));
             // Both at once, so that no report has the new state with the old number of turns.
             let events = run.new_facts(journal).into_iter().chain(start).chain([Event::Looked(look.into())]);
             let mut core = run.core.lock();

@@ -115,7 +115,7 @@ pub enum Event {
     /// The store has the tree from before a rewind.
     Rewound,
     /// How far the start has got.
-    Starting(SessionStart),
+    Starting(Box<SessionStart>),
 }
 
 impl Action {

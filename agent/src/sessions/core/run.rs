@@ -164,7 +164,7 @@ impl Run {
             Event::TurnsHeld => self.turn_holds += 1,
             Event::TurnsReleased => self.turn_holds = self.turn_holds.saturating_sub(1),
             Event::Rewound => self.settings.summary.apart = true,
-            Event::Starting(start) => self.settings.summary.start = Some(start),
+            Event::Starting(start) => self.settings.summary.start = Some(*start),
         }
     }
 
