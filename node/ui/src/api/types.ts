@@ -1027,6 +1027,22 @@ export interface PoolTrouble {
   retry_at_unix_ms: number;
 }
 
+export interface PreviewReport {
+  failure?: string;
+  host?: string;
+  next_step?: string;
+  port?: number;
+}
+
+export interface PreviewSpec {
+  base_commit?: string;
+  checkpoint: string;
+  is_base: boolean;
+  person: string;
+  secrets: string[];
+  source: string;
+}
+
 export interface Profile {
   description: string;
   name: string;
@@ -1466,7 +1482,6 @@ export interface Session {
   created_by: string;
   excerpt: string;
   has_weak_fence: boolean;
-  preview?: { url: string; base_url: string };
   host: string;
   id: string;
   left_behind: string[];
@@ -1474,6 +1489,7 @@ export interface Session {
   name: string;
   overlaps: Overlap[];
   parent_runner: string;
+  preview?: SessionPreview;
   project: string;
   pull?: Pull;
   result?: TaskResult;
@@ -1493,6 +1509,11 @@ export interface SessionOrigin {
   offset: number;
   scope: string;
   turn?: number;
+}
+
+export interface SessionPreview {
+  base_url: string;
+  url: string;
 }
 
 export interface SessionRepository {
@@ -1517,6 +1538,7 @@ export interface SessionSpec {
   needs_test_reports: boolean;
   origin?: SessionOrigin;
   plan: boolean;
+  preview?: PreviewSpec;
   profile: string;
   program: string;
   prompt: string;
@@ -1529,9 +1551,11 @@ export interface SessionSpec {
 
 export interface SessionStart {
   cost_limit?: number;
+  has_preview: boolean;
   inputs: string;
   notes: string[];
   phases: StartPhase[];
+  preview?: PreviewReport;
   shortfalls: string[];
   tools: string[];
   waits_for: string;
