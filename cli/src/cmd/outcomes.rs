@@ -35,6 +35,11 @@ pub(crate) async fn run(app: &App, args: OutcomesArgs) -> Result<ExitCode> {
     let answer = Box::pin(app.client()?.read("count the outcomes", call)).await?;
     view::outcomes::print(app.output(), &args.by, &answer.lines)?;
     answer.notes.iter().for_each(|note| view::print_message(&one_line(note)));
+    if app.output() == Output::Table && answer.lines.iter().any(|line| line.micro_usd > 0) {
+        view::print_message(
+            "costs are at list prices; a model without a price counts at the highest listed prices",
+        );
+    }
     if answer.lines.is_empty() && app.output() == Output::Table {
         view::print_message(
             "no work for a pull request has begun; next: label an issue, or launch with --pr",

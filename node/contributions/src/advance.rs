@@ -85,6 +85,7 @@ impl Contribution {
         if !session.is_live || matches!(session.activity, Activity::Idle { .. }) {
             report.cost.tokens += session.cost.tokens.saturating_sub(report.metered.tokens);
             report.cost.micro_usd += session.cost.micro_usd.saturating_sub(report.metered.micro_usd);
+            report.cost.is_unpriced |= session.cost.is_unpriced;
             report.metered = session.cost;
         }
     }

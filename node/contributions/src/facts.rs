@@ -156,6 +156,9 @@ pub enum Activity {
 pub struct Cost {
     pub tokens: u64,
     pub micro_usd: u64,
+    /// Some tokens are of a model without a price, and `micro_usd` counts them at the highest listed prices.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unpriced: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -44,12 +44,15 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     });
     let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
+        let mut is_unpriced = false;
         // The attempts that have lost are part of what the work has cost.
         let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
         let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
         for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id)).map(ToString::to_string)) {
-            usage =
-                spending::meters(state, Some(&id)).flat_map(|meter| &meter.readings).fold(usage, |sum, reading| sum.plus(reading.usage));
+            for reading in spending::meters(state, Some(&id)).flat_map(|meter| &meter.readings) {
+                usage = usage.plus(reading.usage);
+                is_unpriced |= reading.item.unpriced && !reading.item.subscription && reading.usage.tokens() > 0;
+            }
         }
         let owner = session.owning_runner(state);
         let scope = format!("session:{}", session.id);
@@ -85,7 +88,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             is_accepted: session.is_accepted(),
             is_planning: session.is_planning(),
             plan: session.waiting_plan(state),
-            cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd },
+            cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd, is_unpriced },
         }
     });
     Facts { session, answer, is_at_cap: false }

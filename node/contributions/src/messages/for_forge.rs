@@ -98,7 +98,13 @@ pub(super) fn mention(setting: &Setting, words: &str) -> String {
     format!("`@{}{words}`", setting.forge.login.name.trim_end_matches("[bot]"))
 }
 
-fn cost(Cost { tokens, micro_usd }: Cost) -> String {
+fn cost(Cost { tokens, micro_usd, is_unpriced }: Cost) -> String {
+    if is_unpriced {
+        return format!(
+            "an unknown amount for {tokens} tokens, because a model has no price. Budgets were charged {}",
+            dollars(micro_usd)
+        );
+    }
     format!("{} at list prices, for {tokens} tokens", dollars(micro_usd))
 }
 

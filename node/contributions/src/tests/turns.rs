@@ -112,3 +112,17 @@ fn only_a_push_to_an_authors_branch_says_that_ci_is_not_watched() {
         assert_eq!(scene.comments.concat().contains("does not watch CI"), is_to_author);
     }
 }
+
+#[test]
+fn the_cost_stays_unknown_once_a_model_had_no_price() {
+    let mut scene = Scene::labelled();
+    scene.end_turn(Outcome::Published("c1".into()), turn("Done.", json!({})));
+    for (is_unpriced, shown) in
+        [(false, "at list prices"), (true, "unknown amount"), (false, "unknown amount")]
+    {
+        scene.session().cost.is_unpriced = is_unpriced;
+        scene.step();
+        let footer = for_forge::footer(&scene.row, &scene.setting);
+        assert!(footer.contains(shown), "{footer}");
+    }
+}

@@ -64,7 +64,8 @@ export function Outcomes() {
               ))}
               <p class="quiet">
                 Work counts in the week in which it began. Unedited means merged without a person's commit. Times are
-                medians. The cost per merge includes the work that has failed or is still open.
+                medians. The cost per merge includes the work that has failed or is still open. A model without a price
+                counts at the highest listed prices.
               </p>
             </>
           )
