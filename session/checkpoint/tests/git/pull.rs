@@ -396,3 +396,16 @@ fn a_pull_says_when_it_moves_a_branch_of_the_person_or_meets_another_history() {
     assert!(world.pull("a").unwrap().notes.concat().starts_with("Your branch s existed"));
     assert!(world.pull("other").unwrap().notes.concat().starts_with("s shares no commit"));
 }
+
+#[test]
+fn a_new_message_rewords_the_commit_unless_it_is_checked_out() {
+    let world = session_elsewhere(SMALL, "a", "echo 2 >f");
+    world.pull("a").unwrap();
+    for (branch, subject, has_note) in [("s", "Work", true), ("main", "Fix f", false), ("s", "Fix f", false)]
+    {
+        world.sh("a", &format!("git checkout -q {branch}"));
+        let pulled = world.pull_with("a", PullOptions { message: "Fix f".into(), ..pull_to("s") }).unwrap();
+        assert_eq!(world.sh("a", "git log --format=%s main..s"), subject);
+        assert_eq!(pulled.notes.concat().contains("keeps its old message"), has_note, "{pulled:?}");
+    }
+}
