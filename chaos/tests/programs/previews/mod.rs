@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod browser;
+mod confinement;
 mod laptop;
 mod secrets;
 

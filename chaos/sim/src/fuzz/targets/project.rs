@@ -1,9 +1,9 @@
-//! Fuzzes the three readers of `.stratavore.yaml`, which anybody who can commit to a repository can write.
+//! Fuzzes the readers of `.stratavore.yaml`, which anybody who can commit to a repository can write.
 
 use std::path::{Component, Path};
 
 use stratavore_checkpoint::{CheckSettings, Settings};
-use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::project::{NAME, PreviewSettings, ProjectFile};
 use tempfile::TempDir;
 
 use crate::fuzz::{Form, Target, kind_of};
@@ -15,7 +15,7 @@ pub(super) const TARGET: Target = Target {
     form: Form::Text(&[
         "workspace:", "carry:", "inputs:", "setup:", "timeout:", "checks:", "commands:", "rounds:", "quotas:", "claude:", "model:",
         "  ", "\n", "\r\n", ": ", "- ", "&a ", "*a", "<<: ", "null", "-1", "1e999", "\"", "'", "|", "{", "}", "[", "]", "#", "..",
-        "/", "\\e", "\\0", "\u{feff}", "99999999999999999999h",
+        "/", "\\e", "\\0", "\u{feff}", "99999999999999999999h", "preview:", "command:", "port:", "host:", "secrets:",
     ]),
     run,
     examples,
@@ -46,9 +46,19 @@ fn run(input: &[u8]) -> u64 {
     for command in checks.iter().flat_map(|checks| &checks.commands) {
         assert!(!command.trim().is_empty(), "an empty check always passes");
     }
+    let preview = PreviewSettings::parse(input).ok().flatten();
+    if let Some(preview) = &preview {
+        assert!(preview.port != 0 && !preview.command.is_empty(), "{preview:?}");
+        // The host name goes into request headers.
+        assert!(
+            preview.host.iter().all(|host| host.bytes().all(|byte| byte.is_ascii_graphic())),
+            "{preview:?}"
+        );
+    }
     file.map_or_else(|why| kind_of(&why), |file| file.warnings.len() as u64)
         ^ u64::from(workspace.is_ok()) << 8
         ^ u64::from(checks.is_ok()) << 9
+        ^ u64::from(preview.is_some()) << 10
 }
 
 fn examples() -> Vec<Vec<u8>> {
@@ -57,6 +67,7 @@ fn examples() -> Vec<Vec<u8>> {
         "workspace:\n  carry: [.env, data/*.db]\n  setup: npm ci\n  inputs:\n    - package-lock.json\n  timeout: 20m\n",
         "checks:\n  commands:\n    - make test\n    - cargo fmt --check\n  rounds: 3\n  timeout: 90s\n",
         "checks:\n  commands:\n    - {name: ui, dir: ui, run: npm test, paths: [ui], junit: '*.xml'}\n  known_failures: [a > b]\n",
+        "preview:\n  command: npm run dev\n  port: 5173\n  host: shop.test\n  secrets: [KEY]\n  idle: 30m\n",
     ]
     .map(|text| text.as_bytes().to_vec())
     .to_vec()
