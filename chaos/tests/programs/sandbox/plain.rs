@@ -66,7 +66,8 @@ fn x4_on_a_full_disk_a_refusal_says_that_nobody_is_asked_and_an_old_list_ends() 
         return eprintln!("not tested: a small disk needs root");
     }
     let mut farm = SessionFarm::around(Plan::default().agents(0).start());
-    let disk = stratavore_chaos::tmpfs::Tmpfs::mount(&farm.path("disk"), 64).unwrap();
+    // On a much smaller disk, even a new session has a share for which the host stops it.
+    let disk = stratavore_chaos::tmpfs::Tmpfs::mount(&farm.path("disk"), 256).unwrap();
     farm.join_agent("host", &disk.path().join("host"));
     farm.start_agent(0);
     farm.project("web");
