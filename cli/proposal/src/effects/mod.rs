@@ -254,12 +254,12 @@ impl Walker<'_> {
         let text = self.tree.top().text(&path);
         let is_shell = path.ends_with(".sh")
             || text.lines().next().is_some_and(|line| line.starts_with("#!") && mentions(line, "sh bash"));
-        // `node --import ./setup.js test.js` is named by its script.
+        // `node --import ./setup.js test.js` is named by its script. Inline code is no name.
         let preloaded = Vec::from_iter(option_values(words, "-r --require --import --loader --conditions"));
         let operands = words
             .iter()
             .filter(|word| !preloaded.contains(&word.as_str()))
-            .filter(|word| !word.starts_with('-') && !word.contains(' '))
+            .filter(|word| !word.starts_with('-') && !word.contains([' ', '(']))
             .take(3);
         let name = Vec::from_iter(operands.map(|word| file_name(word))).join(" ");
         if !is_shell || text.is_empty() {

@@ -313,10 +313,12 @@ fn an_unknown_command_of_a_setup_step_is_no_check() {
     for (name, is_setup) in
         [("Install Node.js", true), ("Setup the tools", true), ("Install and verify", false)]
     {
-        let ci = job(&format!(
-            "steps: [{{name: {name}, run: \"echo a\\nif [ 1 = 2 ]; then frob; fi\"}}, {{run: pytest}}]"
-        ));
-        let as_check = if is_setup { "!checks: - if [" } else { "checks: - if [" };
-        assert_shows(&of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]), &["frob", as_check]);
+        for command in ["frob", "node -p 'frob(package)'"] {
+            let ci = job(&format!(
+                "steps: [{{name: {name}, run: \"echo a\\nif [ -d cache ]; then {command}; fi\"}}, {{run: pytest}}]"
+            ));
+            let tests_come_first = if is_setup { "checks: - pytest" } else { "!checks: - pytest" };
+            assert_shows(&of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]), &["frob", tests_come_first]);
+        }
     }
 }
