@@ -6,9 +6,10 @@ use stratavore_model::command::SetProvider;
 use stratavore_model::identity::secret::holder_key;
 use stratavore_model::state::query;
 use stratavore_model::{
-    Actor, Command, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9,
+    Actor, Command, HostId, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9,
 };
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
@@ -20,6 +21,16 @@ use crate::spending::prices;
 
 /// A little longer than a host allows the provider.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
+/// A host whose node has died needs a few seconds to connect to another.
+const RECONNECT_WAIT: Duration = Duration::from_secs(15);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A host that can make a test request.
+struct Tester {
+    id: HostId,
+    name: String,
+    route: Option<HostRoute>,
+}
 
 impl Api {
     pub(crate) async fn set_provider(
@@ -95,6 +106,28 @@ impl Api {
         .await
     }
 
+    /// Prefers a host that is connected.
+    fn choose_tester(&self, wanted: Option<&str>) -> Result<Option<Tester>, Rejected> {
+        let links = &self.project_files;
+        self.raft.read(|state| {
+            let wanted = wanted.map(|name| query::resolve_host(state, name)).transpose()?;
+            let can_test = |host: &&HostRecord| {
+                host.state == HostState::Ready
+                    && provider::is_supported_by(host)
+                    && wanted.map_or(!host.cordoned, |wanted| wanted.id == host.id)
+            };
+            let testers = || {
+                state.hosts().filter(can_test).map(|host| Tester {
+                    id: host.id,
+                    name: host.name.to_string(),
+                    route: HostRoute::for_host(host, links.node, &links.hub, &links.channels)
+                        .map(|(route, _)| route),
+                })
+            };
+            Ok(testers().find(|tester| tester.route.is_some()).or_else(|| testers().next()))
+        })
+    }
+
     /// Returns the name of the host and its reply, if the test has passed.
     async fn test_provider(
         &self,
@@ -109,27 +142,27 @@ impl Api {
                 "check `stratavore hosts`, or store the provider untested with --no-test",
             )
         };
-        let links = &self.project_files;
-        let (id, name, route) = self.raft.read(|state| {
-            let wanted = host.map(|name| query::resolve_host(state, name)).transpose()?;
-            let can_test = |host: &&HostRecord| {
-                host.state == HostState::Ready
-                    && provider::is_supported_by(host)
-                    && wanted.map_or(!host.cordoned, |wanted| wanted.id == host.id)
+        let deadline = Instant::now() + TEST_TIMEOUT;
+        let last_try = Instant::now() + RECONNECT_WAIT;
+        let (name, (_requests, mut replies)) = loop {
+            let Some(Tester { id, name, route }) = self.choose_tester(host)? else {
+                return Err(untested("no host of this release is ready to make the test request".into()));
             };
-            let found = state.hosts().filter(can_test).find_map(|host| {
-                let (route, _) = HostRoute::for_host(host, links.node, &links.hub, &links.channels)?;
-                Some((host.id, host.name.to_string(), route))
-            });
-            found.ok_or_else(|| untested("no host of this release is ready to make the test request".into()))
-        })?;
-        let call = async {
-            let (_requests, mut replies) =
-                route.open(id, person, stream_header::Request::ProviderTest(test)).await?;
-            replies.next().await
+            let request = stream_header::Request::ProviderTest(test.clone());
+            if let Some(route) = route
+                && let Ok(Ok(stream)) = timeout_at(deadline, route.open(id, person, request)).await
+            {
+                break (name, stream);
+            }
+            if Instant::now() >= last_try {
+                return Err(untested(format!(
+                    "host {name} is not connected, so it cannot make the test request"
+                )));
+            }
+            sleep(RETRY_INTERVAL).await;
         };
         let Ok(Ok(Some(host_stream_reply::Reply::ProviderTest(reply)))) =
-            tokio::time::timeout(TEST_TIMEOUT, call).await
+            timeout_at(deadline, replies.next()).await
         else {
             return Err(untested(format!("host {name} did not report the result of the test request")));
         };

@@ -1,5 +1,7 @@
 //! `providers set` with bad input, and the offer of `run`.
 
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::sessions::SessionFarm;
 use stratavore_stub::Stub;
 
 use super::{KEY, farm, with_key, words};
@@ -105,4 +107,13 @@ fn run_offers_the_endpoint_in_the_agents_own_settings() {
     terminal.shows("Heard: hello");
     assert!(terminal.wait().success());
     assert!(farm.stub.requests().iter().filter_map(|request| request.key()).all(|key| key == KEY));
+}
+
+#[test]
+fn the_test_request_waits_for_a_host_whose_node_has_died() {
+    let mut farm = SessionFarm::start(Plan::default().nodes(3), 1);
+    let gateway = farm.gateway("host-0");
+    farm.kill_node_at(gateway);
+    let line = format!("providers set anthropic --url {} --model own", farm.stub.url());
+    with_key(&farm, None, &line, KEY).ok().says(&["from host host-0"]);
 }
