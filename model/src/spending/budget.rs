@@ -168,6 +168,12 @@ impl Budget {
         self.has_reached(if self.warned == 100 { 90 } else { 100 })
     }
 
+    /// Whether the budget stops sessions, and has been spent or has refused a request since it was last raised or renewed.
+    #[must_use]
+    pub fn has_stopped_work(&self) -> bool {
+        self.action == Action::Stop && self.warned == 100
+    }
+
     /// Returns the warning events that are due, and records them in `warned`, so that each is returned only once per window.
     /// `request_refused` is true if a request has just been refused because it costs more than is unspent.
     pub(crate) fn take_due_warnings(&mut self, request_refused: bool) -> Vec<(EventKind, String)> {

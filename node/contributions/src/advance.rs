@@ -61,7 +61,7 @@ impl Contribution {
             self.notes.rest = None;
         }
         if self.notes.spent_budget.take_if(|spent| *spent != session.budget).is_some()
-            && session.is_out_of_budget
+            && matches!(session.activity, Activity::Failed(_))
             && self.notes.obstacle.is_some()
             && !self.is_stopped()
         {

@@ -77,7 +77,7 @@ pub struct Session {
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
     pub budget: Budget,
-    /// Its run has ended because of that budget.
+    /// That budget allows no further request.
     pub is_out_of_budget: bool,
     pub question: Option<OpenQuestion>,
     /// Whether [`crate::Contribution::relayed_question`] has got an answer. `None` if the cluster has no record of it.

@@ -70,8 +70,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             runner: session.runner,
             turns: session.summary.turns,
             budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
-            // Only a budget's own refusal names its scope.
-            is_out_of_budget: matches!(&activity, Activity::Failed(reason) if reason.contains(&format!("({scope})"))),
+            is_out_of_budget: spending::budgets(state, Some(&scope)).any(spending::Budget::has_stopped_work),
             question: open_question(state, session),
             is_relayed_answered: contribution.relayed_question().and_then(|id| state.question(id)).map(|row| row.answer.is_some()),
             minutes: began.map_or(0, |began| now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES),

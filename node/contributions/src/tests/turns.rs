@@ -54,6 +54,7 @@ fn a_spent_budget_is_named_and_a_raised_one_lets_the_work_go_on() {
             && !scene.comments[0].contains("402")
     );
     scene.session().budget.micro_usd = Some(9_000_000);
+    scene.session().is_out_of_budget = false;
     assert!(scene.step().run.is_some());
 }
 
