@@ -22,3 +22,37 @@ pub(super) fn warning(git: Git<'_>) -> Option<&'static str> {
         has_server.then_some(OWN_SERVER)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_a_repository_with_lfs_files_and_its_own_server_is_warned_about_the_server() {
+        let tracked = "*.png filter=lfs diff=lfs merge=lfs -text\n";
+        let server = "[lfs]\nurl = https://lfs.example.test\n";
+        for (attributes, lfs_config, expected) in [
+            ("*.png binary\n", server, None),
+            (tracked, "[lfs]\nfetchexclude = video\n", None),
+            (tracked, server, Some(OWN_SERVER)),
+            (tracked, "[remote \"origin\"]\r\nlfsPushUrl = https://lfs.example.test\r\n", Some(OWN_SERVER)),
+        ] {
+            let tree = tempfile::tempdir().unwrap();
+            fs::create_dir(tree.path().join("assets")).unwrap();
+            fs::write(tree.path().join("assets/.gitattributes"), attributes).unwrap();
+            fs::write(tree.path().join(".lfsconfig"), lfs_config).unwrap();
+            let git = Git(tree.path());
+            for command in [
+                "init -q",
+                "config filter.lfs.clean cat",
+                "add .",
+                "-c user.name=test -c user.email=test@example.test commit -qm first",
+            ] {
+                git.run(command, &[]).unwrap();
+            }
+            assert_eq!(warning(git), expected, "{attributes}{lfs_config}");
+        }
+    }
+}
