@@ -29,6 +29,7 @@ struct AttemptJson<'a> {
     lines_removed: Option<u32>,
     tokens: u64,
     micro_usd: u64,
+    is_unpriced: bool,
     chosen: bool,
     outcome: Option<String>,
     edited_tests: &'a [String],
@@ -51,6 +52,7 @@ pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
         lines_removed: attempt.lines_removed,
         tokens: attempt.tokens,
         micro_usd: attempt.micro_usd,
+        is_unpriced: attempt.is_unpriced,
         chosen: attempt.chosen,
         outcome: non_empty(&attempt.outcome),
         edited_tests: &attempt.edited_tests,
@@ -103,7 +105,11 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         attempt.files_changed.to_string().into(),
         lines.map_or_else(nothing, Cell::from),
         abbreviated_count(attempt.tokens).into(),
-        format!("${}", format_dollars(attempt.micro_usd.next_multiple_of(1000))).into(),
+        if attempt.is_unpriced {
+            "unknown".into()
+        } else {
+            format!("${}", format_dollars(attempt.micro_usd.next_multiple_of(1000))).into()
+        },
         if attempt.chosen { Cell::styled(GOOD, "yes") } else { nothing() },
     ]
 }

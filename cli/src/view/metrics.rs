@@ -21,6 +21,8 @@ pub(crate) struct Metrics {
     requests_today: u64,
     tokens_today: u64,
     micro_usd_today: u64,
+    #[serde(skip)]
+    is_unpriced: bool,
 }
 
 impl Metrics {
@@ -34,6 +36,7 @@ impl Metrics {
             slots_used: ready_hosts().map(|host| u64::from(host.slots_used)).sum(),
             uptime_ms: status.uptime_ms,
             lag_entries: applied_indexes().max().unwrap_or(0) - applied_indexes().min().unwrap_or(0),
+            is_unpriced: today_bill.iter().any(|line| line.unpriced_tokens > 0),
             ..Self::default()
         };
         // `bill_figures` returns the numbers of one line as an array. The elements that are skipped here count particular kinds of
@@ -49,11 +52,12 @@ impl Metrics {
     pub(super) fn to_text(&self) -> String {
         let (requests, tokens, usd) =
             (self.requests_today, self.tokens_today, format_dollars(self.micro_usd_today));
+        let remark = if self.is_unpriced { " (may be too high, because a model has no price)" } else { "" };
         format_fields(&[
             ("slots", format!("{} of {} used", self.slots_used, self.slots).into()),
             ("uptime", time::format_duration(self.uptime_ms.cast_signed()).into()),
             ("lag", format!("{} entries", self.lag_entries).into()),
-            ("today (UTC)", format!("{requests} requests, {tokens} tokens, ${usd}").into()),
+            ("today (UTC)", format!("{requests} requests, {tokens} tokens, ${usd}{remark}").into()),
         ])
     }
 }

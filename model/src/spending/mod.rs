@@ -271,6 +271,14 @@ row_iterators! {
     meters Meter "meter\0",
 }
 
+/// Whether the session has used a model without a price, so that its cost is unknown. A subscription's usage needs no price.
+#[must_use]
+pub fn is_unpriced(state: &State, session: Uuid) -> bool {
+    meters(state, Some(&session.to_string()))
+        .flat_map(|meter| &meter.readings)
+        .any(|reading| reading.item.unpriced && !reading.item.subscription && reading.usage.tokens() > 0)
+}
+
 /// All lines of the bill, oldest day first.
 pub fn charges(state: &State) -> impl Iterator<Item = &Charge> {
     state.spending_with_prefix("charge\0".into()).filter_map(|row| match row {

@@ -48,10 +48,10 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         // The attempts that have lost are part of what the work has cost.
         let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
         let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
-        for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id)).map(ToString::to_string)) {
-            for reading in spending::meters(state, Some(&id)).flat_map(|meter| &meter.readings) {
+        for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id))) {
+            is_unpriced |= spending::is_unpriced(state, *id);
+            for reading in spending::meters(state, Some(&id.to_string())).flat_map(|meter| &meter.readings) {
                 usage = usage.plus(reading.usage);
-                is_unpriced |= reading.item.unpriced && !reading.item.subscription && reading.usage.tokens() > 0;
             }
         }
         let owner = session.owning_runner(state);
@@ -62,7 +62,9 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 .map(|budget| budget.amount)
         };
         let activity = activity(state, session, now);
-        let began = owner.and_then(|owner| owner.started_at).filter(|_| activity == Activity::Working && session.is_woken());
+        let began = owner
+            .and_then(|owner| owner.started_at)
+            .filter(|_| activity == Activity::Working && session.is_woken());
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
@@ -72,11 +74,19 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
             is_out_of_budget: spending::budgets(state, Some(&scope)).any(spending::Budget::has_stopped_work),
             question: open_question(state, session),
-            is_relayed_answered: contribution.relayed_question().and_then(|id| state.question(id)).map(|row| row.answer.is_some()),
-            minutes: began.map_or(0, |began| now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES),
+            is_relayed_answered: contribution
+                .relayed_question()
+                .and_then(|id| state.question(id))
+                .map(|row| row.answer.is_some()),
+            minutes: began.map_or(0, |began| {
+                now.0.saturating_sub(began.0) / 60_000 / PROGRESS_MINUTES * PROGRESS_MINUTES
+            }),
             activity,
             is_live: owner.is_some(),
-            is_woken: session.is_woken() && owner.is_some_and(|owner| owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)),
+            is_woken: session.is_woken()
+                && owner.is_some_and(|owner| {
+                    owner.is_live() && (owner.want == Want::Run || owner.restart_wanted)
+                }),
             is_sandboxed: session.spec.isolation.is_sandboxed(),
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),

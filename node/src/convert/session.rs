@@ -138,6 +138,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         wait: super::wait::describe(record, state),
         cost_micro_usd: owning_runner
             .map(|_| stratavore_model::spending::cost_limit::spent(state, record.id)),
+        is_unpriced: owning_runner.is_some() && stratavore_model::spending::is_unpriced(state, record.id),
         cost_limit_micro_usd: owning_runner.and_then(|_| super::cost_limit::enforced(record, state)),
         has_weak_fence: owning_runner.is_some_and(|runner| {
             runner.state.is_placed() && runner.on_disconnect != runner.spec.on_disconnect

@@ -65,6 +65,22 @@ fn a_successor_gets_the_limit_of_the_file_that_only_its_host_reads() {
 }
 
 #[test]
+fn the_charge_for_a_model_without_a_price_is_never_shown_as_its_cost() {
+    let night = Night::start(SessionFarm::start(plan(), 0), 1, &[]);
+    let farm = &night.farm;
+    let prices = farm.work().join("prices");
+    std::fs::write(&prices, "date: 2027-01-01\nmodels:\n  other: {input: 3, output: 15}\n").unwrap();
+    farm.cli(&["prices", "set", prices.to_str().unwrap()]).ok();
+    farm.cli(&["run", "--attempts", "2", "--name", "a", "run: touch made"]).ok();
+    for (line, expected) in [("sessions attempts a", "unknown"), ("status --metrics", "may be too high")] {
+        eventually_true(line, TIMEOUT, || farm.cli(&words(line)).ok().stdout.contains(expected));
+    }
+
+    let task = format!("{} ;; run: {}", expensive(&night, 1), night.server.gate("end"));
+    farm.terminal(&["run", &task], 60, 200).shows("charged to budgets so far: $");
+}
+
+#[test]
 fn a_task_without_a_limit_says_so_and_a_limit_that_cannot_hold_is_refused() {
     let night = Night::start(SessionFarm::start(plan(), 0), 1, &[]);
     let task = format!("{} ;; run: {}", expensive(&night, 4), night.server.gate("end"));

@@ -182,11 +182,14 @@ impl Followed {
             .session
             .cost_limit_micro_usd
             .map(|limit| format!(" of {}", view::report::format_cost(limit)));
-        Some(format!(
-            "cost so far: {}{}",
-            view::report::format_cost(self.cost_shown),
-            limit.unwrap_or_default()
-        ))
+        let amount = view::report::format_cost(self.cost_shown) + &limit.unwrap_or_default();
+        Some(if self.session.is_unpriced {
+            format!(
+                "charged to budgets so far: {amount} (at the highest listed prices, because a model has no price)"
+            )
+        } else {
+            format!("cost so far: {amount}")
+        })
     }
 
     async fn new_output(&mut self, app: &App) -> Option<String> {

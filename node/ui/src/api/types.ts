@@ -125,6 +125,7 @@ export interface Attempt {
   edited_tests: string[];
   evidence?: Evidence;
   files_changed: number;
+  is_unpriced: boolean;
   lines_added?: number;
   lines_removed?: number;
   micro_usd: number;
@@ -1484,6 +1485,7 @@ export interface Session {
   has_weak_fence: boolean;
   host: string;
   id: string;
+  is_unpriced: boolean;
   left_behind: string[];
   live: boolean;
   name: string;

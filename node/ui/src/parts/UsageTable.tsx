@@ -21,13 +21,16 @@ export function UsageTable({ column, lines }: { column: string; lines: BillLine[
             compact(usage!.input),
             compact(usage!.output),
             compact(usage!.cache_read + usage!.cache_write),
-            unpriced_tokens > 0 && usage!.micro_usd === 0 ? "no price" : dollars(usage!.micro_usd),
+            dollars(usage!.micro_usd) + (unpriced_tokens > 0 ? "*" : ""),
           ])}
       />
       {lines.length > LINES_MAX && (
         <p class="quiet">
           These are the first {LINES_MAX} of {number(lines.length)}. All of them: <code>stratavore tokens</code>
         </p>
+      )}
+      {lines.some((line) => line.unpriced_tokens > 0) && (
+        <p class="quiet">* A model had no price, so the real cost is unknown. This is the amount charged to budgets.</p>
       )}
       {lines.some((line) => line.subscription) && (
         <p class="quiet">For a subscription, the cost is what the same use would have cost by the token.</p>
