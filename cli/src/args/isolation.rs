@@ -24,7 +24,7 @@ pub(crate) struct IsolationArgs {
     #[arg(long, value_name = "REF", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     #[arg(help_heading = heading::SESSION)]
     pub(crate) image: Option<String>,
-    /// Turn the coding agent's permission prompts off. It needs a sandbox or container.
+    /// Turn off the coding agent's permission prompts. Requires a sandbox or container.
     #[arg(long)]
     pub(crate) unattended: bool,
 }

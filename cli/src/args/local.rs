@@ -18,7 +18,7 @@ pub(crate) struct UpArgs {
     /// cluster).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=NODES_MAX))]
     pub(crate) nodes: Option<u32>,
-    /// Number of simulated hosts, each with its own host agent (default: the current number, or 1 for a new cluster).
+    /// Number of hosts, each a separate host agent on this machine (default: the current number, or 1 for a new cluster).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=AGENTS_MAX))]
     pub(crate) agents: Option<u32>,
     /// Allow an even number of nodes, although it adds no availability.

@@ -16,7 +16,7 @@ use crate::{client, complete, view};
 pub(crate) struct EnvironmentsArgs {
     #[command(subcommand)]
     action: Option<Action>,
-    /// Only those of this project.
+    /// Limit the list to this project.
     #[arg(long, global = true, value_parser = NonEmptyStringValueParser::new(), add = complete::projects())]
     project: Option<String>,
     /// Only those on this host.

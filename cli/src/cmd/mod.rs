@@ -123,7 +123,7 @@ pub(crate) enum Command {
     /// Show how many slots and how much CPU and memory each project has reserved.
     #[command(after_help = "Example:\n  stratavore resources -o json")]
     Resources,
-    /// Start runners of a project.
+    /// Start a coding agent or any other command on a host, as a runner.
     #[command(after_help = "Examples:\n  \
         stratavore launch --from . -- claude   # on the farm, with the files of this directory\n  \
         stratavore launch web --restart on-failure -- ./watch.sh\n  \
@@ -176,7 +176,7 @@ pub(crate) enum Command {
         stratavore logs web-1 -f --tail 100\n  \
         stratavore logs web-1 --previous")]
     Logs(logs::LogsArgs),
-    /// Stop runners with every process they started.
+    /// Stop runners and all of their child processes.
     #[command(after_help = "Examples:\n  stratavore kill web-1 web-2\n  stratavore kill --project web --yes")]
     Kill(kill::KillArgs),
     /// Restart an ended or live runner, under the same id.
@@ -193,7 +193,7 @@ pub(crate) enum Command {
         stratavore wait web-1 --propagate-exit\n  \
         stratavore wait web-1 --for running --timeout 1m")]
     Wait(wait::WaitArgs),
-    /// Show coding-agent sessions and what they are doing or have done.
+    /// List and inspect coding-agent sessions, with their changes and results.
     #[command(after_help = "Examples:\n  \
         stratavore sessions --project web --state waiting\n  \
         stratavore sessions --search flaky test")]
@@ -204,7 +204,7 @@ pub(crate) enum Command {
         after_help = "Examples:\n  stratavore inbox --watch\n  stratavore inbox answer 3f2a allow"
     )]
     Inbox(inbox::InboxArgs),
-    /// Resume a resting session, on any host.
+    /// Resume a stopped session on any host.
     #[command(after_help = "Examples:\n  \
         stratavore resume web-1\n  \
         stratavore resume web-1 --detach -m 'now add tests'")]
@@ -218,7 +218,7 @@ pub(crate) enum Command {
     /// Restore a session's files as they were at an earlier turn.
     #[command(after_help = "Example:\n  stratavore rewind web-1 --to 2")]
     Rewind(rewind::RewindArgs),
-    /// Bring a session's work into this repository as a branch.
+    /// Fetch a session's changes into this repository as a branch.
     #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
     /// Recover files from resting sessions, from disconnected hosts, or from before a rewind.
@@ -267,7 +267,7 @@ pub(crate) enum Command {
     /// Show and set how much sessions may spend.
     #[command(after_help = "Examples:\n  stratavore budget\n  stratavore budget set daily 50 --usd")]
     Budget(budget::BudgetArgs),
-    /// Show the bill: the model tokens and dollars that sessions have spent.
+    /// Show the token usage and cost of sessions.
     #[command(after_help = "Examples:\n  \
         stratavore tokens --by project,model --since 7d\n  \
         stratavore tokens --by person -o csv >bill.csv")]

@@ -17,7 +17,7 @@ pub(crate) struct OutcomesArgs {
     /// One line for each of these, separated by commas.
     #[arg(long, value_enum, ignore_case = true, value_delimiter = ',', default_value = "project")]
     by: Vec<Dimension>,
-    /// Only those of this project.
+    /// Limit the list to this project.
     #[arg(long, add = complete::projects())]
     project: Option<String>,
     /// Only work that has begun in so many weeks, with the present one.

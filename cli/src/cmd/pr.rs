@@ -22,10 +22,10 @@ pub(crate) struct PrArgs {
     /// Do not wait for the pull request.
     #[arg(short = 'd', long, requires = "session")]
     detach: bool,
-    /// Only those of this project.
+    /// Limit the list to this project.
     #[arg(long, conflicts_with = "session", add = complete::projects())]
     project: Option<String>,
-    /// Also those that are merged or closed.
+    /// Include merged and closed pull requests.
     #[arg(short, long, conflicts_with = "session")]
     all: bool,
 }

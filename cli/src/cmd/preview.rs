@@ -24,7 +24,7 @@ pub(crate) struct PreviewArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Run the files that the session started from, for a comparison.
+    /// Run the application without the session's changes, for comparison.
     #[arg(long)]
     base: bool,
     /// The port on this machine (default: any free one).

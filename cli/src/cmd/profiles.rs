@@ -78,7 +78,7 @@ struct SetArgs {
     /// A shell command that must succeed before a task is done; can be repeated.
     #[arg(long = "check", value_name = "COMMAND", help_heading = heading::SESSION)]
     checks: Vec<String>,
-    /// How often failed checks go back to the coding agent.
+    /// How many times the coding agent may try to fix failed checks.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(..=20), help_heading = heading::SESSION)]
     check_rounds: Option<u32>,
     /// Publish the work as a pull request.

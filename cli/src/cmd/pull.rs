@@ -27,7 +27,7 @@ pub(crate) struct PullArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// The branch to create, or to move forward; by default stratavore/NAME, where NAME is the name of the session.
+    /// The branch to create or fast-forward; by default stratavore/NAME, where NAME is the name of the session.
     #[arg(long, value_name = "BRANCH")]
     branch: Option<String>,
     /// Write the files into this new directory instead of a branch. Without this option and outside a repository, they go into a

@@ -40,7 +40,7 @@ pub(crate) struct ResumeOptions {
     /// task, unless --task or --message is given.
     #[arg(long)]
     chat: bool,
-    /// Continue as a task: the coding agent is told why it has not succeeded, and the checks run when it is done.
+    /// Continue as a task: the coding agent is told why the task failed, and the checks run when it is done.
     #[arg(long, conflicts_with = "chat")]
     task: bool,
     /// Set an environment variable, in addition to those that the session already has.

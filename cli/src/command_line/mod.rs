@@ -19,7 +19,7 @@ use crate::cmd::smart::SmartArgs;
 use crate::cmd::{Action, Command};
 use crate::complete;
 
-/// stratavore: coding-agent sessions on a farm of machines, as if they were one terminal.
+/// stratavore: run coding agents on your own machines.
 #[derive(Debug, Parser)]
 #[command(name = "stratavore", version, disable_help_subcommand = true, arg_required_else_help = true)]
 #[command(

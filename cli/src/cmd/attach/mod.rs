@@ -45,7 +45,7 @@ pub(crate) struct AttachArgs {
     /// Only watch; nothing that you type is sent to the runner.
     #[arg(long, visible_alias = "read-only", conflicts_with = "steal")]
     pub(crate) observe: bool,
-    /// Take over the keyboard from whoever has it.
+    /// Take over the keyboard from another attached user.
     #[arg(long)]
     pub(crate) steal: bool,
     /// The key sequence that detaches, e.g. ctrl-p,ctrl-q (default: ctrl-],d).

@@ -44,13 +44,13 @@ pub(crate) struct InitArgs {
     /// Only print the proposed file. This needs no cluster.
     #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures", "resume", "store_tokens"])]
     dry_run: bool,
-    /// Agree to change an existing file, to use the devcontainer and your package mirrors, and to allow the destinations that the repository's files name.
+    /// Answer yes to changing an existing file, using the devcontainer and your package mirrors, and allowing the hosts named in the repository's configuration.
     #[arg(short = 'y', long)]
     yes: bool,
     /// Let the project's sandboxes reach this destination too.
     #[arg(long, value_name = "DESTINATION", value_delimiter = ',')]
     allow: Vec<String>,
-    /// If verification fails, have a coding agent repair the file without asking. That costs tokens.
+    /// If verification fails, have a coding agent repair the file without asking. This uses model tokens.
     #[arg(long)]
     repair: bool,
     /// Record the tests that fail without any change as known failures, without asking.

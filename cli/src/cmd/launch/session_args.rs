@@ -70,7 +70,7 @@ pub(crate) struct SessionArgs {
     /// A shell command that must succeed before the task is done, besides the `checks` of .stratavore.yaml; can be repeated.
     #[arg(long = "check", value_name = "COMMAND")]
     pub(crate) checks: Vec<String>,
-    /// How often failed checks go back to the coding agent; by default 3.
+    /// How many times the coding agent may try to fix failed checks; by default 3.
     #[arg(long, value_name = "N", help_heading = heading::SESSION)]
     pub(crate) check_rounds: Option<u32>,
     /// Publish the work as a pull request on the project's forge.
@@ -82,7 +82,7 @@ pub(crate) struct SessionArgs {
     #[arg(long, value_name = "NAME", add = crate::complete::profiles(), help_heading = heading::SESSION)]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) profile: Option<String>,
-    /// Have the coding agent do this and end, as with `claude -p` or `codex exec`.
+    /// Give the coding agent this prompt, and exit when it is done, like `claude -p` or `codex exec`.
     #[arg(long, value_name = "PROMPT", allow_hyphen_values = true)]
     pub(crate) task: Option<String>,
     // The rest has no option: it is set by `mcp`, `acp` and `top`.

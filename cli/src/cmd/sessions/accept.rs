@@ -11,7 +11,7 @@ pub(super) struct AcceptArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Why it is good enough. This is kept in its result and in the audit log.
+    /// Why you accept the work. This is recorded in the result and in the audit log.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
 }

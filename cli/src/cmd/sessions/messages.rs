@@ -15,7 +15,7 @@ pub(super) struct MessagesArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Remove this message, so that the model never gets it. The beginning of its id is enough.
+    /// Remove this message, so that the model never receives it. A unique prefix of its id is enough.
     #[arg(long, value_name = "MESSAGE")]
     withdraw: Vec<String>,
 }

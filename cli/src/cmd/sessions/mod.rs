@@ -74,12 +74,12 @@ enum Action {
         #[arg(long)]
         transcript: bool,
     },
-    /// List the messages that wait for a chat or task, or withdraw one.
+    /// List the messages queued for a chat or task, or withdraw one.
     #[command(after_help = "Examples:\n  \
         stratavore sessions messages web-1\n  \
         stratavore sessions messages web-1 --withdraw 3f2a")]
     Messages(messages::MessagesArgs),
-    /// List the destinations that a session's sandbox has reached, or was refused.
+    /// List the allowed and blocked network destinations of a session's sandbox.
     #[command(after_help = "Example:\n  stratavore sessions network web-1")]
     Network(network::NetworkArgs),
     /// List the live sessions whose changes conflict with each other, or with their project's base branch.
@@ -92,13 +92,13 @@ enum Action {
         #[arg(value_name = "TASK", add = complete::sessions())]
         task: String,
     },
-    /// Choose the attempt that is published and handed on, and stop the others.
+    /// Choose the attempt to publish and to pass to dependent tasks, and stop the others.
     #[command(after_help = "Example:\n  stratavore sessions choose parser-2")]
     Choose {
         #[arg(value_name = "ATTEMPT", add = complete::sessions())]
         attempt: String,
     },
-    /// Let a task that has not succeeded count as if it had, so that its work is handed on.
+    /// Accept a failed task as a success, so that dependent tasks can start from its work.
     #[command(after_help = "Example:\n  stratavore sessions accept parser --reason 'that test is flaky'")]
     Accept(accept::AcceptArgs),
     /// Show how a session has changed its files.
@@ -109,7 +109,7 @@ enum Action {
     /// Print a session's transcript as the coding agent wrote it, or write the whole session to a directory.
     #[command(after_help = "Example:\n  stratavore sessions export web-1 exported")]
     Export(export::ExportArgs),
-    /// Create a session from a coding-agent conversation that was begun on this machine.
+    /// Create a session from a coding-agent conversation on this machine.
     #[command(after_help = "Example:\n  stratavore sessions import --project web")]
     Import(import::ImportArgs),
     /// Delete sessions from the nodes, the hosts, the search index and the S3 archive. They must not be running.
