@@ -187,7 +187,7 @@ fn a_colleague_with_only_gitea_and_a_browser_pays_for_a_pull_request_until_they_
     }
     // They can still write to the repository, and their chat still runs.
     let (issue, _) = farm.assign("a later wish", "run: echo made >later");
-    farm.await_comment(issue, "has lost its access");
+    farm.await_comment(issue, "no longer has access");
     farm.cli(&["send", "web-1", "a later wish", "--key", "enter"]).refused(4, &["keys of writer"]);
     assert!(!farm.has_model_read("a later wish"));
 }

@@ -119,14 +119,12 @@ pub async fn collect(
             Some(thread) if collector.admitted_until(&thread).is_some() => {
                 collector.add_thread(&thread).await?
             }
-            Some(_) => {
-                collector
-                    .omit(format!(
-                        "the session has not got issue {number}, since nobody with write access has written \
+            Some(_) => collector
+                .omit(format!(
+                    "the agent did not receive issue {number}, since nobody with write access has written \
                          or admitted it"
-                    ))
-                    .await?
-            }
+                ))
+                .await?,
             None => {}
         }
     }
@@ -149,7 +147,7 @@ impl<S: Sink> Collector<'_, S> {
     }
 
     async fn omit_confidential(&mut self, id: ThreadId) -> Result<()> {
-        self.omit(format!("the session has not got issue {}, since that is confidential", id.number)).await
+        self.omit(format!("the agent did not receive issue {}, since that is confidential", id.number)).await
     }
 
     async fn read(&mut self, id: ThreadId) -> Result<Option<Thread>> {
@@ -228,7 +226,7 @@ impl<S: Sink> Collector<'_, S> {
         };
         if listed.extract_if(.., |file| file.created_at > until).count() > 0 {
             self.omit(format!(
-                "the session has not got what was attached to issue {} after a writer had admitted it",
+                "the agent did not receive what was attached to issue {} after a writer had admitted it",
                 post.thread.number
             ))
             .await?;
@@ -258,7 +256,7 @@ impl<S: Sink> Collector<'_, S> {
         for (at, (url, name)) in std::mem::take(&mut self.attachments).into_iter().enumerate() {
             if at >= ATTACHMENTS_MAX || self.bytes >= BYTES_MAX {
                 return self
-                    .omit(format!("the session has got only the first {at} images and attachments"))
+                    .omit(format!("the agent received only the first {at} images and attachments"))
                     .await;
             }
             match self.forge.download(&url, ATTACHMENT_BYTES_MAX).await {
@@ -280,7 +278,7 @@ impl<S: Sink> Collector<'_, S> {
                     )
                     .await?;
                 }
-                Err(error) => self.omit(format!("the session has not got `{name}`: {error}")).await?,
+                Err(error) => self.omit(format!("the agent did not receive `{name}`: {error}")).await?,
             }
         }
         Ok(())
@@ -308,7 +306,7 @@ impl<S: Sink> Collector<'_, S> {
             };
             if self.logs >= LOGS_MAX || self.bytes >= BYTES_MAX / 2 {
                 return self
-                    .omit(format!("the session has got only the first {} logs of failed jobs", self.logs))
+                    .omit(format!("the agent received only the first {} logs of failed jobs", self.logs))
                     .await;
             }
             self.logs += 1;
@@ -317,7 +315,7 @@ impl<S: Sink> Collector<'_, S> {
                 Ok(log) => {
                     if log.is_cut {
                         self.omit(format!(
-                            "the session has got only the last {} MiB of the log of {name}",
+                            "the agent received only the last {} MiB of the log of {name}",
                             LOG_BYTES_MAX >> 20
                         ))
                         .await?;
@@ -334,7 +332,7 @@ impl<S: Sink> Collector<'_, S> {
                     self.index.push(format!("The cancelled job {name} has no log that can be read."))
                 }
                 Err(error) => {
-                    self.omit(format!("the session has not got the log of {name}: {error}")).await?
+                    self.omit(format!("the agent did not receive the log of {name}: {error}")).await?
                 }
             }
         }

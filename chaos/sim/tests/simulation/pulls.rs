@@ -72,7 +72,7 @@ fn g4_other_bots_count_only_if_named_and_unlinked_writers_only_if_allowed() {
             [1, 0, 0]
         );
         assert!(world.comments_of_bot(issues[1]).is_empty());
-        assert!(world.comments_of_bot(issues[2])[0].contains("linked to no person"));
+        assert!(world.comments_of_bot(issues[2])[0].contains("not linked to a Stratavore user"));
     });
 }
 

@@ -45,12 +45,12 @@ fn confidential_text_reaches_no_public_merge_request() {
     hide(secret, true);
     repo.comment("writer", secret, "unheard");
     repo.label("writer", secret, "stratavore");
-    farm.await_comment(secret, "while it is confidential");
+    farm.await_comment(secret, "a confidential issue");
 
     let issue = repo.open_issue("writer", "in public", &format!("Like #{secret}."));
     let file = repo.attach("writer", issue, "notes.txt", "unheard".into());
     whisper(&format!("/issues/{issue}"), &format!("@bot unheard [file]({file})"));
-    farm.await_comment(issue, "reads an internal note");
+    farm.await_comment(issue, "cannot read an internal note");
     mention(&farm, issue, "copy it", COPY_ALL);
     let pull = farm.await_ready(&format!("web-issue-{issue}"));
     farm.await_comment(issue, "since that is confidential");
@@ -59,7 +59,7 @@ fn confidential_text_reaches_no_public_merge_request() {
     repo.edit_body("writer", issue, "unheard");
     repo.comment("writer", issue, "unheard");
     repo.comment("writer", issue, "@bot stop, unheard");
-    farm.await_comment(issue, "while it is confidential");
+    farm.await_comment(issue, "a confidential issue");
     whisper(&format!("/merge_requests/{}", pull.number), "unheard");
     mention(&farm, pull.number, "copy again", COPY_ALL);
     farm.await_comment(pull.number, "Copied.");

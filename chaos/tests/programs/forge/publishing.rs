@@ -162,7 +162,7 @@ fn a_label_names_a_profile_and_an_unknown_one_can_be_corrected() {
     assert!(session["profile"] == "careful" && session["checks"]["state"] == "passed", "{session}");
     assert_eq!(farm.beside(&name, "cat care"), "much\n");
     farm.repo.label("writer", issue, "stratavore:late");
-    farm.await_comment(issue, "goes on without the profile");
+    farm.await_comment(issue, "label was not applied");
 }
 
 #[test]

@@ -269,7 +269,7 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
         farm.stub
             .teach("connection reset", &format!("{} ;; say: By chance.", state(json!({"rerun_ci": true}))));
         repo.run_job(&head, "test", CiState::Failed, "connection reset");
-        farm.await_comment(pull.number, "The failed jobs run again.");
+        farm.await_comment(pull.number, "Rerunning the failed jobs.");
         farm.await_pull(&name, "draft", "pending");
     }
     farm.line("forge set web --ci-timeout 1s");
@@ -340,7 +340,7 @@ fn g4_writers_stop_and_retry_and_only_linked_people_approve_or_spend(kind: Kind)
     farm.await_comment(issue, &format!("{} is open", repo.reference(2)));
     assert!(farm.session_names().is_empty());
     says("writer", "@bot retry", "a linked operator can raise");
-    says("writer", "@bot budget 20 USD", "linked to no person");
+    says("writer", "@bot budget 20 USD", "not linked to a Stratavore user");
     farm.line("forge set web --link writer=dev --cost-limit 20");
     says("writer", "@bot budget 20 USD", "Nothing was done: ");
     farm.stub.teach("Go on where", &format!("run: echo '# more' >>.github/workflows/lint.yml; {WAIT}"));
@@ -348,7 +348,7 @@ fn g4_writers_stop_and_retry_and_only_linked_people_approve_or_spend(kind: Kind)
     meanwhile(&farm, name, || says("writer", "@bot Stop, please.", "Stopped."));
     farm.await_session(name, "ended", |session| session["closed"] == true);
     farm.await_pull(name, "resting", "stopped by writer");
-    says("writer", "@bot approve", "Nothing that was shown");
+    says("writer", "@bot approve", "nothing to approve");
     farm.stub.teach("Go on where", &change("true", "feat: check more", "It checks more."));
     assert!(says("writer", "@bot retry", "```diff").contains("+# more"));
     assert_eq!(repo.branches(), ["main", "release"]);
@@ -377,7 +377,7 @@ fn the_model_hears_once_of_a_new_base_although_claude_code_keeps_its_system_prom
     farm.repo.commit("writer", "stable", "docs: begin a release", &[("RELEASE", "1\n")]);
     let (_, name) = farm.assign("a change", &change("touch new", "feat: add a file", "Made."));
     let pull = farm.await_draft(&name);
-    assert!(pull.body.contains("has written no description"), "{pull:?}");
+    assert!(pull.body.contains("did not write a description"), "{pull:?}");
     for (base, words, expected) in
         [("main", "first look", [1, 0]), ("stable", "second look", [1, 1]), ("stable", "third look", [1, 1])]
     {

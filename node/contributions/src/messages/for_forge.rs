@@ -55,7 +55,7 @@ pub(crate) fn joined(parts: &[&str], bytes_max: usize) -> String {
             }
             let start = &part[..part.floor_char_boundary(share / 2)];
             let end = &part[part.ceil_char_boundary(part.len() - share / 2)..];
-            format!("{start}\n\n*A part is left out here, and is in the session's transcript.*\n\n{end}")
+            format!("{start}\n\n*Part of this reply is omitted. See the session's transcript.*\n\n{end}")
         }));
         if parts.len() == 1 || share == 0 || (text.len() <= bytes_max && harmless(&text).len() <= bytes_max) {
             return text;
@@ -163,7 +163,7 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
         _ if contribution.is_stopped() || request.is_none() || contribution.notes.shown_plan.is_some() => {
             format!("{detail} Mention {} to resume session {session}.", mention(setting, ""))
         }
-        _ => format!("Session {session} waits for CI and reviews."),
+        _ => format!("Session {session} is waiting for CI and reviews."),
     };
     format!("{} {}", text.trim_end(), request.unwrap_or_default()).trim_end().into()
 }
@@ -325,7 +325,7 @@ pub(crate) fn overruled(what: &str, markdown: &str) -> String {
 
 pub(crate) fn plan_footer(setting: &Setting) -> String {
     format!(
-        "**This plan waits for approval.** Comment {} to have it carried out, or reply to {} with a correction.",
+        "**This plan needs approval.** Comment {} to start the work, or reply to {} with a correction.",
         mention(setting, " approve"),
         mention(setting, "")
     )

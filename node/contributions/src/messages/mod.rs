@@ -23,33 +23,33 @@ const FILES_MAX: usize = 50;
 
 // Reasons. They are shown as they are in the cluster, and as sentences on the forge.
 pub(crate) const CHECKS_FAIL: &str = "the checks still fail";
-pub(crate) const ASKING: &str = "the session waits for an answer";
+pub(crate) const ASKING: &str = "the session is waiting for an answer";
 pub(crate) const HAS_QUESTION: &str = "the session has a question";
 pub(crate) const PLAN_WAITS: &str = "the plan waits for approval";
 pub(crate) const PLAN_NEEDS_PERSON: &str = "nothing was done, because only a person can approve a plan";
 pub(crate) const PLAN_NEEDS_VERSION: &str = "nothing was started, because a plan needs cluster version 9; an admin can run `stratavore cluster finalize`";
 pub(crate) const ANSWERED: &str = "the session has answered";
 pub(crate) const DUPLICATE: &str = "an open pull request closes this issue already";
-pub(crate) const AT_CAP: &str = "the work begins when fewer of the project's pull requests wait for a review";
+pub(crate) const AT_CAP: &str =
+    "this is queued until fewer of the project's pull requests are waiting for review";
 pub(crate) const NOT_RUN_AGAIN: &str = "CI has failed, and has not run again";
 pub(crate) const NOTHING_RUNS: &str = "no session is working on this";
-pub(crate) const NOTHING_TO_RETRY: &str = "there is nothing to try again";
-pub(crate) const NOTHING_TO_APPROVE: &str =
-    "nothing that was shown before this comment waits for an approval";
+pub(crate) const NOTHING_TO_RETRY: &str = "there is nothing to retry";
+pub(crate) const NOTHING_TO_APPROVE: &str = "there was nothing to approve when this comment was posted";
 pub(crate) const NOT_AUTHENTIC: &str =
-    "nothing was done, because this command counts only in an ordinary comment that nobody has edited";
-pub(crate) const BAD_BUDGET: &str = "the budget stays as it is; write an amount like 10 USD or 40M tokens";
+    "nothing was done, because this command works only in a regular, unedited comment";
+pub(crate) const BAD_BUDGET: &str = "the budget was not changed; write an amount like 10 USD or 40M tokens";
 pub(crate) const BASE_TOO_LATE: &str =
     "nothing was done, because the base can be chosen only when work on an issue begins";
 pub(crate) const REOPEN_FIRST: &str =
-    "this pull request is closed; reopen it and ask again, and the same conversation goes on";
+    "this pull request is closed; reopen it and ask again to continue the same conversation";
 pub(crate) const SUPERSEDED: &str =
-    "the session has gone on to other work, and no longer follows this pull request";
+    "the session moved on to other work, and no longer follows this pull request";
 pub(crate) const NOTHING_YET: &str = "the session has nothing to publish yet";
 pub(crate) const NO_CHANGE: &str = "the session has changed nothing";
 pub(crate) const NO_SESSION: &str = "the session was deleted, or the store does not have it";
 pub(crate) const NO_MODEL: &str =
-    "a review, a failure of CI or a conflict needs a person, since the session runs a plain command";
+    "the session runs a plain command, so it cannot respond to a review, a CI failure or a conflict";
 pub(crate) const UNFIT: &str = "the session's changes are still not committed on top of the branch after three attempts; its logs say why";
 pub(crate) const UNSTORED: &str = "the session's work could not be stored in three attempts; `stratavore sessions` says why, and a new comment tries again";
 pub(crate) const MERGED: &str = "the pull request was merged";
@@ -59,38 +59,36 @@ pub(crate) const ISSUE_GONE: &str = "the issue was deleted or transferred, so no
 pub(crate) const LOST_BEFORE_START: &str =
     "the cluster was restored before the session began; please ask again";
 pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request; please read it, and ask again";
-pub(crate) const CONFIDENTIAL: &str = "no session reads this issue while it is confidential, since more people would see its \
+pub(crate) const CONFIDENTIAL: &str = "the agent cannot work on a confidential issue, because more people would see its \
     branch and pull request; ask in a private fork, or ask again once it is not confidential";
-pub(crate) const INTERNAL_NOTE: &str =
-    "no session reads an internal note, since more people would see its answer; ask in an ordinary comment";
-pub(crate) const HAS_LEFT: &str = "nothing was done, because this account has lost its access to the cluster; sign in on the cluster's page, and ask again";
+pub(crate) const INTERNAL_NOTE: &str = "the agent cannot read an internal note, because more people would see its answer; ask in a regular comment";
+pub(crate) const HAS_LEFT: &str = "nothing was done, because this account no longer has access to the cluster; sign in to the cluster's web UI, and ask again";
 pub(crate) const FROM_FORK: &str =
     "nothing was started, because this branch is in a fork; push it to this repository, and ask there";
 
 pub(crate) const PROFILE_TOO_LATE: &str =
-    "The session has begun already, so it goes on without the profile that this label names.";
-pub(crate) const PLAN_IS_REVISED: &str = "A comment has arrived meanwhile, so a revised plan follows.";
+    "The session already started, so the profile in this label was not applied.";
+pub(crate) const PLAN_IS_REVISED: &str =
+    "A new comment arrived in the meantime, so a revised plan will follow.";
 pub(crate) const APPROVAL_TOO_LATE: &str =
     "The approval has no effect, because the plan was approved or corrected elsewhere first.";
 pub(crate) const TOO_MANY: &str =
-    "Too much waits for the session, so the last message was not taken. Please send it again later.";
-pub(crate) const TOO_LONG: &str =
-    "The last message is longer than 96 KiB. The session has got only its beginning, and knows that.";
+    "The session's message queue is full, so the last message was not delivered. Please send it again later.";
+pub(crate) const TOO_LONG: &str = "The last message is longer than 96 KiB. The agent received only the beginning, and was told that the rest is missing.";
 pub(crate) const CUT_FOR_MODEL: &str =
     "\n\n[Stratavore] The rest of this message was too long, and is missing.";
 pub(crate) const GO_ON: &str = "Go on where you have stopped, and finish the work.";
-pub(crate) const LOSES_REST: &str = "An HTML tag or comment is left open in this text, so the session has not got what follows it. Please send that part again, with the tag in backticks.";
+pub(crate) const LOSES_REST: &str = "This text has an unclosed HTML tag or comment, so the agent did not receive the rest of it. Please send that part again, with the tag in backticks.";
 pub(crate) const NOT_BEGUN: &str = "CI has failed on an earlier commit, and has not begun on this one";
-pub(crate) const UNSTATED: &str = "The agent has written no description, so its answers serve as one.";
+pub(crate) const UNSTATED: &str = "The agent did not write a description, so its replies are used instead.";
 pub(crate) const UNDONE: &str = "the pull request no longer changes anything, and can be closed";
-pub(crate) const WITHHELD: &str =
-    "The session gets no comments of people without write access. Please quote what it should read.";
+pub(crate) const WITHHELD: &str = "The agent does not receive comments from users without write access. Please quote any text that it should read.";
 pub(crate) const LEFTOVERS: &str = "[Stratavore] Your last turn has left changed files, which will be published with your next \
     change. Undo those that were only an experiment.";
-pub(crate) const CI_UNWATCHED: &str = "The session does not watch CI on your branch. If a job fails, mention the bot again, and it gets the failed jobs.";
-pub(crate) const RERUN: &str = "The failed jobs run again.";
+pub(crate) const CI_UNWATCHED: &str = "The session does not watch CI on your branch. If a job fails, mention the bot again to send it the failure.";
+pub(crate) const RERUN: &str = "Rerunning the failed jobs.";
 pub(crate) const NO_RERUN: &str =
-    "The session wants CI to run again, but the forge has no call for that. Please start the jobs there.";
+    "The agent asked to rerun CI, but this server has no API for that. Please rerun the jobs yourself.";
 pub(crate) const PUBLISH: &str = "publish";
 pub(crate) const LEAVE: &str = "leave it";
 
@@ -104,7 +102,7 @@ pub(crate) fn cut(text: &str, bytes_max: usize) -> String {
 
 pub(crate) fn unlinked(login: &str, setting: &Setting) -> String {
     format!(
-        "nothing was done, because {login} is linked to no person of the cluster; an admin can run `stratavore forge set {} --link {login}=PERSON`",
+        "nothing was done, because {login} is not linked to a Stratavore user; an admin can run `stratavore forge set {} --link {login}=PERSON`",
         setting.forge.project
     )
 }
@@ -147,17 +145,19 @@ pub(crate) fn approval(hazards: &[String], session: &str) -> String {
 }
 
 pub(crate) fn in_terminal(session: &str) -> String {
-    format!("a message waits until the session's terminal has ended: stratavore kill {session}")
+    format!(
+        "a message cannot be delivered while the session's terminal is running; stop it with `stratavore kill {session}`"
+    )
 }
 
 pub(crate) fn unguarded(session: &Session) -> String {
     let name = &session.name;
     match session.is_sandboxed {
         true => format!(
-            "text from the forge waits, because this run has personal secrets; pass it on in the inbox, or end the run: stratavore kill {name}"
+            "a message from the forge is on hold, because the session has personal secrets; pass it on in the inbox, or stop the session with `stratavore kill {name}`"
         ),
         false => format!(
-            "text from the forge waits, because the session has no sandbox; pass it on in the inbox, or move it: stratavore resume {name} --isolation sandbox"
+            "a message from the forge is on hold, because the session has no sandbox; pass it on in the inbox, or run `stratavore resume {name} --isolation sandbox`"
         ),
     }
 }
@@ -202,7 +202,7 @@ pub(crate) fn question(contribution: &Contribution, obstacle: &Obstacle) -> Ques
         &capitalised(&obstacle.reason),
         url,
         &cut(&obstacle.quote, QUOTE_BYTES_MAX),
-        "A text as your answer goes to the coding agent.",
+        "You can also answer with a message for the coding agent.",
     ];
     Question {
         text: Vec::from_iter(parts.into_iter().filter(|part: &&str| !part.is_empty())).join("\n"),

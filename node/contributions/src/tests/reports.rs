@@ -27,7 +27,7 @@ fn a_long_answer_does_not_push_out_its_correction() {
     for filler in ["word ", "ü", "@a #1 "] {
         let turn = corrected(&filler.repeat(30_000));
         for text in [for_forge::prose(&turn.text()), for_forge::continued("Earlier.", &turn)] {
-            assert!(text.ends_with("A correction.") && text.contains("left out"), "{filler}");
+            assert!(text.ends_with("A correction.") && text.contains("is omitted"), "{filler}");
         }
     }
 }
