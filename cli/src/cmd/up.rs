@@ -52,6 +52,9 @@ pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalCluster
     layout.create_dirs()?;
     // Only one `up` or `down` can run at a time.
     let lock = layout.lock()?;
+    if let Err(failure) = stop::finish_purge(&layout) {
+        view::print_message(&format!("warning: {}", failure.render_one_line()));
+    }
     let programs = Programs::find()?;
     // The cluster can export its events to Postgres and RabbitMQ. Start them if this or an earlier `up` asked for them.
     servers::start(&layout, &args, LocalClusterRecord::load(&layout)?.as_ref()).await?;

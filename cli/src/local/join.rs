@@ -9,7 +9,8 @@ use super::record::{LocalClusterRecord, Member};
 use super::supervisor::wake_supervisor;
 use super::{Layout, ports, setup_commands};
 use crate::app::App;
-use crate::errors::Result;
+use crate::cluster_reads;
+use crate::errors::{Failure, Result};
 use crate::token::{self, HolderKind, TokenSpec};
 use crate::view;
 
@@ -39,10 +40,27 @@ pub(crate) async fn join_members(
     for agent in record.agents.iter().filter(|agent| !layout.has_joined(&agent.name)) {
         let mut command = Command::new(&programs.host_agent);
         command.arg("join").arg("--name").arg(&agent.name);
-        run_join_command(app, layout, command, HolderKind::Host, agent, &servers).await?;
+        if let Err(failure) = run_join_command(app, layout, command, HolderKind::Host, agent, &servers).await
+        {
+            return Err(advise_on_taken_name(app, &agent.name, failure).await);
+        }
         wake_supervisor(layout)?;
     }
     Ok(())
+}
+
+/// After a restore, or if an agent's directory was deleted, the cluster still has the earlier host of that name.
+async fn advise_on_taken_name(app: &App, name: &str, failure: Failure) -> Failure {
+    let include_removed = false;
+    let allow_stale = true;
+    let listed = cluster_reads::fetch_hosts(app, include_removed, allow_stale).await;
+    if listed.is_ok_and(|listed| listed.hosts.iter().any(|host| host.name == name)) {
+        failure.advise(format!(
+            "to replace the earlier host, run `stratavore hosts remove {name}`, and then `stratavore up` again"
+        ))
+    } else {
+        failure
+    }
 }
 
 /// Returns the addresses at which the cluster's current nodes accept joins, separated by commas.

@@ -59,6 +59,11 @@ impl Layout {
         &self.root
     }
 
+    /// Where `down --purge` moves the root before it deletes it, so that an interruption cannot leave half a cluster.
+    pub(crate) fn purged_root(&self) -> PathBuf {
+        self.root.with_extension("purged")
+    }
+
     /// The data directory of the node or agent called `name`, such as `node-1` or `agent-1`.
     pub(crate) fn data_dir(&self, name: &str) -> PathBuf {
         self.root.join(name)

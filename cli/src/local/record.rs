@@ -141,14 +141,14 @@ impl LocalClusterRecord {
         self.supervisor.filter(|process| process.is_alive())
     }
 
-    /// Describes the cluster's size, as in "3 nodes, 2 agents".
+    /// Describes the cluster's size, as in "3 nodes, 2 hosts".
     pub(crate) fn describe_size(&self) -> String {
         let format_count =
             |number: usize, noun: &str| format!("{number} {noun}{}", if number == 1 { "" } else { "s" });
         format!(
             "{}, {}",
             format_count(current_members(&self.nodes).count(), "node"),
-            format_count(current_members(&self.agents).count(), "agent")
+            format_count(current_members(&self.agents).count(), "host")
         )
     }
 }
@@ -178,7 +178,7 @@ mod tests {
             r#""agents":[{"name":"agent-1","data_dir":"/s/agent-1","log":"/s/logs/agent-1.log","process":null,"restarts":0}]}"#
         );
         assert_eq!(serde_json::to_string(&record).unwrap(), expected);
-        assert_eq!(record.describe_size(), "1 node, 1 agent");
+        assert_eq!(record.describe_size(), "1 node, 1 host");
     }
 
     #[test]

@@ -67,8 +67,8 @@ pub(crate) fn resolve_member_counts(
     if args.nodes.is_some_and(|wanted| wanted != nodes) || args.agents.is_some_and(|wanted| wanted != agents)
     {
         return Err(Failure::new(Exit::Conflict, "the local cluster already exists with a different size")
-            .cause(format!("it has {nodes} node(s) and {agents} agent(s)"))
-            .advise("run `stratavore up` without --nodes and --agents to keep this size; `stratavore token create --role host` adds a host without losing anything; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
+            .cause(format!("it has {nodes} node(s) and {agents} host(s)"))
+            .advise("run `stratavore up` without --nodes and --agents to keep this size; to add a host without losing anything, run `stratavore token create --role host`, then the join command that it prints (with a new --data-dir), and start that host agent; to change the size, first run `stratavore down --purge`, which ends all running commands and deletes the cluster's data"));
     }
     Ok((nodes, agents))
 }

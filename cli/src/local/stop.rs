@@ -9,6 +9,7 @@
 //! cluster's state directory. `LOCAL` is the name of the local cluster's context.
 
 use std::os::unix::fs::FileTypeExt;
+use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -198,12 +199,15 @@ async fn stop_runners(globals: &Globals, agent: &Member) -> Result<()> {
     let stderr_text = String::from_utf8_lossy(&output.stderr);
     let text_after =
         |label: &str| stderr_text.lines().rev().find_map(|line| line.strip_prefix(label)).map(str::trim);
-    let reason = text_after("cause:")
-        .or_else(|| text_after("error:"))
-        .or_else(|| stderr_text.lines().last())
-        .unwrap_or("`stratavore-agent stop` printed no error message");
+    let reason = match (text_after("error:"), text_after("cause:")) {
+        (Some(error), Some(cause)) => format!("{error}: {cause}"),
+        (error, _) => error
+            .or_else(|| stderr_text.lines().last())
+            .unwrap_or("`stratavore-agent stop` printed no error message")
+            .to_owned(),
+    };
     Err(Failure::new(Exit::Timeout, format!("cannot stop every runner of {}", agent.name))
-        .cause(reason.to_owned())
+        .cause(reason)
         .advise(
             "run `stratavore down` again; runners that were already told to stop will continue to shut down",
         ))
@@ -218,9 +222,7 @@ fn cannot_stop(what: &str, error: &std::io::Error) -> Failure {
 /// # Errors
 /// Fails when something cannot be removed.
 pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
-    let cannot_remove = |what: String, reason: String| {
-        Failure::new(Exit::Generic, format!("cannot remove {what}")).cause(reason)
-    };
+    finish_purge(layout)?;
     salvage_sessions(layout).map_err(|error| {
         cannot_remove(
             "the cluster's data, because the session files could not be saved first".into(),
@@ -230,8 +232,35 @@ pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     // The local cluster's own Postgres server can have its directory outside the state directory.
     servers::remove_external_postgres_dir(layout);
     remove_sockets(layout);
-    stratavore_settings::remove::force_remove_dir(layout.root())
-        .map_err(|error| cannot_remove(layout.root().display().to_string(), error.to_string()))?;
+    // The lock moves with the root, after which another `up` may write a new context.
+    remove_context(globals)?;
+    if layout.root().exists() && std::fs::rename(layout.root(), layout.purged_root()).is_err() {
+        // For example, the root is a mount point.
+        return remove_data(layout.root());
+    }
+    finish_purge(layout)
+}
+
+/// Deletes the data that a purge has moved aside, if there is any.
+///
+/// # Errors
+/// Fails when a file cannot be removed.
+pub(crate) fn finish_purge(layout: &Layout) -> Result<()> {
+    let dir = layout.purged_root();
+    if dir.exists() { remove_data(&dir) } else { Ok(()) }
+}
+
+fn remove_data(dir: &Path) -> Result<()> {
+    view::print_message("deleting the purged cluster's data");
+    stratavore_settings::remove::force_remove_dir(dir)
+        .map_err(|error| cannot_remove(dir.display().to_string(), error.to_string()))
+}
+
+fn cannot_remove(what: String, reason: String) -> Failure {
+    Failure::new(Exit::Generic, format!("cannot remove {what}")).cause(reason)
+}
+
+fn remove_context(globals: &Globals) -> Result<()> {
     let file = contexts_file(globals)?;
     if !file.exists() {
         return Ok(());

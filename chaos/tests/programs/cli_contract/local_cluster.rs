@@ -219,6 +219,31 @@ fn purge_removes_state_and_context() {
 }
 
 #[test]
+fn an_interrupted_purge_is_finished_by_the_next_purge_or_up() {
+    let farm = LocalFarm::empty();
+    let purged = state(&farm).with_extension("purged");
+    for command in [&["down", "--purge"][..], &["up"], &["down", "--purge"]] {
+        fs::create_dir_all(purged.join("agent-1/pki")).unwrap();
+        if command == ["up"] { farm.up(&[]) } else { farm.bare(command) }.ok();
+        assert!(!purged.exists(), "{command:?}");
+        assert_eq!(state(&farm).exists(), command == ["up"]);
+    }
+    farm.leaves_no_process();
+}
+
+#[test]
+fn up_says_how_to_replace_a_host_whose_directory_is_gone() {
+    let farm = LocalFarm::empty();
+    farm.up(&[]).ok();
+    farm.bare(&["down"]).ok();
+    fs::remove_dir_all(state(&farm).join("agent-1")).unwrap();
+    farm.up(&[]).exits(1).says(&["hosts remove agent-1"]);
+    farm.bare(&["hosts", "remove", "agent-1"]).ok();
+    farm.up(&[]).ok().says(&["agent-1 has joined"]);
+    farm.bare(&["down"]).ok();
+}
+
+#[test]
 fn busy_ports_are_skipped_and_the_chosen_ones_recorded() {
     let farm = LocalFarm::empty();
     let _taken = std::net::TcpListener::bind(("127.0.0.1", farm.ports().grpc)).unwrap();
@@ -255,7 +280,7 @@ fn foreground_ends_everything_on_ctrl_c() {
 fn three_nodes_and_two_agents_come_up_restart_and_go_down_with_all_nodes_dead() {
     let farm = LocalFarm::empty();
     let first = farm.up(&["--nodes", "3", "--agents", "2"]).ok();
-    assert!(first.stderr.contains("3 nodes, 2 agents"), "{first}");
+    assert!(first.stderr.contains("3 nodes, 2 hosts"), "{first}");
     let listed = |command: &[&str], kind: &str| farm.bare(command).ok().items(kind);
     let nodes = listed(&["cluster", "status", "-o", "json"], "NodeList");
     assert!(nodes.len() == 3 && nodes.iter().all(|node| node["voter"] == true), "{nodes:?}");

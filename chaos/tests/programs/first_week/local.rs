@@ -28,7 +28,7 @@ fn removed_nodes_and_hosts_stay_down_and_a_purge_from_another_login_leaves_nothi
         fs::read_to_string(state.join("logs/supervisor.log")).unwrap().matches("is not started again").count()
             == 2
     });
-    farm.up(&[]).ok().says(&["2 nodes, 1 agent", "node-3 was removed"]);
+    farm.up(&[]).ok().says(&["2 nodes, 1 host", "node-3 was removed"]);
 
     let sockets =
         ["agent-1", "agent-2"].map(|agent| fs::read_to_string(state.join(agent).join("sockets")).unwrap());
