@@ -92,6 +92,8 @@ pub(super) struct Pairing<'a> {
     unconfirmed: Vec<Entry<'a>>,
     /// A key that its owner might expect to be used.
     withheld: Option<Entry<'a>>,
+    /// The scope of a stored provider that is not used, because a variable names the endpoint.
+    overridden_provider: Option<Scope>,
 }
 
 impl<'a> Pairing<'a> {
@@ -106,8 +108,17 @@ impl<'a> Pairing<'a> {
                 || (entry.provider().is_some() && entry.name == api.key_variable())
         };
         let endpoint = visible().filter(is_endpoint).max_by_key(Entry::rank);
-        let mut pairing =
-            Self { api, endpoint, keys: Vec::new(), binding: None, unconfirmed: Vec::new(), withheld: None };
+        let providers = visible().filter(|entry| is_endpoint(entry) && entry.provider().is_some());
+        let is_variable = endpoint.is_some_and(|endpoint| endpoint.provider().is_none());
+        let mut pairing = Self {
+            api,
+            endpoint,
+            keys: Vec::new(),
+            binding: None,
+            unconfirmed: Vec::new(),
+            withheld: None,
+            overridden_provider: providers.map(|entry| entry.scope).max().filter(|_| is_variable),
+        };
 
         let is_key = |entry: &Entry<'_>| {
             api.is_login_variable(entry.name) && !(entry.value.is_empty() && entry.provider().is_some())
@@ -269,6 +280,17 @@ impl<'a> Pairing<'a> {
     }
 
     pub(super) fn description(&self, run: &Run<'_>) -> Option<String> {
+        if let Some(owner) = self.overridden_provider {
+            let variable = self.api.url_variable();
+            let remedy = (self.scope() == Some(Scope::Person))
+                .then(|| format!("; to use that provider, run `stratavore secrets remove {variable}`"));
+            return Some(format!(
+                "model requests go to {}, because {variable} overrides the provider of {}{}",
+                self.destination(run),
+                owner.describe(run),
+                remedy.unwrap_or_default()
+            ));
+        }
         let model = self.provider()?.model.as_ref().map(|model| format!("; its default model is {model}"));
         Some(format!("model requests go to {}{}", self.destination(run), model.unwrap_or_default()))
     }

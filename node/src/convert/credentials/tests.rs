@@ -90,6 +90,9 @@ const CASES: &str = "
     old:url=http://p      | key=U                           |                    | http://p |   | is not allowed
     anthropic@http://p=P  | old:key=U                       |                    | http://p | P | is not sent
     anthropic@http://p=P  | anthropic@http://u=U            |                    | http://u | U | requests go to http://u
+    anthropic@http://p=P  | url=http://u key=U              |                    | http://u | U | secrets remove ANTHROPIC_BASE_URL
+    anthropic@http://p=P  |                                 | url=http://l key=L | http://l | L | overrides the provider of project web
+                          | anthropic@http://u=U            | url=http://l key=L | http://l | L | overrides the provider of user ann
     anthropic@http://p=P allow=http://u | old:url=http://u  |                    | http://u |   | the provider key of project web
     anthropic@http://p=P  |                                 | url=http://l       | http://l |   | is not allowed
     anthropic@http://p=P  |                                 | url=               |          |   | to go to https://api.anthropic.com
