@@ -108,16 +108,16 @@ struct SetArgs {
 
 #[derive(Debug, Clone, Args)]
 struct SandboxArgs {
-    /// What sandboxes and containers reach: nothing, the list and what people allow when asked, or every public address.
+    /// Network access of sandboxes and containers: none, the allowlist plus what users allow when asked, or every public address.
     #[arg(long, ignore_case = true, value_parser = ["none", "listed", "open"], help_heading = heading::SANDBOX)]
     network: Option<String>,
-    /// Add to the list: a destination like example.com, *.example.com or example.com:8443, a preset like @npm or @github, or @docker.
+    /// Add to the allowlist: a destination like example.com, *.example.com or example.com:8443, a preset like @npm or @github, or @docker.
     #[arg(long, value_name = "ENTRY", value_delimiter = ',', help_heading = heading::SANDBOX)]
     allow: Vec<String>,
-    /// Add a git repository to the list. Git in a sandbox reaches it with the secret GIT_TOKEN.
+    /// Add a git repository to the allowlist. Git in a sandbox reaches it with the secret GIT_TOKEN.
     #[arg(long, value_name = "URL", help_heading = heading::SANDBOX)]
     remote: Vec<String>,
-    /// Remove an entry from the list.
+    /// Remove an entry from the allowlist.
     #[arg(long, value_name = "ENTRY", value_delimiter = ',', help_heading = heading::SANDBOX)]
     disallow: Vec<String>,
     /// The image of containers whose launch names none; "" for the repository's devcontainer.json.
@@ -243,6 +243,12 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
             .advise("update the nodes"));
     }
     response.project.iter().try_for_each(|project| confirm_assessment(args, project))?;
+    for entry in args.sandbox.allow.iter().filter(|entry| is_loopback(entry)) {
+        view::print_message(&format!(
+            "warning: inside a sandbox, {} means the sandbox itself; to reach a server on the host, allow the host's name or network address, and add that address to `agent.egress_private`",
+            crate::filter::one_line(entry)
+        ));
+    }
     // These settings appear only in the verbose table.
     let verbose = request.sandbox.is_some()
         || args.weight.is_some()
@@ -251,6 +257,14 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         || args.evidence.is_some();
     view::project::print(app.output(), response.project.as_slice(), verbose)?;
     OK
+}
+
+/// Whether an allowlist entry names an address that programs in a sandbox connect to without the egress proxy.
+fn is_loopback(entry: &str) -> bool {
+    let entry = entry.trim().to_ascii_lowercase();
+    let host =
+        entry.rsplit_once(':').filter(|_| !entry.ends_with(']')).map_or(entry.as_str(), |(host, _)| host);
+    ["localhost", "127.0.0.1", "[::1]"].contains(&host) || host.ends_with(".localhost")
 }
 
 fn confirm_assessment(args: &SetArgs, project: &stratavore_proto::v1::Project) -> Result<()> {
@@ -288,4 +302,21 @@ async fn remove_project(app: &App, project: &str, request_id: Option<Uuid>) -> R
         view::json::print(&view::json::Object::new("RemovedProject", RemovedProjectJson { name: project }))?;
     }
     OK
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_loopback;
+
+    #[test]
+    fn entries_that_name_the_sandbox_itself_are_recognised() {
+        for entry in
+            ["localhost", "LocalHost:8080", "127.0.0.1:5432", "[::1]", "[::1]:80", "pay.localhost:81"]
+        {
+            assert!(is_loopback(entry), "{entry}");
+        }
+        for entry in ["big-1:8080", "10.0.0.1:5432", "localhost.example.com", "@npm", "[fd00::1]:80"] {
+            assert!(!is_loopback(entry), "{entry}");
+        }
+    }
 }
