@@ -46,7 +46,7 @@ pub(crate) struct Original {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Life {
-    #[error("the original cluster shows no sign of life")]
+    #[error("the original cluster was not detected")]
     Silent,
     #[error("the original cluster may still run: {0}")]
     Uncertain(String),

@@ -54,7 +54,7 @@ impl fmt::Display for Restored {
                 );
             }
             Shut::Restored(Original { life: Life::Silent, .. }) => {
-                writeln!(f, "gate: {}, so this one takes its place when it starts", Life::Silent)?
+                writeln!(f, "gate: {}, so this cluster replaces it when it starts", Life::Silent)?
             }
             shut @ Shut::Restored(_) => writeln!(f, "gate: {}", shut.with_next_step())?,
         }
@@ -62,6 +62,10 @@ impl fmt::Display for Restored {
             f,
             "users: their saved logins (contexts) still work; if the node's address has changed, pass `--cluster {}`",
             addresses.grpc
+        )?;
+        writeln!(
+            f,
+            "secrets: {admin} is a new user, so it has none of the other users' personal secrets and providers"
         )?;
         writeln!(
             f,

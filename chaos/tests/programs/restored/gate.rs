@@ -109,7 +109,7 @@ fn p30_a_trial_touches_nothing_that_a_plain_restore_of_the_same_backup_touches()
     drop(trial);
 
     let plain = Restored::plain(&farm, &configuration);
-    assert_has(&plain.printed, "no sign of life");
+    assert_has(&plain.printed, "was not detected");
     provoke(&plain);
     servers.iter().for_each(|(name, server)| eventually_true(name, SOON, || server.accept().is_ok()));
     eventually_true("the order, the comment and the deletion", SOON, || {
