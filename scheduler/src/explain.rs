@@ -401,7 +401,7 @@ fn pending_summary(
             } else {
                 ""
             };
-            format!("{feasible} of {} hosts will do{caveat}{}", hosts.len(), recovery_note(view, runner))
+            format!("{feasible} of {} hosts can run it{caveat}{}", hosts.len(), recovery_note(view, runner))
         });
     }
     capacity_summary(view, runner, nowhere, reservations)
@@ -437,7 +437,7 @@ fn capacity_summary(
         let note = reservation_note(view, runner, reservations);
         format!("no_capacity: {full} of {} hosts would do and are full{note}", hosts.len())
     } else {
-        format!("no_host: none of {} hosts will do", hosts.len())
+        format!("no_host: 0 of {} hosts can run it", hosts.len())
     }
 }
 

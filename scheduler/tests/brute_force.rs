@@ -431,7 +431,7 @@ impl Comparison {
                 format!("no_capacity: the cluster has {free} of {LICENCES} licence free")
             }
             0 => "no_".into(),
-            fitting => format!("{fitting} of {} hosts will do", self.farm.ids.len()),
+            fitting => format!("{fitting} of {} hosts can run it", self.farm.ids.len()),
         };
         assert!(actual.summary.starts_with(&summary), "{actual:?} instead of {summary}");
         assert_eq!(actual.advice.is_empty(), !ranking.is_empty(), "{actual:?}");

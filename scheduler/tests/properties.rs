@@ -333,7 +333,7 @@ fn runners_that_fit_nowhere_do_not_use_up_the_quota() {
     assert_eq!(commit(&mut lab, &plan), (2, 0));
     assert_eq!(planned(&lab, Policy::Spread).assign, [], "the quota allows no more runners");
     let summary = |id| explain(&View::of(&lab.state), id, lab.now).unwrap().summary;
-    assert!(summary(huge.ids[0]).starts_with("no_host: none of 1 hosts will do"), "{}", summary(huge.ids[0]));
+    assert!(summary(huge.ids[0]).starts_with("no_host: 0 of 1 hosts can run it"), "{}", summary(huge.ids[0]));
     assert!(summary(waiting[2]).starts_with("quota_reached"), "{}", summary(waiting[2]));
 }
 

@@ -346,8 +346,9 @@ impl Exchange {
                     String::new()
                 };
                 return Err(Failure::Final(format!(
-                    "the provider refuses the key {}{scope}; replace it with `stratavore {command}`, then restart or resume the session",
-                    self.pending.item.account
+                    "the provider refuses the key {}{scope} (HTTP {}); replace it with `stratavore {command}`, then continue or restart the session",
+                    self.pending.item.account,
+                    status.as_u16()
                 )));
             } else if self.is_metered
                 && self.pending.runner.route.payer.is_none()

@@ -8,9 +8,17 @@ use stratavore_stub::Stub;
 
 fn main() -> ExitCode {
     let Err(error) = serve();
-    eprintln!("stratavore-stub: {error}\nusage: stratavore-stub [--requests FILE] [--environment FILE]");
+    eprintln!("stratavore-stub: {error}\n\n{USAGE}");
     ExitCode::from(2)
 }
+
+const USAGE: &str = "\
+Usage: stratavore-stub [--requests FILE] [--environment FILE]
+
+Serves a fake model API on a loopback port, and prints its URL. It understands prompts such as `say: TEXT` and `run: COMMAND`.
+
+  --requests FILE     Append each request to this file
+  --environment FILE  Write the variables that point a coding agent at the stub to this file";
 
 fn serve() -> io::Result<std::convert::Infallible> {
     let (mut log, mut environment) = (None, None);
@@ -27,8 +35,12 @@ fn serve() -> io::Result<std::convert::Infallible> {
                         .map_err(|e| write_error(&path, e))?,
                 );
             }
+            ("-h" | "--help", _) => {
+                println!("{USAGE}");
+                std::process::exit(0);
+            }
             ("--environment", Some(path)) => environment = Some(path),
-            _ => return Err(io::Error::other(format!("{flag} is unknown or lacks its file"))),
+            _ => return Err(io::Error::other(format!("unknown option, or missing file: {flag}"))),
         }
     }
     let stub = Stub::with_log(log)?;

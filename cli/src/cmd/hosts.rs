@@ -235,8 +235,8 @@ async fn drain(app: &App, args: &HostArg, accept_loss: bool) -> Result<Option<Ho
     }
     if app.output() == Output::Table {
         view::print_message(
-            "runners with `--on-disconnect keep` stay until they end; next: run `stratavore runners` to list them; \
-             to undo the drain, run `stratavore hosts uncordon HOST`",
+            "sessions are moving to other hosts, and runners with `--on-disconnect keep` stay until they end; \
+             next: wait until `stratavore hosts` shows 0 runners on this host; to undo the drain, run `stratavore hosts uncordon HOST`",
         );
     }
     Ok(response.host)

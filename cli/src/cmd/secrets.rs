@@ -42,7 +42,7 @@ enum Action {
         stratavore secrets set DB_NAME=storefront --plain")]
     Set {
         name: String,
-        /// Store a variable that is no secret: its value is listed, stays in files and conversations, and can be given as NAME=VALUE.
+        /// Store a non-secret variable. Its value is listed, is not redacted from files and conversations, and can be given as NAME=VALUE.
         #[arg(long)]
         plain: bool,
     },

@@ -122,7 +122,7 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
     let info = answer.token.unwrap_or_default();
     if holder_kind == HolderKind::User && app.target()?.name == crate::context::LOCAL {
         view::print_message(
-            "warning: runners of this cluster have your account, so this person can use your admin login through one",
+            "warning: commands on this local cluster run under your Unix account, so this user could read your admin credentials; for a team, install a cluster with `stratavore cluster create`",
         );
     }
     if holder_kind == HolderKind::User && has_default_rights {

@@ -29,19 +29,19 @@ pub(crate) struct RestoreArgs {
     /// A machine without a node, as you name it to ssh.
     #[arg(value_name = "[USER@]HOST", value_parser = Destination::parse)]
     machine: Destination,
-    /// A file of `cluster snapshot` here; or `newest`, a backup's name or a path there.
+    /// A local file written by `cluster snapshot`, or a backup on the target machine: `newest`, a name or a path.
     #[arg(long, value_name = "BACKUP")]
     from: String,
-    /// Try the backup out: the restored cluster changes nothing outside itself.
+    /// Test the backup: the restored cluster changes nothing outside itself.
     #[arg(long)]
     trial: bool,
-    /// Go on if parts of its sessions are damaged or missing.
+    /// Continue even if some session data is damaged or missing.
     #[arg(long)]
     accept_loss: bool,
-    /// Install this file there as stratavore.yaml.
+    /// Install this file on the target machine as stratavore.yaml.
     #[arg(long, value_name = "FILE")]
     node_config: Option<PathBuf>,
-    /// Install this file there as stratavored.env.
+    /// Install this file on the target machine as stratavored.env.
     #[arg(long, value_name = "FILE")]
     node_env: Option<PathBuf>,
     /// The password of a scheduled backup, unless the settings have it.

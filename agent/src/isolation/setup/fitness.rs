@@ -16,7 +16,7 @@ const CANDIDATES_MAX: usize = 8;
 pub(super) enum Difference {
     #[error("{} was refused when it was built, and is allowed now", some_of(.0))]
     Hosts(Vec<String>),
-    #[error("the setup reads what differs in this tree: {}", some_of(.0))]
+    #[error("an input of the setup changed: {}", some_of(.0))]
     Files(Vec<String>),
 }
 

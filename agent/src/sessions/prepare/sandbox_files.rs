@@ -33,13 +33,13 @@ impl Preparation<'_> {
         let Some(sandbox) = &self.plan.sandbox else { return };
         let parts = [
             Some(
-                "only the tree and its git worktrees have come along, and not the home directory or other files",
+                "only the working tree and its git worktrees were copied, and not the home directory or other files",
             ),
             sandbox.runtime.as_ref().map(|_| "system packages that the session has installed are missing"),
             sandbox.docker.as_ref().map(
                 |_| "Docker's containers and volumes are new, so services start without the session's data",
             ),
-            self.plan.setup.as_ref().map(|_| "what the project's setup installs is made again"),
+            self.plan.setup.as_ref().map(|_| "the project's dependencies are installed again"),
         ];
         let text = Vec::from_iter(parts.into_iter().flatten()).join("; ");
         self.progress.log.lock().warnings.push(text.clone());

@@ -39,7 +39,7 @@ fn daemon_starts_and_stops_a_cluster_on_this_machine() {
     let ports = farm.ports().flags();
     farm.bare(&[words("daemon start"), ports.iter().map(String::as_str).collect()].concat()).ok();
     assert!(farm.bare(&words("daemon status -o json")).ok().stdout.contains("\"quorum\""));
-    farm.bare(&words("token create --role user")).ok().says(&["your admin login"]);
+    farm.bare(&words("token create --role user")).ok().says(&["your admin credentials"]);
     farm.bare(&words("daemon stop")).ok();
     farm.leaves_no_process();
 }

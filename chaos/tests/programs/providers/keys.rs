@@ -98,7 +98,7 @@ fn an_endpoint_that_appears_while_a_task_waits_does_not_get_its_key() {
     farm.await_session("task", "failed", |session| !session["result"].is_null());
     let followed = farm.cli(&words("run --continue task")).exits(1);
     assert!(followed.to_string().contains(&advice), "{followed}");
-    farm.cli(&words("run hello")).says(&[&advice, "none was started"]);
+    farm.cli(&words("run hello")).says(&[&advice, "was not started"]);
     assert!(farm.stub.requests().is_empty());
     farm.cli(&words(&advice)).ok();
     farm.cli(&words("run --continue task again")).ok();

@@ -18,12 +18,7 @@ fn x7_an_environment_serves_only_trees_in_which_all_that_its_setup_has_read_is_t
     let mut stamps = Vec::new();
     for (change, built, note, is_warm) in [
         ("echo discarded >src/a", "discarded\n", "[]", false),
-        (
-            "git checkout .",
-            "committed\n",
-            "built again, because the setup reads what differs in this tree: src/a",
-            false,
-        ),
+        ("git checkout .", "committed\n", "built again, because an input of the setup changed: src/a", false),
         ("git checkout -qb other --track main; echo more >>README; touch notes", "committed\n", "[]", true),
         ("echo new >src/b", "committed\nnew\n", "the list of files in ./src", false),
         ("rm src/b", "committed\n", "[]", true),

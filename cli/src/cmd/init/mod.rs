@@ -199,7 +199,11 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
         {
             let what = if draft.is_empty() { "there is nothing to verify" } else { PROOF_FAILED };
-            return Err(unproven(what, failure, format!("{next}; or add --repair")));
+            return Err(unproven(
+                what,
+                failure,
+                format!("{next}; or add --repair to let a coding agent fix the file"),
+            ));
         }
         (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
         if let Some(failure) = proof.failure.take() {

@@ -120,8 +120,10 @@ async fn begin_and_follow(app: &App, args: &RunArgs) -> Result<Option<Vec<Follow
         one => String::from_iter(one.iter().map(|only| only.session.name.as_str())),
     };
     let names = Vec::from_iter(all.iter().map(|one| one.session.name.as_str())).join(" ");
+    // A task that was just submitted may still wait for a host.
+    let state = if args.detach { "is queued or running" } else { "keeps running" };
     let goes_on = format!(
-        "{name} keeps running; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
+        "{name} {state}; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
     );
     if args.detach {
         if let Some(first) = all.iter().find(|one| one.session.live) {

@@ -114,7 +114,7 @@ pub(crate) async fn check(app: &App, request: &ResolveLaunchRequest) -> Result<(
 /// Adds the cause and the remedy that `doctor` knows.
 async fn to_failure(app: &App, obstacle: &Obstacle, resolved: &ResolveLaunchResponse) -> Failure {
     let failure = Failure::new(Exit::Conflict, &obstacle.what)
-        .cause("a task cannot work without that, so none was started")
+        .cause("a task requires this, so the task was not started")
         .advise(&obstacle.next);
     let level = match obstacle.kind() {
         ObstacleKind::Isolation => isolation::non_default_name(resolved.isolation()).unwrap_or_default(),
