@@ -6,7 +6,7 @@ use stratavore_chaos::network::Network;
 use stratavore_needs as needs;
 
 /// In two minutes this seed plays nineteen kinds of faults.
-const SEED: &str = "103";
+const SEED: &str = "392";
 
 #[test]
 fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
