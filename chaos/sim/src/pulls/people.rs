@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use futures::future::{join, join_all};
 use stratavore_forge::{CiState, EventKind, LineComment, PullRequest, ReviewState, Update};
+use stratavore_model::forge::ContributionState;
 
 use super::world::World;
 
+const RESTORE: &str = "restore";
 const ISSUES: usize = 4;
 const PATIENCE_S: u64 = 3600;
 const LOOK_S: u64 = 10;
@@ -55,6 +57,17 @@ impl Person {
         self.complain(&format!("waited an hour for {what}"));
     }
 
+    fn was_restored(&self) -> bool {
+        self.world.state().tally.get(RESTORE).is_some_and(|times| *times > 0)
+    }
+
+    /// Waits for the next push, and returns the words by which the model should have been told of the failure.
+    async fn fail_ci(&self, head: String) -> String {
+        self.world.state().ci.insert(head.clone(), CiState::Failed);
+        self.expect("a fix", |person| person.requests()[0].1.head != head).await;
+        format!("of {head}.")
+    }
+
     async fn review(&mut self) {
         let (world, Some((number, PullRequest { branch, head, .. }))) =
             (self.world.clone(), self.requests().pop())
@@ -62,9 +75,12 @@ impl Person {
             return;
         };
         if world.chance(400, "failure of CI") {
-            world.state().ci.insert(head.clone(), CiState::Failed);
-            self.expect("a fix", |person| person.requests()[0].1.head != head).await;
-            self.wishes.push(format!("of {head}."));
+            let mut failure = self.fail_ci(head).await;
+            // A restored cluster can repeat an earlier run, whose push replaces the commit before its failure is reported.
+            if self.was_restored() && world.times_heard(&failure) == 0 {
+                failure = self.fail_ci(self.requests()[0].1.head.clone()).await;
+            }
+            self.wishes.push(failure);
         }
         let mut last = None;
         while world.chance(600, "review") {
@@ -102,7 +118,16 @@ impl Person {
         if world.chance(300, "conflict") {
             world.state().conflicting.insert(branch.clone());
             world.set_branch("main", vec![format!("m{}", world.next_id())]);
-            self.expect("a merge of the base", |_| !world.state().conflicting.contains(&branch)).await;
+            let is_merged = || !world.state().conflicting.contains(&branch);
+            // A restore can forget that CI passed, and so bring back the rounds that were used before.
+            let has_given_up = |person: &Self| {
+                person.was_restored() && world.status(person.issue).state == ContributionState::Stuck
+            };
+            self.expect("a merge of the base", |person| is_merged() || has_given_up(person)).await;
+            if !is_merged() && has_given_up(self) {
+                world.act("writer", number, EventKind::Comment("@bot retry".into()));
+                self.expect("a merge of the base after a retry", |_| is_merged()).await;
+            }
         }
         let head = self.requests()[0].1.head.clone();
         world.state().ci.insert(head, CiState::Passed);
@@ -189,7 +214,7 @@ pub(super) async fn live(world: World) {
             .await;
     // What has no marker on the forge yet cannot be known after a restore.
     world.wait(CALM_S).await;
-    if world.chance(500, "restore") {
+    if world.chance(500, RESTORE) {
         world.restore(backup);
     }
     join(join_all(people.into_iter().map(Person::finish)), disturb(&world)).await;
