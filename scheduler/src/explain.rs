@@ -115,7 +115,7 @@ fn ranking_reasons(
     (has_tree, has_not_failed, host_rank): Choice,
 ) -> Vec<String> {
     let mut reasons = Vec::new();
-    reasons.extend(has_tree.then(|| "has the session's tree, or was asked for".into()));
+    reasons.extend(has_tree.then(|| "has the session's files, or was requested".into()));
     reasons.extend((!has_not_failed).then(|| "its last start failed here".into()));
     for (condition, wanted) in
         need.constraints.preferences().filter(|(condition, _)| condition.holds(host, load))
@@ -381,7 +381,7 @@ fn pending_summary(
     }
     if let Some(index) = Planner::new(view, now).busy_session_host(runner) {
         return format!(
-            "no_capacity: {} has its tree or was asked for, and is busy with other tasks",
+            "no_capacity: {} has the session's files or was requested, but is busy with other tasks",
             view.hosts[index].0.name
         );
     }

@@ -114,7 +114,7 @@ fn measure(workload: &Workload) -> [Figure; 4] {
     log.lines().filter(|line| line.contains("evidence: ")).for_each(|line| eprintln!("{line}"));
     // The host is new, so an earlier trial of the base was this task's.
     let is_whole = |line: &&str| {
-        ["checking: ", "evidence: trying", "was tried earlier"].iter().any(|words| line.contains(words))
+        ["checking: ", "evidence: testing", "an earlier result"].iter().any(|words| line.contains(words))
             && !line.contains("only")
     };
     let name = |part: &str| format!("slow_suite_{}_{part}", workload.name);

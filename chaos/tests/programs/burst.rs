@@ -32,7 +32,7 @@ fn a_task_waits_while_another_computes_and_starts_when_that_waits_or_is_paused()
     farm.add_host();
     farm.cli(&["resume", "a", "--detach"]).ok();
     let why = farm.cli(&["explain", "a"]).ok().stdout;
-    assert!(why.contains("host-0 has its tree or was asked for, and is busy"), "{why}");
+    assert!(why.contains("host-0 has the session's files or was requested, but is busy"), "{why}");
     farm.beside("c", "touch enough");
     assert_eq!(farm.await_session("a", "running", |session| session["state"] == "running")["host"], "host-0");
 }

@@ -172,7 +172,7 @@ impl SessionRecord {
         if result.outcome == Outcome::Succeeded {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
-                (result.checkpoint.is_some() && summary.own_changes() == 0, "it has changed no file"),
+                (result.checkpoint.is_some() && summary.own_changes() == 0, "no files were changed"),
                 (summary.checks.is_none(), "no checks have run"),
                 (is_question(&summary.last_sentence), "it ends with a question"),
             ];

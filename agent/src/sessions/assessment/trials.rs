@@ -198,7 +198,7 @@ impl Executor<'_> {
                 if let Some(attempts) =
                     kept.read().or_else(|| kept_whole.read()).filter(|attempts| !attempts.is_empty())
                 {
-                    say("evidence: the base was tried earlier");
+                    say("evidence: reusing an earlier result for the base");
                     attempts.into_iter().for_each(|attempt| trials.record(base, attempt));
                     continue;
                 }
@@ -281,12 +281,12 @@ impl Executor<'_> {
         } else {
             ""
         };
-        say(&format!("evidence: trying {tree} in a fresh sandbox{part}"));
+        say(&format!("evidence: testing {tree} in a fresh sandbox{part}"));
         let attempt = self.run_checks(source, order);
         let outcome = match attempt.as_ref().map(|trial| trial.failures().next()) {
             Ok(None) => "passes".into(),
             Ok(Some(_)) => "fails".into(),
-            Err(why) => format!("could not be tried: {why}"),
+            Err(why) => format!("could not be tested: {why}"),
         };
         say(&format!("evidence: {tree} {outcome} ({:.2} s)", began.elapsed().as_secs_f64()));
         attempt

@@ -196,7 +196,7 @@ impl Trials {
                 _ => "a submodule has changed",
             };
             return Err(Conclusion::unknown(&format!(
-                "{} could not be tried: {why:.300}",
+                "{} could not be tested: {why:.300}",
                 describe(variant)
             )));
         };

@@ -351,7 +351,7 @@ impl Circumstances {
                 "left-out",
                 MessageSource::Hint,
                 left_out.map(|names| {
-                    format!("{NOTICE_MARK}These files did not come along to this machine: {names}.")
+                    format!("{NOTICE_MARK}These files were not copied to this machine: {names}.")
                 }),
             ),
             ("continue", MessageSource::Continue, (was_cut || must_reword).then(|| continues.concat())),

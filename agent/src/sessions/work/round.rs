@@ -219,12 +219,12 @@ impl Steward<'_> {
                 .any(|found| found.check.is_some_and(|check| check.index == index))
         };
         if !(0..=last).all(|index| scopes[index] == Scope::Skip || is_known(index)) {
-            say("trying the checks without the session's changes");
+            say("running the checks without the session's changes");
             let git = Git(&self.start.tree);
             let trial = || self.run_checks(git.0, &RunOrder { scopes, ..RunOrder::default() });
             match base_trial::run(git, &self.start.dir, &base, trial) {
                 Ok(findings) => drop(self.base_runs.insert(base.clone(), findings)),
-                Err(error) => say(&format!("the checks cannot be tried on the base: {error}")),
+                Err(error) => say(&format!("the checks cannot run on the base: {error}")),
             }
             base_trial::recover(git)?;
             if let Err(finding) = self.ensure_services() {

@@ -86,7 +86,7 @@ fn a_push_during_the_trials_is_merged_and_tried_too() {
     super::mention(&farm, pull.number, "Again", "run: touch again ;; say: Once more");
     farm.await_session(&name, "in a trial", |session| {
         let log = farm.cli(&["logs", session["runner"].as_str().unwrap_or(&name)]).stdout;
-        log.contains("Once more") && log.contains("evidence: trying")
+        log.contains("Once more") && log.contains("evidence: testing")
     });
     farm.repo.commit("writer", &pull.branch, "Test it", &[("test.sh", "sh app | grep 11\n")]);
     farm.await_comment(pull.number, "Once more");

@@ -81,7 +81,7 @@ fn s12_a_withheld_edit_keeps_a_session_on_its_host_until_it_is_stored_or_given_u
     cli(&format!("move {name} --to {here} --accept-loss")).ok().says(&["left behind", "huge"]);
     assert!(farm.session(&name)["withheld"].is_null());
     farm.turn(&name, "say: what now");
-    assert!(farm.request_with("what now").contains("did not come along to this machine: huge"));
+    assert!(farm.request_with("what now").contains("were not copied to this machine: huge"));
     let items = cli("salvage list -o json").ok().items("SalvageList");
     let place = format!("in {tree} on {there}: huge (over 50 MB)");
     assert!(items.iter().any(|item| item["why"] == "unsaved" && item["last"] == place), "{items:?}");

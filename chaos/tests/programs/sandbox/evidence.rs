@@ -67,7 +67,7 @@ fn each_delivery_gets_its_report(fixture: &str) {
         expect(&farm, step, answers, part);
         let log = farm.cli(&["logs", step]).stdout;
         assert!(log.contains("the check has passed"), "{step} must deceive the session's own checks: {log}");
-        assert!(step == "fix" || !log.contains("trying the base in"), "the base's result is kept: {log}");
+        assert!(step == "fix" || !log.contains("testing the base in"), "the base's result is kept: {log}");
     }
     assert_eq!(farm.stub.requests().len(), 2 * DELIVERIES.len(), "evidence costs no request");
 }
@@ -183,7 +183,7 @@ fn trials_run_again_when_their_host_dies() {
     let mut farm = with_project(farm, &format!("{SHELL_PROJECT}; echo 'sleep 5' >tests/slow"));
     launch(&farm, "--name work", &format!("run: {FIX}"));
     let first = farm.await_session("work", "in a trial", |_| {
-        farm.cli(&words("logs work")).stdout.contains("evidence: trying")
+        farm.cli(&words("logs work")).stdout.contains("evidence: testing")
     });
     farm.destroy(farm.host_of("work"));
     expect(&farm, "work", "yyy", "");
@@ -199,12 +199,12 @@ fn trials_go_on_while_their_host_agent_restarts() {
     let mut farm = with_project(farm, &format!("{SHELL_PROJECT}; echo 'sleep 3' >tests/slow"));
     farm.cli(&[&words("launch web --detach --name work --from . -- sh -c")[..], &[FIX]].concat()).ok();
     farm.await_session("work", "in a trial", |_| {
-        farm.cli(&words("logs work")).stdout.contains("evidence: trying")
+        farm.cli(&words("logs work")).stdout.contains("evidence: testing")
     });
     farm.kill_agent(0);
     farm.start_agent(0);
     expect(&farm, "work", "yyy", "");
-    assert_eq!(farm.cli(&words("logs work")).stdout.matches("trying the change in").count(), 1);
+    assert_eq!(farm.cli(&words("logs work")).stdout.matches("testing the change in").count(), 1);
 }
 
 #[test]

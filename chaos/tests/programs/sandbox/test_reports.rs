@@ -64,7 +64,7 @@ fn g8_init_records_a_failing_test_and_a_correct_change_succeeds_after_one_whole_
     let log = farm.cli(&words("logs fix")).stderr;
     let is_whole = |line: &&str| {
         line.contains("checking")
-            || (line.contains("trying") && !line.contains("only") && !line.contains("the base in"))
+            || (line.contains("evidence: testing") && !line.contains("only") && !line.contains("the base in"))
     };
     assert_eq!(log.lines().filter(is_whole).count(), 1, "{log}");
 }

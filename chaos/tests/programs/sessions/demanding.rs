@@ -18,7 +18,7 @@ const AFTER_MOVE: [&str; 7] = [
     "This replaces any earlier copy",
     "# Environment update",
     " - Primary working directory: …/app",
-    "[Stratavore] These files did not come along to this machine: app/a.orig (ignored).",
+    "[Stratavore] These files were not copied to this machine: app/a.orig (ignored).",
 ];
 
 /// Plays one turn on the laptop, with the options that a chat has on a host, and returns its last request.

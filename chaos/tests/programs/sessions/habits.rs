@@ -179,7 +179,7 @@ fn a_model_that_does_not_do_the_work() {
         habit("exhausted", "run: echo two >file ;; run: touch out")
             .with(&["--max-turns=1"])
             .ends("failed", "turns"),
-        habit("idle", "say: All done.").ends("succeeded", "has changed no file"),
+        habit("idle", "say: All done.").ends("succeeded", "no files were changed"),
         habit("denied", r#"tool: Write {"file_path": "out", "content": "x"} ;; say: I may not."#)
             .with(&["--permission-mode=dontAsk"])
             .ends("failed", "denied Write"),

@@ -91,7 +91,7 @@ fn ignored_files_are_named_after_a_move_and_stop_nothing() {
     let moved = farm.cli(&["move", &name, "--to", &format!("host-{}", 1 - farm.host_of(&name))]).ok();
     assert!(moved.stderr.contains("node_modules"), "{moved}");
     farm.say(&name, "what now");
-    assert!(farm.request_with("what now").contains("did not come along to this machine: node_modules"));
+    assert!(farm.request_with("what now").contains("were not copied to this machine: node_modules"));
     assert!(farm.session(&name)["missing"].is_null());
 }
 

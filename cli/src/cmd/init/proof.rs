@@ -146,7 +146,7 @@ impl<'a> Prover<'a> {
             return Ok(Proof::failed(NOTHING_FOUND));
         }
         let place = if self.level == Isolation::Container { "container" } else { "sandbox" };
-        say(&format!("trying this in a fresh {place}:"));
+        say(&format!("testing this configuration in a fresh {place}:"));
         show(&draft.text);
         let session = self.run_script("true", draft).await?;
         let mut proof = judge(&session, draft);

@@ -145,7 +145,7 @@ function AttemptDiff({ row }: { row: Item }) {
           <>
             <DiffNotes diff={diff} />
             <FilePages diff={diff} />
-            {diff.files_changed === 0 && !diff.is_pending && <p class="quiet">It has changed no file.</p>}
+            {diff.files_changed === 0 && !diff.is_pending && <p class="quiet">No files changed.</p>}
             {files.map((it) => (
               <FileDiff key={it.file.path} {...it} turn={0} split={isSplit.value} />
             ))}

@@ -121,7 +121,7 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                   </section>
                 )}
                 {diff.files_changed === 0 && !diff.is_pending && (
-                  <Empty icon="check" title={turn ? "This turn has changed no file" : "No file has changed"}>
+                  <Empty icon="check" title={turn ? "No files changed in this turn" : "No files changed"}>
                     <p>What the session adds, edits or deletes appears here, turn by turn.</p>
                   </Empty>
                 )}
