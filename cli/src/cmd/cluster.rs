@@ -84,6 +84,7 @@ pub(crate) enum ClusterCommand {
     /// Make another node the leader; without NODE, the one that is most up to date.
     #[command(after_help = "Example:\n  stratavore cluster transfer-leader 2")]
     TransferLeader {
+        /// The id of the new leader.
         #[arg(value_name = "NODE", add = complete::nodes())]
         node: Option<u64>,
     },
@@ -133,6 +134,7 @@ pub(crate) enum ClusterCommand {
     /// Show or set countable resources that belong to no host, such as floating licences; NAME=0 removes a resource.
     #[command(after_help = "Example:\n  stratavore cluster resources licence=5")]
     Resources {
+        /// A resource and the amount that the cluster has, such as licence=5.
         #[arg(value_name = "NAME=N", value_parser = constraints::parse_amount)]
         amounts: Vec<(String, u64)>,
         #[command(flatten)]

@@ -21,6 +21,7 @@ pub(crate) enum Shell {
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct CompletionArgs {
+    /// The shell to print the script for.
     #[arg(value_enum, ignore_case = true)]
     pub(crate) shell: Shell,
 }

@@ -29,6 +29,7 @@ pub(crate) enum ContextCommand {
     /// Select the context that later commands use.
     #[command(after_help = "Example:\n  stratavore context use local")]
     Use {
+        /// The context's name, as shown by `stratavore context list`.
         #[arg(add = complete::contexts())]
         name: String,
     },

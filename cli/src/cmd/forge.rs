@@ -120,7 +120,7 @@ struct Rules {
     /// Let new issues wait while so many pull requests are being made or wait for a review. 0 removes the cap.
     #[arg(long, value_name = "N")]
     max_open: Option<u32>,
-    /// What the names of new branches begin with. The default is stratavore/.
+    /// The prefix for the names of new branches. The default is stratavore/.
     #[arg(long, value_name = "PREFIX", help_heading = heading::PULL_REQUEST)]
     branch_prefix: Option<String>,
     /// Sign commits with this private Ed25519 key of OpenSSH. The bot's account needs the public one.

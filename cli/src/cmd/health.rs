@@ -46,6 +46,7 @@ pub(crate) struct HealthArgs {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct TestArgs {
+    /// The connection to test.
     #[arg(value_enum)]
     pub(crate) component: Component,
     /// Also fail when the component is not configured.

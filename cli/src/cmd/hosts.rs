@@ -74,6 +74,7 @@ pub(crate) enum HostsCommand {
     Label {
         #[command(flatten)]
         host: HostArg,
+        /// A label to set, such as zone=eu, or to remove, such as zone-.
         #[arg(required = true, value_name = "KEY=VALUE|KEY-", value_parser = value::parse_label_change)]
         changes: Vec<LabelChange>,
     },
@@ -82,6 +83,7 @@ pub(crate) enum HostsCommand {
     Taint {
         #[command(flatten)]
         host: HostArg,
+        /// A taint to add, such as gpu, or to remove, such as gpu-.
         #[arg(required = true, value_name = "NAME|NAME-")]
         changes: Vec<String>,
     },
@@ -90,6 +92,7 @@ pub(crate) enum HostsCommand {
     Resources {
         #[command(flatten)]
         host: HostArg,
+        /// A resource and the amount that the host has, such as gpu=4.
         #[arg(required = true, value_name = "NAME=N", value_parser = constraints::parse_amount)]
         amounts: Vec<(String, u64)>,
     },

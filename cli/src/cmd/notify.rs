@@ -55,6 +55,7 @@ Examples:
     /// Remove a channel and its undelivered messages. The buttons and links in the messages already sent stop working.
     #[command(after_help = "Example:\n  stratavore notify remove telegram")]
     Remove {
+        /// The channel's name.
         #[arg(add = complete::channels())]
         name: String,
         /// Remove a channel of this person instead of your own (admins only).
@@ -66,11 +67,13 @@ Examples:
         after_help = "Example:\n  stratavore notify test ntfy --message 'The release is out' --priority high"
     )]
     Test {
+        /// The channel's name.
         #[arg(add = complete::channels())]
         name: String,
         /// The text of the message.
         #[arg(long, value_name = "TEXT")]
         message: Option<String>,
+        /// The priority of the message.
         #[arg(long, value_parser = PRIORITIES)]
         priority: Option<String>,
     },
@@ -78,6 +81,7 @@ Examples:
 
 #[derive(Debug, Clone, Args)]
 struct AddArgs {
+    /// The service that delivers the notifications.
     #[arg(value_parser = ["webhook", "ntfy", "telegram", "slack", "email"])]
     service: String,
     /// Name of the channel; by default the name of the service.

@@ -75,7 +75,7 @@ struct SetArgs {
     /// With --webhook: read the signing secret from stdin instead.
     #[arg(long, requires = "webhook")]
     ask_key: bool,
-    /// What the leading node runs, with `create ORDER` or `remove ORDER` appended.
+    /// The command that the leader runs, with `create ORDER` or `remove ORDER` appended.
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<String>,
 }

@@ -26,6 +26,7 @@ enum Action {
         after_help = "Examples:\n  stratavore prices set prices.yaml\n  stratavore prices set --add new-models.yaml"
     )]
     Set {
+        /// A price list in the format that `stratavore prices show` prints.
         file: PathBuf,
         /// Keep the prices of the models that the file does not name.
         #[arg(long)]

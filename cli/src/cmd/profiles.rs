@@ -39,18 +39,20 @@ enum Action {
         after_help = "Example:\n  stratavore profiles set reviewer --project web --instructions-file review.md --token-limit 2M"
     )]
     Set(Box<SetArgs>),
-    /// List the profiles. Of several with one name, a launch gets your own, or else its project's.
+    /// List the profiles. If several have the same name, a launch uses your own before the project's.
     #[command(after_help = "Example:\n  stratavore profiles list --project web")]
     List,
     /// Show a profile with its instructions.
     #[command(after_help = "Example:\n  stratavore profiles show reviewer")]
     Show {
+        /// The profile's name.
         #[arg(add = complete::profiles())]
         name: String,
     },
-    /// Remove a profile; sessions and schedules that have it keep it.
+    /// Remove a profile. Existing sessions and schedules keep their copy of it.
     #[command(after_help = "Example:\n  stratavore profiles remove reviewer")]
     Remove {
+        /// The profile's name.
         #[arg(add = complete::profiles())]
         name: String,
     },
@@ -58,11 +60,12 @@ enum Action {
 
 #[derive(Debug, Clone, Args)]
 struct SetArgs {
+    /// The profile's name, such as reviewer.
     name: String,
-    /// One line that says what it is for.
+    /// A one-line description of the profile.
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     description: String,
-    /// What the coding agent is to follow in every turn.
+    /// Instructions that the coding agent gets in every turn.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     instructions: Option<String>,
     /// Read the instructions from this file; `-` is stdin.
@@ -84,7 +87,7 @@ struct SetArgs {
     /// Publish the work as a pull request.
     #[arg(long, help_heading = heading::SESSION)]
     pr: bool,
-    /// Set an environment variable. Whoever can use the profile can read it, so keys belong in `stratavore secrets`.
+    /// Set an environment variable. Anyone who can use the profile can read it, so store keys with `stratavore secrets`.
     #[arg(short = 'e', long = "env", value_name = "KEY=VALUE", value_parser = value::parse_env_var, help_heading = heading::PROCESS)]
     env: Vec<(String, String)>,
     /// Stop the runner after this time.
@@ -101,7 +104,7 @@ struct SetArgs {
     memory: Option<u64>,
     #[command(flatten)]
     constraints: ConstraintArgs,
-    /// From -9 to 9. Whoever launches with a priority above 0 needs the operator role.
+    /// The priority in the queue, from -9 to 9. Launching with a priority above 0 requires the operator role.
     #[arg(long, default_value_t = 0, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-9..=9))]
     #[arg(help_heading = heading::QUEUE)]
     priority: i32,

@@ -40,12 +40,13 @@ pub(crate) struct ProjectsArgs {
 
 #[derive(Debug, Clone, Subcommand)]
 enum ProjectsCommand {
-    /// Change a project's settings. Existing runners keep theirs, but follow the network and its list.
+    /// Change a project's settings. Only the network mode and the allowlist also apply to existing runners.
     #[command(after_help = "Example:\n  stratavore projects set web --path /srv/web -- claude")]
     Set(Box<SetArgs>),
     /// Remove a project, together with its ended runners, its secrets and its stored data. The project's directory and its event history are kept.
     #[command(after_help = "Example:\n  stratavore projects remove web")]
     Remove {
+        /// The project's name.
         #[arg(add = complete::projects())]
         project: Option<String>,
         /// Do not ask for confirmation.
@@ -59,6 +60,7 @@ enum ProjectsCommand {
 
 #[derive(Debug, Clone, Args)]
 struct SetArgs {
+    /// The project's name.
     #[arg(add = complete::projects())]
     project: Option<String>,
     /// The directory in which the project's runners start, on the host that runs them.

@@ -42,15 +42,17 @@ enum Action {
     /// Show the providers.
     #[command(after_help = "Example:\n  stratavore providers list --project web")]
     List,
-    /// Let the model keys among your secrets go to a URL that somebody else chose, such as a project's gateway.
+    /// Allow your model API keys to be sent to a URL that someone else configured, such as a project's gateway.
     #[command(after_help = "Example:\n  stratavore providers allow https://llm.example.com")]
     Allow {
+        /// The base URL of the model server or gateway.
         #[arg(value_parser = parse_url)]
         url: Url,
     },
     /// Remove a provider and its key. Running sessions keep it until they restart.
     #[command(after_help = "Example:\n  stratavore providers remove openai")]
     Remove {
+        /// The API whose provider to remove.
         #[arg(value_parser = api_parser(), ignore_case = true)]
         api: String,
     },

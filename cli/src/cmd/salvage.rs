@@ -53,6 +53,7 @@ enum Action {
     Export {
         /// The item's name, as shown by `stratavore salvage list`.
         item: String,
+        /// The directory to create.
         dir: PathBuf,
     },
 }

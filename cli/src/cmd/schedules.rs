@@ -52,6 +52,7 @@ enum SchedulesCommand {
     /// Remove a schedule; runners that it has launched keep running.
     #[command(after_help = "Example:\n  stratavore schedules remove SCHEDULE")]
     Remove {
+        /// The schedule's id, as shown by `stratavore schedules`.
         #[arg(add = complete::schedules())]
         schedule: String,
         /// Idempotency key.

@@ -41,6 +41,7 @@ enum Action {
         stratavore secrets set GIT_TOKEN --project web <token.txt\n  \
         stratavore secrets set DB_NAME=storefront --plain")]
     Set {
+        /// The name of the environment variable, such as ANTHROPIC_API_KEY.
         name: String,
         /// Store a non-secret variable. Its value is listed, is not redacted from files and conversations, and can be given as NAME=VALUE.
         #[arg(long)]
@@ -52,6 +53,7 @@ enum Action {
     /// Remove a secret; runners that are already running keep it until they restart.
     #[command(after_help = "Example:\n  stratavore secrets remove GIT_TOKEN")]
     Remove {
+        /// The name of the environment variable.
         #[arg(add = complete::secrets())]
         name: String,
     },

@@ -31,7 +31,7 @@ pub(crate) enum TokenCommand {
         stratavore token create --role user --as developer --project web\n  \
         stratavore token create --role api --as viewer --ttl 90d")]
     Create {
-        /// What kind of holder the token is for.
+        /// The kind of member or client that the token is for.
         #[arg(long, value_enum, ignore_case = true)]
         role: HolderKind,
         /// The access role that the user or API token gets (default developer; admin in a cluster created by release 0.1.0).
@@ -59,6 +59,7 @@ pub(crate) enum TokenCommand {
     /// Revoke a token.
     #[command(after_help = "Example:\n  stratavore token revoke TOKEN-ID")]
     Revoke {
+        /// The token's id, as shown by `stratavore token list`.
         #[arg(value_name = "TOKEN-ID", add = crate::complete::tokens())]
         id: String,
         /// Idempotency key.

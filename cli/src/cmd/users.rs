@@ -29,6 +29,7 @@ enum UsersCommand {
         stratavore users set NAME --as operator\n  \
         stratavore users set NAME --as viewer --project web --keep")]
     Set {
+        /// The user's name.
         #[arg(add = complete::users())]
         user: String,
         /// The role; each one includes the rights of those before it.
@@ -44,7 +45,7 @@ enum UsersCommand {
         #[arg(long, value_name = "UUID")]
         request_id: Option<Uuid>,
     },
-    /// Show your browsers, and the command lines that you have confirmed on the page. An admin sees those of all users.
+    /// Show your browsers, and the CLI logins that you confirmed in the web UI. An admin sees those of all users.
     #[command(
         after_help = "Examples:\n  stratavore users devices\n  stratavore users devices --remove 3f2a9c1b7e"
     )]
@@ -53,9 +54,10 @@ enum UsersCommand {
         #[arg(long, value_name = "DEVICE")]
         remove: Option<String>,
     },
-    /// Remove a user permanently, with their secrets, schedules and policies that allow. Their denials, runners and sessions stay.
+    /// Remove a user permanently, with their secrets, schedules and allow policies. Their deny policies, runners and sessions stay.
     #[command(after_help = "Example:\n  stratavore users remove NAME")]
     Remove {
+        /// The user's name.
         #[arg(add = complete::users())]
         user: String,
         /// Do not ask for confirmation.

@@ -144,6 +144,20 @@ mod tests {
     }
 
     #[test]
+    fn every_argument_has_a_description() {
+        let mut undescribed = Vec::new();
+        let mut pending = vec![root()];
+        while let Some(command) = pending.pop() {
+            pending.extend(command.get_subcommands().filter(|command| !command.is_hide_set()).cloned());
+            let lacking =
+                command.get_arguments().filter(|arg| !arg.is_hide_set() && arg.get_help().is_none());
+            let name = command.get_bin_name().unwrap_or_default();
+            undescribed.extend(lacking.map(|arg| format!("{name} {arg}")));
+        }
+        assert!(undescribed.is_empty(), "{undescribed:#?}");
+    }
+
+    #[test]
     fn the_short_help_shows_what_is_needed_every_day() {
         let launch = root().find_subcommand("launch").unwrap().clone();
         insta::assert_snapshot!("root", render(root().term_width(100), Length::Short));

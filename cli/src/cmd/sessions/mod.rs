@@ -95,13 +95,14 @@ enum Action {
     /// Choose the attempt to publish and to pass to dependent tasks, and stop the others.
     #[command(after_help = "Example:\n  stratavore sessions choose parser-2")]
     Choose {
+        /// The session of the attempt to keep.
         #[arg(value_name = "ATTEMPT", add = complete::sessions())]
         attempt: String,
     },
     /// Accept a failed task as a success, so that dependent tasks can start from its work.
     #[command(after_help = "Example:\n  stratavore sessions accept parser --reason 'that test is flaky'")]
     Accept(accept::AcceptArgs),
-    /// Show how a session has changed its files.
+    /// Show a session's changes as a diff.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
         stratavore sessions diff web-1 2   # only turn 2")]
@@ -115,6 +116,7 @@ enum Action {
     /// Delete sessions from the nodes, the hosts, the search index and the S3 archive. They must not be running.
     #[command(after_help = "Example:\n  stratavore sessions delete web-1 web-2")]
     Delete {
+        /// The names or ids of the sessions.
         #[arg(value_name = "SESSION", required = true, add = complete::sessions())]
         sessions: Vec<String>,
         /// Do not ask for confirmation.

@@ -42,7 +42,7 @@ pub(crate) struct UiArgs {
     /// Only print the link, without starting a browser.
     #[arg(long)]
     no_open: bool,
-    /// Serve the page's HTML, scripts and styles from this directory, to test changes to them.
+    /// Serve the web UI's HTML, scripts and styles from this directory, to test changes to them.
     #[arg(long, value_name = "DIR", hide = true)]
     files: Option<PathBuf>,
 }
