@@ -94,7 +94,7 @@ fn make_builds_only_what_differs_from_the_setups_tree() {
         farm.laptop(change);
         let notes = farm.started(name, "web --from . --isolation sandbox");
         assert!(
-            if name == "edited" { notes.ends_with("this tree: many/aa\"]") } else { notes == "[]" },
+            if name == "edited" { notes.ends_with("setup changed: many/aa\"]") } else { notes == "[]" },
             "{notes}"
         );
         assert_eq!(farm.beside(name, "make -rs"), rebuilt, "{name}");

@@ -366,7 +366,7 @@ fn what_would_fail_in_the_night_is_named_before_anything_starts() {
     let terminal = farm.terminal(&words("run --project web -d hello"), 40, 200);
     terminal.shows("(not shown)");
     terminal.type_bytes(b"sk-ant-oat01-made-up\r");
-    terminal.shows("keeps running");
+    terminal.shows("is queued or running");
     assert!(farm.cli(&["secrets"]).stdout.contains("CLAUDE_CODE_OAUTH_TOKEN"));
 }
 
