@@ -182,8 +182,14 @@ releases:
     - "programs/releases::"
     - "sim/project_files::"
   rest:
+    - "programs/releases::automation::earlier::"
     - "programs/releases::sessions::after_years"
+    - "programs/releases::sessions::earlier::"
     - "programs/releases::stored::a_stored_cluster_resumes_after_"
+    - "programs/releases::stored::earlier::"
+    - "programs/releases::team::earlier::"
+    - "programs/releases::unattended::earlier::"
+    - "programs/releases::unattended::newest::stored_tasks_continue_after_finalize"
 
 reports:
   gate:

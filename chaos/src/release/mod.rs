@@ -10,6 +10,7 @@ pub mod record;
 pub mod sessions;
 pub mod stored;
 pub mod team;
+pub mod unattended;
 
 mod doors;
 pub mod grammar;
@@ -54,5 +55,13 @@ pub fn automation_records() -> Vec<PathBuf> {
 pub fn team_records() -> Vec<PathBuf> {
     let found = Vec::from_iter(all().iter().skip(3).map(|release| release.join(team::DIRECTORY)));
     assert!(!found.is_empty(), "chaos/releases lacks the fourth release");
+    found
+}
+
+/// The records of the scenario in [`unattended`], which came with the fifth release.
+#[must_use]
+pub fn unattended_records() -> Vec<PathBuf> {
+    let found = Vec::from_iter(all().iter().skip(4).map(|release| release.join(unattended::DIRECTORY)));
+    assert!(!found.is_empty(), "chaos/releases lacks the fifth release");
     found
 }

@@ -32,6 +32,12 @@ pub fn fourth() -> Binaries {
     of("2011bcde", "STRATAVORE_FOURTH_RELEASE_DIR")
 }
 
+/// Returns the programs of release 0.5.0.
+#[must_use]
+pub fn fifth() -> Binaries {
+    of("e41ac41f", "STRATAVORE_FIFTH_RELEASE_DIR")
+}
+
 /// Returns the programs in the directory that `variable` names, if it is set. Otherwise builds them from the Git history and
 /// caches them.
 fn of(commit: &str, variable: &str) -> Binaries {

@@ -78,7 +78,15 @@ impl Stub {
 
     /// Also writes each request to `log` as a line of JSON.
     pub fn with_log(log: Option<File>) -> io::Result<Stub> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Stub::with_listener(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, log)
+    }
+
+    /// Starts at a given address, such as that of a stored provider.
+    pub fn start_at(address: SocketAddr) -> io::Result<Stub> {
+        Stub::with_listener(TcpListener::bind(address)?, None)
+    }
+
+    fn with_listener(listener: TcpListener, log: Option<File>) -> io::Result<Stub> {
         let shared = Arc::new(Shared { log, ..Shared::default() });
         let stub = Stub { address: listener.local_addr()?, shared };
         stub.accept(listener)?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use stratavore_checkpoint::{CheckSettings, Settings};
-use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::project::{NAME, PreviewSettings, ProjectFile};
 use stratavore_settings::quotas::Quota;
 
 /// Set by `make record`. A meaning that is already recorded is never replaced.
@@ -19,7 +19,9 @@ fn meaning(content: &[u8]) -> Value {
     let project = ProjectFile::read(tree.path()).unwrap();
     let workspace = Settings::read(tree.path()).unwrap();
     let checks = CheckSettings::parse(content).unwrap();
-    json!({
+    let preview = PreviewSettings::parse(content).unwrap();
+    let added = added_in_fifth_release(&project, &workspace, &checks, preview);
+    let mut meaning = json!({
         "project": {"name": project.name, "description": project.description},
         "quotas": {
             "runners": project.quota(Quota::Runners), "cpu_milli": project.quota(Quota::Cpu),
@@ -36,7 +38,60 @@ fn meaning(content: &[u8]) -> Value {
             "commands": checks.commands, "rounds": checks.rounds, "timeout_seconds": checks.timeout.map(|time| time.as_secs()),
             "protect": checks.protect, "tests": checks.tests,
         },
-    })
+    });
+    // An unused key is left out, so the earlier records stay valid, and show that their files do not set it.
+    for (section, key, value) in added {
+        if ![Value::Null, json!([]), json!({})].contains(&value) {
+            meaning[section][key] = value;
+        }
+    }
+    meaning
+}
+
+/// Returns the section, name and value of each key that release 0.5.0 added.
+fn added_in_fifth_release(
+    project: &ProjectFile,
+    workspace: &Settings,
+    checks: &CheckSettings,
+    preview: Option<PreviewSettings>,
+) -> Vec<(&'static str, &'static str, Value)> {
+    let tools = workspace.tools.iter().map(|(tool, requirement)| {
+        let installs = requirement.to_install(*tool).map(|version| version.to_string());
+        (tool.key(), json!({"requirement": requirement.to_string(), "installs": installs}))
+    });
+    let registries = workspace.registries.iter().map(|registry| {
+        json!({
+            "type": registry.kind, "url": registry.url, "scope": registry.scope, "secret": registry.secret, "user": registry.user,
+        })
+    });
+    let details = checks.details.iter().map(|(index, check)| {
+        json!({
+            "index": index, "run": check.run, "name": check.name, "dir": check.dir, "paths": check.paths, "junit": check.junit,
+        })
+    });
+    let mut keys = vec![
+        ("quotas", "microdollars_per_task", json!(project.cost_per_task)),
+        ("workspace", "steps", json!(workspace.steps)),
+        ("workspace", "tools", tools.collect()),
+        ("workspace", "env", json!(workspace.env)),
+        ("workspace", "packages", json!(workspace.packages)),
+        ("workspace", "registries", registries.collect()),
+        ("workspace", "ca_file", json!(workspace.ca_file)),
+        ("checks", "details", details.collect()),
+        ("checks", "known_failures", json!(checks.known_failures)),
+        ("checks", "unchecked", json!(checks.unchecked)),
+    ];
+    if let Some(preview) = preview {
+        keys.extend([
+            ("preview", "command", json!(preview.command)),
+            ("preview", "port", json!(preview.port)),
+            ("preview", "host", json!(preview.host)),
+            ("preview", "secrets", json!(preview.secrets)),
+            ("preview", "idle_seconds", json!(preview.idle().as_secs())),
+            ("preview", "timeout_seconds", json!(preview.timeout().as_secs())),
+        ]);
+    }
+    keys
 }
 
 fn encodings(text: &str) -> [(&str, Vec<u8>); 5] {

@@ -2,7 +2,7 @@
 //! field of the pulls' notes.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use stratavore_chaos::binaries::Binaries;
@@ -23,6 +23,13 @@ use stratavore_test_forge::{CiState, TestForge};
 use super::sessions::open_as_just_recorded;
 use super::stored::{is_kept, items, shown, use_stub};
 use crate::sandbox::has_overlays;
+
+super::record_tests! {
+    automation_records:
+    stored_pull_requests_go_on_from_every_state_and_repeat_nothing,
+    a_stored_workflow_goes_on_and_a_stored_pool_gets_the_machine_that_it_has_ordered,
+    a_stored_sandbox_continues_with_its_files_and_its_environment_without_a_new_setup,
+}
 
 pub(super) fn has_sandboxes(farm: &LocalFarm) -> bool {
     let is_offered = automation::offers_sandboxes(farm);
@@ -101,33 +108,27 @@ fn the_state_is_the_same_and_the_encrypted_backup_is_good() {
     }
 }
 
-#[test]
-fn stored_pull_requests_go_on_from_every_state_and_repeat_nothing() {
-    for record in release::automation_records() {
-        let mut stored = open_as_just_recorded(&record);
-        let forge = TestForge::load(&stored.farm.path(FORGE));
-        let repo = forge.repo(PROJECT);
-        let merged = repo.pulls().into_iter().find(|pull| pull.is_merged).unwrap();
-        let farewell = repo.comments(merged.number);
-        stored.start_nodes("");
-        let mut farm = ForgeFarm { farm: stored.farm, forge, repo };
-        assert_shown_as_recorded(&farm, &["forges.json", "pulls.json", "projects.json"]);
-        assert_resting_pulls_go_on(&farm);
+fn stored_pull_requests_go_on_from_every_state_and_repeat_nothing(record: &Path) {
+    let mut stored = open_as_just_recorded(record);
+    let forge = TestForge::load(&stored.farm.path(FORGE));
+    let repo = forge.repo(PROJECT);
+    let merged = repo.pulls().into_iter().find(|pull| pull.is_merged).unwrap();
+    let farewell = repo.comments(merged.number);
+    stored.start_nodes("");
+    let mut farm = ForgeFarm { farm: stored.farm, forge, repo };
+    assert_shown_as_recorded(&farm, &["forges.json", "pulls.json", "projects.json"]);
+    assert_resting_pulls_go_on(&farm);
 
-        farm.cli_with_input(
-            &["secrets", "set", "ANTHROPIC_BASE_URL", "--project", PROJECT],
-            &farm.stub.url(),
-        )
+    farm.cli_with_input(&["secrets", "set", "ANTHROPIC_BASE_URL", "--project", PROJECT], &farm.stub.url())
         .ok();
-        start_host(&mut farm.farm);
-        if has_sandboxes(&farm) {
-            assert_conversations_go_on(&farm);
-        }
-        assert_eq!(farm.pulls().len(), 6);
-        assert_eq!(farm.repo.comments(merged.number), farewell);
-        assert_eq!(farm.repo.pull(merged.number), merged);
-        farm.forge.assert_conforms();
+    start_host(&mut farm.farm);
+    if has_sandboxes(&farm) {
+        assert_conversations_go_on(&farm);
     }
+    assert_eq!(farm.pulls().len(), 6);
+    assert_eq!(farm.repo.comments(merged.number), farewell);
+    assert_eq!(farm.repo.pull(merged.number), merged);
+    farm.forge.assert_conforms();
 }
 
 fn number(pull: &Value) -> u64 {
@@ -169,60 +170,51 @@ fn assert_conversations_go_on(farm: &ForgeFarm) {
     assert_eq!(farm.repo.pulls().len(), 6);
 }
 
-#[test]
-fn a_stored_workflow_goes_on_and_a_stored_pool_gets_the_machine_that_it_has_ordered() {
-    for record in release::automation_records() {
-        let mut stored = open_as_just_recorded(&record);
-        let open: Value = fs::read_to_string(stored.farm.path(OPEN_ORDER)).unwrap().parse().unwrap();
-        let webhook = Webhook::start_at(text(&open, "url").split('/').nth(2).unwrap().parse().unwrap());
-        stored.start_nodes("");
-        let farm = &mut stored.farm;
-        assert_shown_as_recorded(farm, &["attempts.json", "pools.json", "profiles.json"]);
-        start_host_without_pulls(farm);
-        assert_eq!(farm.session("whole")["state"], "pending");
-        farm.cli(&["sessions", "choose", "part-2"]).ok();
-        farm.await_session("whole", "done", |session| session["closed"] == true);
-        assert_eq!(farm.beside("whole", "cat steps"), "plan\npart\nwhole\n");
-        assert_eq!(farm.beside("whole", "cat author"), farm.beside("part-2", "cat author"));
+fn a_stored_workflow_goes_on_and_a_stored_pool_gets_the_machine_that_it_has_ordered(record: &Path) {
+    let mut stored = open_as_just_recorded(record);
+    let open: Value = fs::read_to_string(stored.farm.path(OPEN_ORDER)).unwrap().parse().unwrap();
+    let webhook = Webhook::start_at(text(&open, "url").split('/').nth(2).unwrap().parse().unwrap());
+    stored.start_nodes("");
+    let farm = &mut stored.farm;
+    assert_shown_as_recorded(farm, &["attempts.json", "pools.json", "profiles.json"]);
+    start_host_without_pulls(farm);
+    assert_eq!(farm.session("whole")["state"], "pending");
+    farm.cli(&["sessions", "choose", "part-2"]).ok();
+    farm.await_session("whole", "done", |session| session["closed"] == true);
+    assert_eq!(farm.beside("whole", "cat steps"), "plan\npart\nwhole\n");
+    assert_eq!(farm.beside("whole", "cat author"), farm.beside("part-2", "cat author"));
 
-        start_machine(farm, &open["order"]);
-        farm.cli(&["pools", "remove", "cloud", "--wait", "--timeout", "2m"]).ok();
-        let removal = webhook.accepted("machine.remove");
-        assert!(removal.is_signed_with(SIGNING_SECRET));
-        assert_eq!(removal.json()["data"]["order"], open["order"]["data"]["order"]);
-        assert!(webhook.requests().iter().all(|request| request.json()["type"] == "machine.remove"));
-    }
+    start_machine(farm, &open["order"]);
+    farm.cli(&["pools", "remove", "cloud", "--wait", "--timeout", "2m"]).ok();
+    let removal = webhook.accepted("machine.remove");
+    assert!(removal.is_signed_with(SIGNING_SECRET));
+    assert_eq!(removal.json()["data"]["order"], open["order"]["data"]["order"]);
+    assert!(webhook.requests().iter().all(|request| request.json()["type"] == "machine.remove"));
 }
 
-#[test]
-fn a_stored_sandbox_continues_with_its_files_and_its_environment_without_a_new_setup() {
+fn a_stored_sandbox_continues_with_its_files_and_its_environment_without_a_new_setup(record: &Path) {
     // Under another user, the host starts from the checkpoint instead.
     if !rustix::process::getuid().is_root() {
         return eprintln!("not tested: the recorded owner of a sandbox's files needs root");
     }
-    for record in release::automation_records() {
-        let mut stored = open_as_just_recorded(&record);
-        stored.start_nodes("");
-        let farm = &mut stored.farm;
-        assert_shown_as_recorded(farm, &["messages.json", "network.json"]);
-        start_host_without_pulls(farm);
-        if !has_sandboxes(farm) || !has_overlays() {
-            return;
-        }
-        farm.cli(&["resume", "boxed", "--detach"]).ok();
-        farm.await_turn("boxed", 2);
-        let request = farm.request_with(WAITING_MESSAGE);
-        assert!(request.contains(FIRST_MESSAGE), "{request}");
-        assert_eq!(
-            farm.beside("boxed", "cat README local deps/1 delivered"),
-            "apricot\nbanana\ncherry\ndamson\n"
-        );
-        assert_eq!(farm.beside("boxed", "cat deps/stamp"), farm.beside("boxed", "cat first-stamp"));
-        assert_eq!(
-            farm.beside("boxed", "cat ~/starts; git log --format=%s"),
-            "started\nstarted\nsetup\nfirst\n"
-        );
-        let environments = farm.cli(&["environments", "-o", "json"]).ok().items("EnvironmentList");
-        assert!(matches!(&environments[..], [only] if only["sessions"] == 1), "{environments:?}");
+    let mut stored = open_as_just_recorded(record);
+    stored.start_nodes("");
+    let farm = &mut stored.farm;
+    assert_shown_as_recorded(farm, &["messages.json", "network.json"]);
+    start_host_without_pulls(farm);
+    if !has_sandboxes(farm) || !has_overlays() {
+        return;
     }
+    farm.cli(&["resume", "boxed", "--detach"]).ok();
+    farm.await_turn("boxed", 2);
+    let request = farm.request_with(WAITING_MESSAGE);
+    assert!(request.contains(FIRST_MESSAGE), "{request}");
+    assert_eq!(
+        farm.beside("boxed", "cat README local deps/1 delivered"),
+        "apricot\nbanana\ncherry\ndamson\n"
+    );
+    assert_eq!(farm.beside("boxed", "cat deps/stamp"), farm.beside("boxed", "cat first-stamp"));
+    assert_eq!(farm.beside("boxed", "cat ~/starts; git log --format=%s"), "started\nstarted\nsetup\nfirst\n");
+    let environments = farm.cli(&["environments", "-o", "json"]).ok().items("EnvironmentList");
+    assert!(matches!(&environments[..], [only] if only["sessions"] == 1), "{environments:?}");
 }

@@ -16,6 +16,11 @@ use stratavore_chaos::wall_clock;
 
 use super::stored::{YEARS_LATER_S, is_kept, items, open, shown, use_stub};
 
+super::record_tests! {
+    with_sessions:
+    stored_sessions_resume_before_and_after_finalize_with_their_secrets_policies_and_channel,
+}
+
 /// Opens the data with the clocks at five minutes after its last event, so that no period has ended and nothing has aged.
 pub(super) fn open_as_just_recorded(release: &Path) -> Stored {
     let mut stored = open(release, 0);
@@ -57,36 +62,33 @@ fn assert_resumes(farm: &SessionFarm, name: &str, host: &str, turns: usize) {
     farm.rest(name);
 }
 
-#[test]
-fn stored_sessions_resume_before_and_after_finalize_with_their_secrets_policies_and_channel() {
-    for release in release::with_sessions() {
-        let mut stored = open_as_just_recorded(&release);
-        let channel = fs::read_to_string(stored.farm.path(WEBHOOK)).unwrap();
-        let (url, signing_secret) = channel.split_once('\n').unwrap();
-        let webhook = Webhook::start_at(url.split('/').nth(2).unwrap().parse().unwrap());
-        stored.start_nodes("");
-        let farm = &mut stored.farm;
-        assert_shown_as_recorded(farm);
+fn stored_sessions_resume_before_and_after_finalize_with_their_secrets_policies_and_channel(release: &Path) {
+    let mut stored = open_as_just_recorded(release);
+    let channel = fs::read_to_string(stored.farm.path(WEBHOOK)).unwrap();
+    let (url, signing_secret) = channel.split_once('\n').unwrap();
+    let webhook = Webhook::start_at(url.split('/').nth(2).unwrap().parse().unwrap());
+    stored.start_nodes("");
+    let farm = &mut stored.farm;
+    assert_shown_as_recorded(farm);
 
-        use_stub(farm);
-        farm.start_agent(0);
-        add_host(farm);
-        assert_resumes(farm, "first", HOSTS[0], 2);
-        assert_resumes(farm, "branch", "new", 1);
-        farm.cli_until_ok(&["cluster", "finalize"]);
-        assert_resumes(farm, "first", "new", 2);
+    use_stub(farm);
+    farm.start_agent(0);
+    add_host(farm);
+    assert_resumes(farm, "first", HOSTS[0], 2);
+    assert_resumes(farm, "branch", "new", 1);
+    farm.cli_until_ok(&["cluster", "finalize"]);
+    assert_resumes(farm, "first", "new", 2);
 
-        let (name, value) = (SECRET[0], SECRET[1]);
-        let script = format!("run: {ALLOWED} ;; run: echo ${name} | rev >reversed");
-        let flags = ["--workspace", "scratch", "--host", "new"];
-        let session = text(&farm.launch(PROJECT, &flags, &["claude", "-p", &script]), "name");
-        let question = farm.await_question(&session, name);
-        assert!(webhook.accepted(&question).is_signed_with(signing_secret));
-        farm.cli(&["inbox", "answer", &question, "allow"]).ok();
-        farm.await_session(&session, "done", |session| session["closed"] == true);
-        assert_eq!(farm.beside(&session, "cat allowed; rev reversed"), format!("{value}\n"));
-        farm.cli(&["audit", "verify"]).ok();
-    }
+    let (name, value) = (SECRET[0], SECRET[1]);
+    let script = format!("run: {ALLOWED} ;; run: echo ${name} | rev >reversed");
+    let flags = ["--workspace", "scratch", "--host", "new"];
+    let session = text(&farm.launch(PROJECT, &flags, &["claude", "-p", &script]), "name");
+    let question = farm.await_question(&session, name);
+    assert!(webhook.accepted(&question).is_signed_with(signing_secret));
+    farm.cli(&["inbox", "answer", &question, "allow"]).ok();
+    farm.await_session(&session, "done", |session| session["closed"] == true);
+    assert_eq!(farm.beside(&session, "cat allowed; rev reversed"), format!("{value}\n"));
+    farm.cli(&["audit", "verify"]).ok();
 }
 
 #[test]

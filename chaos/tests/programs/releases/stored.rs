@@ -15,6 +15,11 @@ use stratavore_chaos::services::Postgres;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::wall_clock;
 
+super::record_tests! {
+    all:
+    a_backup_is_restored_today_and_after_years,
+}
+
 const YEAR_S: i64 = 365 * 24 * 3600;
 
 /// By then the certificates of nodes, hosts and users have expired.
@@ -201,24 +206,21 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
     }
 }
 
-#[test]
-fn a_backup_is_restored_today_and_after_years() {
-    for release in release::all() {
-        for later_s in [0, YEARS_LATER_S] {
-            let mut stored = open(&release, later_s);
-            let (backup, data) = (stored.farm.path("backup"), stored.farm.path("restored"));
-            let farm = &mut stored.farm;
-            // At the address of the first node, which people know.
-            farm.nodes.truncate(1);
-            farm.nodes[0].data = data;
-            farm.try_restore(&backup, &[]).ok();
-            farm.start_node();
-            let known = shown(farm, "runners.json");
-            let now = farm.cli_until_ok(&["runners", "--all", "-o", "json"]).items("RunnerList");
-            are_kept(known.iter().filter(|runner| is_ended(runner)), &now, "a runner");
-            let projects = farm.cli(&["projects", "-o", "json"]).ok().items("ProjectList");
-            assert!(LIKE_COMMANDS.iter().all(|name| projects.iter().any(|project| project["name"] == *name)));
-            farm.cli(&["audit", "verify"]).ok();
-        }
+fn a_backup_is_restored_today_and_after_years(release: &Path) {
+    for later_s in [0, YEARS_LATER_S] {
+        let mut stored = open(release, later_s);
+        let (backup, data) = (stored.farm.path("backup"), stored.farm.path("restored"));
+        let farm = &mut stored.farm;
+        // At the address of the first node, which people know.
+        farm.nodes.truncate(1);
+        farm.nodes[0].data = data;
+        farm.try_restore(&backup, &[]).ok();
+        farm.start_node();
+        let known = shown(farm, "runners.json");
+        let now = farm.cli_until_ok(&["runners", "--all", "-o", "json"]).items("RunnerList");
+        are_kept(known.iter().filter(|runner| is_ended(runner)), &now, "a runner");
+        let projects = farm.cli(&["projects", "-o", "json"]).ok().items("ProjectList");
+        assert!(LIKE_COMMANDS.iter().all(|name| projects.iter().any(|project| project["name"] == *name)));
+        farm.cli(&["audit", "verify"]).ok();
     }
 }

@@ -89,6 +89,12 @@ fn p22_sessions_of_the_fourth_release_work_through_an_upgrade_and_its_open_quest
     survival::each_round(|| upgrade(&old));
 }
 
+#[test]
+fn p22_sessions_of_the_fifth_release_work_through_an_upgrade_and_its_open_question_is_answered() {
+    let old = programs::fifth();
+    survival::each_round(|| upgrade(&old));
+}
+
 fn upgrade(old: &Binaries) {
     let new = Binaries::locate();
     let mut farm = SessionFarm::start(Plan::default().nodes(3).programs(old), 0);
