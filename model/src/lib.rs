@@ -47,7 +47,7 @@ pub use apply::reply::{
 pub use cluster::{
     ClockRecord, ClusterRecord, FormerCa, LeaseSettings, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
 };
-pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8, VERSION_9};
+pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10};
 pub use event::audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
 pub use event::history::{Backlog, ExportRecord, Held, RelayCursor};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};

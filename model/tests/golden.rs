@@ -30,7 +30,7 @@ fn the_history_of_version_6_has_every_kind_of_runner_end_and_every_command() {
 
 #[test]
 fn the_newest_history_has_every_command() {
-    let lab = story::version_9();
+    let lab = story::version_10();
     let is_missing = |name: &&&str| lab.log.iter().all(|entry| entry.command.name() != **name);
     assert_eq!(Vec::from_iter(Command::NAMES.iter().filter(is_missing)), [] as [&&str; 0]);
 }
@@ -68,4 +68,10 @@ fn p22_the_history_of_version_8_gives_its_digest() {
 fn p22_the_history_of_version_9_gives_its_digest() {
     let stored = include_str!("../../raft/src/record/logs/version-9.digest");
     assert_eq!(hex(story::version_9().state.digest()), stored.trim());
+}
+
+#[test]
+fn p22_the_history_of_version_10_gives_its_digest() {
+    let stored = include_str!("../../raft/src/record/logs/version-10.digest");
+    assert_eq!(hex(story::version_10().state.digest()), stored.trim());
 }

@@ -2,7 +2,9 @@
 //! so that one part can be left out without changing the rest.
 
 use stratavore_model::LeaseSettings;
-use stratavore_model::command::{FIRST_RELEASE, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8};
+use stratavore_model::command::{
+    FIRST_RELEASE, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8, VERSION_9,
+};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};
@@ -70,6 +72,7 @@ impl Plan {
             (false, true) => VERSION_6,
             (false, false) if random.chance(250) => VERSION_7,
             (false, false) if random.chance(250) => VERSION_8,
+            (false, false) if random.chance(250) => VERSION_9,
             (false, false) => NEWEST_CLUSTER_VERSION,
         };
         let faults = faults(seed, heals_at, only);

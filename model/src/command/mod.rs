@@ -435,7 +435,7 @@ pub(crate) use set_roles::{revoke_unused_join_tokens, store_roles};
 pub use trim::{EventRetention, SETTLED_RUNNERS_MAX};
 
 /// The newest cluster version that this program supports (rule P22).
-pub const NEWEST_CLUSTER_VERSION: u32 = VERSION_9;
+pub const NEWEST_CLUSTER_VERSION: u32 = VERSION_10;
 
 /// The cluster version of Stratavore's first release. No released program has used a lower version.
 pub const FIRST_RELEASE: u32 = 5;
@@ -450,8 +450,11 @@ pub const VERSION_7: u32 = 7;
 /// The cluster version of release 0.4.0.
 pub const VERSION_8: u32 = 8;
 
-/// The cluster version that is not released yet. The earlier ones are frozen, so every changed effect waits for this one.
+/// The cluster version of release 0.5.0.
 pub const VERSION_9: u32 = 9;
+
+/// The cluster version that is not released yet. The earlier ones are frozen, so every changed effect waits for this one.
+pub const VERSION_10: u32 = 10;
 
 /// The maximum number of commands in a batch. The changes of a batch go into one database write, which must not get too large.
 pub const BATCH_MAX: usize = 1024;

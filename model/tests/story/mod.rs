@@ -88,11 +88,18 @@ pub(crate) fn version_8() -> Lab {
     lab
 }
 
-/// The history of version 8, continued with an upgrade and everything that version 9 changes or adds.
+/// The history of version 8, continued with an upgrade and everything that version 9 changed or added.
 pub(crate) fn version_9() -> Lab {
     let mut lab = version_8();
     upgrade(&mut lab, 9);
     unattended::play(&mut lab);
+    lab
+}
+
+/// The history of version 9, continued with an upgrade and everything that version 10 changes or adds.
+pub(crate) fn version_10() -> Lab {
+    let mut lab = version_9();
+    upgrade(&mut lab, 10);
     lab
 }
 

@@ -86,12 +86,17 @@ fn p22_the_stored_log_of_version_9_gives_its_digest() {
     assert_replay_matches_digest(9);
 }
 
+#[test]
+fn p22_the_stored_log_of_version_10_gives_its_digest() {
+    assert_replay_matches_digest(10);
+}
+
 /// Flips each bit of a stored row of each kind. That changes values, and also moves a value to another field, since the bytes
 /// include the fields' numbers. So a field that the hash leaves out or confuses is found without being named here.
 #[test]
 fn p24_no_two_rows_have_the_same_hash() {
     let mut samples = BTreeMap::new();
-    for version in [6, 7, 8, 9] {
+    for version in [6, 7, 8, 9, 10] {
         for row in replay(&read_log_file(&format!("version-{version}.log"))).rows() {
             let bytes = super::encode_row(&row).to_vec();
             let longest = samples.entry((version, row.table())).or_insert_with(Vec::new);
@@ -116,7 +121,7 @@ fn p24_no_two_rows_have_the_same_hash() {
 #[ignore = "overwrites an unreleased version's log; run `cargo test -p stratavore-raft write_the_log -- --ignored`"]
 fn write_the_log_of_the_unreleased_version() {
     // Change this only to a version that is not released yet.
-    let (version, lab) = (9, story::version_9());
+    let (version, lab) = (10, story::version_10());
     assert_eq!(lab.term, TERM);
     let logs_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
     let mut file = std::fs::File::create(logs_dir.join(format!("version-{version}.log"))).unwrap();
