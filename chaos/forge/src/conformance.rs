@@ -191,6 +191,11 @@ impl Check<'_> {
         )
         .await;
         self.shows("it is marked ready", client.mark_ready(number).await, |thread| !is_draft(thread)).await;
+        self.shows("it becomes a draft again", client.mark_draft(number, "main").await, |thread| {
+            thread.title == "A new title" && is_draft(thread)
+        })
+        .await;
+        self.shows("it is ready again", client.mark_ready(number).await, |thread| !is_draft(thread)).await;
         for (what, update, kind) in [
             (
                 "a label is set once, and names who has set it",

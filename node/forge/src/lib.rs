@@ -262,6 +262,8 @@ pub trait Forge: Send + Sync {
     fn edit_title<'a>(&'a self, number: u64, title: &'a str) -> Call<'a, ()>;
     /// Does nothing if it is no draft.
     fn mark_ready(&self, number: u64) -> Call<'_, ()>;
+    /// Does nothing if it is a draft, or if CI for the branch `base` would then no longer start.
+    fn mark_draft<'a>(&'a self, number: u64, base: &'a str) -> Call<'a, ()>;
     /// Starts CI for a pull request, where [`Self::mark_ready`] does not and the forge has a call for it.
     fn start_ci(&self, _number: u64) -> Call<'_, ()> {
         Box::pin(async { Ok(()) })

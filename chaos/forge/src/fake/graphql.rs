@@ -79,6 +79,11 @@ impl Fake {
                 issue.touch();
                 json!({"markPullRequestReadyForReview": {"pullRequest": {"isDraft": false}}})
             }
+            (query, Some(pull)) if query.contains("convertPullRequestToDraft") => {
+                pull.is_draft = true;
+                issue.touch();
+                json!({"convertPullRequestToDraft": {"pullRequest": {"isDraft": true}}})
+            }
             _ => return self.violation(request, "the fake does not know this query"),
         };
         Reply::json(200, &json!({"data": data}))

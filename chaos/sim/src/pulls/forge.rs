@@ -238,6 +238,13 @@ impl Forge for World {
         self.call(move |world| world.change(number, |thread| thread.body = body))
     }
 
+    fn mark_draft<'a>(&'a self, number: u64, _base: &'a str) -> Call<'a, ()> {
+        self.call(move |world| {
+            world
+                .change(number, |thread| thread.pull_request.iter_mut().for_each(|pull| pull.is_draft = true))
+        })
+    }
+
     fn mark_ready(&self, number: u64) -> Call<'_, ()> {
         self.call(move |world| {
             world.change(number, |thread| {

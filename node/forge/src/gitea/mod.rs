@@ -252,6 +252,18 @@ impl Forge for Gitea {
         })
     }
 
+    fn mark_draft<'a>(&'a self, number: u64, _base: &'a str) -> Call<'a, ()> {
+        in_time(async move {
+            let title = self.title(number).await?;
+            if without_draft_prefix(&title) != title {
+                return Ok(());
+            }
+            self.api
+                .edit_pull_request(number, json!({"title": format!("{} {title}", DRAFT_PREFIXES[0])}))
+                .await
+        })
+    }
+
     fn mark_ready(&self, number: u64) -> Call<'_, ()> {
         in_time(async move {
             let title = self.title(number).await?;

@@ -11,6 +11,7 @@ use crate::{Error, Result, Time, http};
 
 const LAST_EDIT: &str = "query($id: ID!) { node(id: $id) { ... on Comment { lastEditedAt } } }";
 const MARK_READY: &str = "mutation($id: ID!) { markPullRequestReadyForReview(input: {pullRequestId: $id}) { pullRequest { isDraft } } }";
+const MARK_DRAFT: &str = "mutation($id: ID!) { convertPullRequestToDraft(input: {pullRequestId: $id}) { pullRequest { isDraft } } }";
 const REACT: &str =
     "mutation($id: ID!) { addReaction(input: {subjectId: $id, content: EYES}) { clientMutationId } }";
 const THREADS: &str = "query($id: ID!, $after: String) { node(id: $id) { ... on PullRequest { reviewThreads(first: 100, after: $after) { \
@@ -133,6 +134,11 @@ pub(super) async fn workflows(api: &Api, branch: &str) -> Result<Vec<String>> {
 pub(super) async fn mark_ready(api: &Api, number: u64) -> Result<()> {
     let request: Object = api.get(&format!("/pulls/{number}")).await?;
     if request.draft == Some(true) { mutate(api, MARK_READY, &request.node_id).await } else { Ok(()) }
+}
+
+pub(super) async fn mark_draft(api: &Api, number: u64) -> Result<()> {
+    let request: Object = api.get(&format!("/pulls/{number}")).await?;
+    if request.draft == Some(true) { Ok(()) } else { mutate(api, MARK_DRAFT, &request.node_id).await }
 }
 
 pub(super) async fn react_to_review(api: &Api, number: u64, id: u64) -> Result<()> {

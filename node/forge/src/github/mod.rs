@@ -172,6 +172,16 @@ impl Forge for GitHub {
         in_time(self.api.edit_pull_request(number, json!({"title": title})))
     }
 
+    fn mark_draft<'a>(&'a self, number: u64, base: &'a str) -> Call<'a, ()> {
+        in_time(async move {
+            if drafts::miss_ci(&self.api, base).await {
+                Ok(())
+            } else {
+                graphql::mark_draft(&self.api, number).await
+            }
+        })
+    }
+
     fn mark_ready(&self, number: u64) -> Call<'_, ()> {
         in_time(graphql::mark_ready(&self.api, number))
     }

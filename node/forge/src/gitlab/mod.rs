@@ -229,6 +229,18 @@ impl Forge for GitLab {
         })
     }
 
+    fn mark_draft<'a>(&'a self, number: u64, _base: &'a str) -> Call<'a, ()> {
+        in_time(async move {
+            let title = self.title(number).await?;
+            if without_draft_prefix(&title) != title {
+                return Ok(());
+            }
+            writes::edit(&self.api, number, json!({"title": format!("{} {title}", DRAFT_PREFIXES[0])}))
+                .await
+                .map(drop)
+        })
+    }
+
     fn start_ci(&self, number: u64) -> Call<'_, ()> {
         in_time(async move {
             self.api.post(&format!("/merge_requests/{number}/pipelines"), json!({})).await.map(drop)
