@@ -12,8 +12,11 @@ pub const REVIEW_MARK: &str = "[Stratavore] A reviewer has read your change.";
 pub const STATEMENT_MARK: &str = "[Stratavore] Your result file is invalid.";
 /// Begins the question about files that may not belong to the change.
 pub const STRAYS_MARK: &str = "[Stratavore] You may have left scratch files in the repository.";
+/// Begins the request to resolve the conflicts of an update.
+pub const CONFLICT_MARK: &str = "[Stratavore] Your change conflicts with new commits of its target branch.";
 /// The mark of each kind of feedback, and the heading of the model's reply in the report.
-const FEEDBACK_HEADINGS: [(&str, &str); 4] = [
+const FEEDBACK_HEADINGS: [(&str, &str); 5] = [
+    (CONFLICT_MARK, "After a merge conflict:"),
     (REVIEW_MARK, "After a second opinion:"),
     (ROUND_MARK, "After a failed check:"),
     (STATEMENT_MARK, "After an invalid result file:"),

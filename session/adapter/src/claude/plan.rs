@@ -38,6 +38,8 @@ const NO_LOGIN_WARNING: &str = "Claude Code has no login on this host. To give a
 const OWN_NETWORK_WARNING: &str = "Claude Code has no login, because stored keys do not go where its settings send them. Move \
     the endpoint, proxy or certificates from its settings to `-e` or `stratavore secrets set`.";
 
+/// These promise the model a later turn, which never comes in a task.
+const LATER_TURN_TOOLS: [&str; 2] = ["ScheduleWakeup", "CronCreate"];
 const PROMPT_FILE_OPTION: &str = "--append-system-prompt-file";
 
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
@@ -166,6 +168,9 @@ fn configure(
     if start.has_egress_list {
         // Before it fetches a page, Claude Code would ask its maker about the domain.
         settings["skipWebFetchPreflight"] = true.into();
+    }
+    if start.mode == Mode::Task {
+        json::append_nested(&mut settings, &["permissions", "deny"], LATER_TURN_TOOLS.map(Value::from));
     }
     settings["autoMemoryDirectory"] = files::join_to_string(&start.dir, MEMORY_FOLDER).into();
     if let Some(hook) = hook {
