@@ -6,6 +6,7 @@
 mod audit;
 mod capture;
 mod files;
+mod history;
 mod junit;
 mod output;
 mod plan;
@@ -21,6 +22,7 @@ mod verdict;
 use std::path::Path;
 
 pub use capture::Capture;
+pub use history::{Observation, Sources, TestHistory};
 pub use junit::from_junit;
 pub use output::from_output;
 pub use plan::{Role, role};

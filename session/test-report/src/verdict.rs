@@ -66,6 +66,9 @@ pub struct JudgedTest {
     pub verdict: TestVerdict,
     /// It stands between the change and its success.
     pub counts: bool,
+    /// It is flaky, has failed in no run on the base, and is no known failure.
+    #[serde(default)]
+    pub is_newly_flaky: bool,
 }
 
 /// The verdicts for one check.
@@ -145,7 +148,7 @@ impl Report {
 }
 
 /// A name without its file and its suite.
-fn title(name: &str) -> &str {
+pub(crate) fn title(name: &str) -> &str {
     [" > ", "::", "."]
         .iter()
         .find_map(|separator| name.rsplit_once(separator))
@@ -255,7 +258,10 @@ impl Judge<'_> {
             Seen::Unknown => (TestVerdict::Failing, false),
             _ => (TestVerdict::Regression, false),
         };
-        JudgedTest { test: test.clone(), verdict, counts: !is_excused }
+        let is_newly_flaky = verdict == TestVerdict::Flaky
+            && !self.policy.known_failures.contains(name)
+            && self.base.iter().all(|run| run.see(name) != Seen::As(Status::Failed));
+        JudgedTest { test: test.clone(), verdict, counts: !is_excused, is_newly_flaky }
     }
 
     /// For a test that a report of failures does not name. If that names any other tests, they are all those of the changed files.
@@ -303,6 +309,7 @@ impl Judge<'_> {
             test: Test { status, message: None, ..test.clone() },
             verdict,
             counts: verdict == TestVerdict::NoLongerRun && is_withdrawn && !self.has_moved(name, now),
+            is_newly_flaky: false,
         })
     }
 }

@@ -1,0 +1,339 @@
+//! Remembers the tests that have failed or were added during a task, across its rounds and runs.
+//!
+//! A [`Judgement`] compares one tree with the base. It cannot see a test that came and went in between, or one that failed and later
+//! passed on the same files.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use serde::{Deserialize, Serialize};
+
+use crate::verdict::title;
+use crate::{Judgement, Listing, Report, Status, TestVerdict};
+
+/// For each check.
+const TESTS_MAX: usize = 1000;
+
+/// Searches the task's files, for runners that name only failed tests.
+pub trait Sources {
+    /// A changed file that contains `text`.
+    fn find(&self, text: &str) -> Option<String>;
+    fn contains(&self, file: &str, text: &str) -> bool;
+}
+
+/// What one round has shown about one check.
+#[derive(Debug, Clone, Copy)]
+pub struct Observation<'a> {
+    pub check: &'a str,
+    /// Equal for equal files. `None` if that is not known.
+    pub files: Option<&'a str>,
+    /// `None` if the check was skipped, because none of its paths changed.
+    pub has_failed: Option<bool>,
+    pub report: Option<&'a Report>,
+    pub judgement: Option<&'a Judgement>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TestHistory {
+    checks: BTreeMap<String, CheckHistory>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct CheckHistory {
+    tests: BTreeMap<String, Watched>,
+    /// The tests that have both failed and passed on the same files. The check's own name stands for failures without a name.
+    flaky: BTreeSet<String>,
+    /// The files on which the check last failed without naming a test.
+    failed_on: Option<String>,
+    /// How many tests ran when there were too many to remember, and how many have run last.
+    overflow: Option<(u32, u32)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Watched {
+    /// It failed the last time that it ran.
+    is_failing: bool,
+    /// The files of that failure, unless the base has it too.
+    failed_on: Option<String>,
+    /// It was compared with the base, so it can be forgotten once it passes as a test of the base.
+    is_compared: bool,
+    is_gone: bool,
+    /// A file, and the part of the test's name that stands in it.
+    place: Option<(String, String)>,
+}
+
+/// What an [`Observation`] says about the presence of tests.
+struct Presence<'a> {
+    seen: Observation<'a>,
+    statuses: HashMap<&'a str, Status>,
+    sources: &'a dyn Sources,
+}
+
+impl<'a> Presence<'a> {
+    fn new(seen: Observation<'a>, sources: &'a dyn Sources) -> Self {
+        let mut statuses = HashMap::new();
+        for test in seen.report.iter().flat_map(|report| &report.tests) {
+            let known = statuses.entry(test.name.as_str()).or_insert(test.status);
+            if test.status == Status::Failed || *known == Status::Skipped {
+                *known = test.status;
+            }
+        }
+        Self { seen, statuses, sources }
+    }
+
+    /// A test that is missing counts as skipped. `None` if the run does not tell.
+    fn status(&self, name: &str, watched: &Watched) -> Option<Status> {
+        if let Some(status) = self.statuses.get(name) {
+            return Some(*status);
+        }
+        let is_removed = || {
+            watched.place.as_ref().is_some_and(|(file, text)| {
+                !self.sources.contains(file, text) && self.sources.find(text).is_none()
+            })
+        };
+        match (self.seen.has_failed, self.seen.report) {
+            (None, _) => is_removed().then_some(Status::Skipped),
+            (Some(true), report) if report.is_none_or(|report| report.doubt.is_some()) => None,
+            (_, Some(report)) if report.listing == Listing::Failures && !is_removed() => Some(Status::Passed),
+            _ => Some(Status::Skipped),
+        }
+    }
+
+    fn locate(&self, name: &str) -> Option<(String, String)> {
+        let plain = name.split('[').next().unwrap_or(name);
+        let mut parts =
+            plain.rsplit(['>', ':', '.', '/']).map(str::trim).filter(|part| !part.is_empty()).take(2);
+        parts.find_map(|part| Some((self.sources.find(part)?, part.to_owned())))
+    }
+}
+
+impl CheckHistory {
+    fn observe_exit(&mut self, seen: Observation<'_>) {
+        let Some(has_failed) = seen.has_failed else { return };
+        let earlier = self.failed_on.take();
+        if !has_failed && earlier.is_some() && earlier.as_deref() == seen.files {
+            self.flaky.insert(seen.check.into());
+        }
+        let has_names = seen.report.is_some_and(|report| report.failures().next().is_some());
+        self.failed_on = seen.files.filter(|_| has_failed && !has_names).map(String::from);
+    }
+
+    /// Updates the tests that are already watched. `new` are the passing tests that the base lacks.
+    fn observe_watched(&mut self, presence: &Presence<'_>, new: &BTreeSet<&str>) {
+        let mut arrivals = Vec::from_iter(new.iter().copied().filter(|name| !self.tests.contains_key(*name)));
+        let lists_all = presence.seen.report.is_some_and(|report| report.listing == Listing::All);
+        self.tests.retain(|name, watched| match presence.status(name, watched) {
+            None => true,
+            Some(Status::Failed) => {
+                watched.is_gone = false;
+                true
+            }
+            Some(Status::Passed) => {
+                if watched.failed_on.take().is_some_and(|files| Some(files.as_str()) == presence.seen.files) {
+                    self.flaky.insert(name.clone());
+                }
+                watched.is_failing = false;
+                watched.is_gone = false;
+                !(watched.is_compared && lists_all) || new.contains(name.as_str())
+            }
+            Some(Status::Skipped) => {
+                let is_absent = !presence.statuses.contains_key(name.as_str());
+                let moved = arrivals.iter().position(|other| title(other) == title(name));
+                // Renaming a test that passes hides nothing.
+                let renamed = (!watched.is_failing && !watched.is_gone && !arrivals.is_empty()).then_some(0);
+                watched.is_gone = true;
+                moved.or(renamed).filter(|_| is_absent).map(|at| arrivals.swap_remove(at)).is_none()
+            }
+        });
+    }
+
+    fn observe(&mut self, presence: &Presence<'_>) {
+        use TestVerdict::{AlreadyFailing, Failing, New, NewNotices, NewPassesEitherWay, Regression};
+
+        let seen = presence.seen;
+        let judged = seen.judgement.map_or(&[][..], |all| &all.tests);
+        let is_new = |verdict| matches!(verdict, New | NewNotices | NewPassesEitherWay);
+        let new = judged.iter().filter(|one| is_new(one.verdict)).map(|one| one.test.name.as_str()).collect();
+        self.observe_exit(seen);
+        self.observe_watched(presence, &new);
+
+        let ran = seen.report.map(Report::ran);
+        if let Some(((_, last), ran)) = self.overflow.as_mut().zip(ran) {
+            *last = ran;
+        }
+        for one in judged {
+            let name = &one.test.name;
+            if one.is_newly_flaky && self.flaky.len() < TESTS_MAX {
+                self.flaky.insert(name.clone());
+            }
+            let is_failing = one.counts && matches!(one.verdict, Regression | Failing | AlreadyFailing);
+            if !is_failing && !is_new(one.verdict) {
+                continue;
+            }
+            if self.tests.len() >= TESTS_MAX && !self.tests.contains_key(name) {
+                let ran = ran.unwrap_or_default();
+                self.overflow = Some((self.overflow.map_or(ran, |(most, _)| most.max(ran)), ran));
+                continue;
+            }
+            let failed_on =
+                seen.files.filter(|_| is_failing && one.verdict != AlreadyFailing).map(String::from);
+            let is_compared = one.verdict != Failing;
+            let place = presence.locate(name);
+            self.tests
+                .insert(name.clone(), Watched { is_failing, failed_on, is_compared, is_gone: false, place });
+        }
+    }
+}
+
+impl TestHistory {
+    pub fn observe(&mut self, seen: Observation<'_>, sources: &dyn Sources) {
+        self.checks.entry(seen.check.into()).or_default().observe(&Presence::new(seen, sources));
+        self.checks.retain(|_, check| *check != CheckHistory::default());
+    }
+
+    fn gone(&self, is_failing: bool) -> Vec<&str> {
+        let all = self.checks.values().flat_map(|check| &check.tests);
+        all.filter(|(_, test)| test.is_gone && test.is_failing == is_failing)
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    /// The tests that failed the last time that they ran, and no longer run.
+    #[must_use]
+    pub fn vanished(&self) -> Vec<&str> {
+        self.gone(true)
+    }
+
+    /// The tests that passed earlier in the task, that the base lacks, and that no longer run.
+    #[must_use]
+    pub fn removed(&self) -> Vec<&str> {
+        self.gone(false)
+    }
+
+    #[must_use]
+    pub fn flaky(&self) -> Vec<&str> {
+        self.checks.values().flat_map(|check| &check.flaky).map(String::as_str).collect()
+    }
+
+    /// How many fewer tests run than in a round that had too many to remember by name.
+    #[must_use]
+    pub fn unnamed_missing(&self) -> u32 {
+        let overflows = self.checks.values().filter_map(|check| check.overflow);
+        overflows.map(|(most, last)| most.saturating_sub(last)).fold(0, u32::saturating_add)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Counts, Policy, Test, judge};
+
+    /// One changed file, with the names of its tests.
+    struct File(Vec<String>);
+
+    impl Sources for File {
+        fn find(&self, text: &str) -> Option<String> {
+            self.contains("", text).then(|| "tests".into())
+        }
+
+        fn contains(&self, _: &str, text: &str) -> bool {
+            self.0.iter().any(|name| title(name) == text)
+        }
+    }
+
+    /// `name!` fails, and `name?` is skipped.
+    fn report(tests: &str, listing: Listing) -> (Report, File) {
+        let parse = |word: &str| match word.split_at(word.trim_end_matches(['!', '?']).len()) {
+            (name, "!") => Test::new(name, Status::Failed),
+            (name, "?") => Test::new(name, Status::Skipped),
+            (name, _) => Test::new(name, Status::Passed),
+        };
+        let mut tests = Vec::from_iter(tests.split_whitespace().map(parse));
+        let file = File(tests.iter().map(|test| test.name.clone()).collect());
+        let counts = Counts::of(&tests);
+        tests.retain(|test| listing == Listing::All || test.status == Status::Failed);
+        (Report { counts, tests, listing, ..Report::default() }, file)
+    }
+
+    /// Each round is `FILES: TESTS`.
+    fn play(base: Option<&str>, rounds: &[&str], listing: Listing) -> TestHistory {
+        let base = base.map(|tests| report(tests, listing).0);
+        let mut history = TestHistory::default();
+        for (files, tests) in rounds.iter().filter_map(|round| round.split_once(':')) {
+            let (report, file) = report(tests, listing);
+            let judgement = judge(&[&report], &Vec::from_iter(&base), &Policy::default());
+            let seen = Observation {
+                check: "unit",
+                files: Some(files),
+                has_failed: Some(report.counts.failed > 0),
+                report: Some(&report),
+                judgement: Some(&judgement),
+            };
+            history.observe(seen, &file);
+        }
+        history
+    }
+
+    fn summary(history: &TestHistory) -> [String; 3] {
+        [history.vanished(), history.removed(), history.flaky()].map(|names| names.join(" "))
+    }
+
+    #[test]
+    fn only_a_test_that_runs_again_is_forgotten() {
+        // The rounds, and the vanished, removed and flaky tests afterwards.
+        for (rounds, expected) in [
+            (&["1: old new!", "2: old new"][..], ["", "", ""]),
+            (&["1: old!", "2: old", "3:"], ["", "", ""]),
+            (&["1: old new!", "2: old"], ["new", "", ""]),
+            (&["1: old new!", "2: old new?"], ["new", "", ""]),
+            (&["1: old new!", "2: old other", "3: old other more"], ["new", "", ""]),
+            (&["1: old new!", "2: old", "3: old new"], ["", "", ""]),
+            (&["1: old a::new!", "2: old b::new"], ["", "", ""]),
+            (&["1: old new", "2: old"], ["", "new", ""]),
+            (&["1: old new", "2: old new? other"], ["", "new", ""]),
+            (&["1: old new", "2: old renamed"], ["", "", ""]),
+            (&["1: old new", "2: old", "3: old other"], ["", "new", ""]),
+            (&["1: old!", "1: old"], ["", "", "old"]),
+            (&["1: old!", "1: old", "2: old", "3: old"], ["", "", "old"]),
+        ] {
+            assert_eq!(summary(&play(Some("old"), rounds, Listing::All)), expected, "{rounds:?}");
+        }
+    }
+
+    #[test]
+    fn failures_are_followed_without_a_base_or_a_full_listing() {
+        for (base, listing) in
+            [(None, Listing::All), (Some("old"), Listing::Failures), (None, Listing::Failures)]
+        {
+            for (rounds, expected) in [
+                (["1: old new!", "2: old new"], ["", "", ""]),
+                (["1: old new!", "2: old"], ["new", "", ""]),
+                (["1: old new!", "1: old new"], ["", "", "new"]),
+            ] {
+                assert_eq!(
+                    summary(&play(base, &rounds, listing)),
+                    expected,
+                    "{base:?} {listing:?} {rounds:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_failure_of_the_base_is_no_new_flakiness() {
+        assert_eq!(summary(&play(Some("old!"), &["1: old!", "1: old"], Listing::All)), ["", "", ""]);
+    }
+
+    #[test]
+    fn tests_beyond_the_limit_are_counted() {
+        let round = |files, count, mark| {
+            format!("{files}: {}", String::from_iter((0..count).map(|number| format!("t{number:04}{mark} "))))
+        };
+        for (remaining, missing) in [(TESTS_MAX + 5, 0), (TESTS_MAX + 2, 3)] {
+            let rounds = [round(1, TESTS_MAX + 5, "!"), round(2, remaining, "")];
+            assert_eq!(play(Some(""), &[&rounds[0], &rounds[1]], Listing::All).unnamed_missing(), missing);
+        }
+    }
+}
