@@ -29,6 +29,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Few summaries have an assessment, and every one would be as large.
     tonic_prost_build::configure()
         .boxed(".stratavore.v1.TaskReport.assessment")
+        .boxed(".stratavore.v1.SessionSummary.change")
+        .boxed(".stratavore.v1.Session.change")
+        .boxed(".stratavore.v1.SessionSpec.action")
+        .boxed(".stratavore.v1.LaunchRunnersRequest.action")
         .btree_map(".")
         .bytes(".")
         .compile_fds(descriptors)?;

@@ -71,6 +71,9 @@ fn main() -> ExitCode {
     if command == isolation::COMMIT {
         return stratavore_agent::sessions::work::commit_main();
     }
+    if command == isolation::CHECK {
+        return stratavore_agent::sessions::work::check_main();
+    }
     if command == isolation::PURGE {
         return isolation::purge::main();
     }

@@ -15,7 +15,7 @@ use stratavore_proto::v1::{
 
 use crate::app::App;
 use crate::client::{self, Client};
-use crate::errors::Result;
+use crate::errors::{Exit, Failure, Result};
 
 /// Returns the project called `name`, or all projects if `name` is empty.
 pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
@@ -159,4 +159,19 @@ pub(crate) async fn fetch_cluster_version(app: &App) -> Result<u32> {
     let stale = false;
     let timeout = app.globals.timeout.unwrap_or(Duration::from_secs(30));
     Ok(fetch_status(app.client()?, stale, timeout).await?.cluster_version)
+}
+
+/// The cluster version from which sessions have a record of their whole change.
+pub(crate) const CHANGES_VERSION: u32 = 10;
+
+/// Refuses a request that a node of an earlier release would carry out without its new fields. `action` follows "this cluster cannot".
+pub(crate) async fn require_version(app: &App, version: u32, action: &str) -> Result<()> {
+    let allow_stale = false;
+    let status = fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?;
+    if status.cluster_version >= version {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Conflict, format!("this cluster cannot {action}"))
+        .cause(format!("that needs cluster version {version}"))
+        .advise("update every node, then run `stratavore cluster finalize`"))
 }

@@ -5,6 +5,7 @@
 //! Each epoch appends its data to a separate journal in the store.
 
 pub mod assessment;
+pub mod change;
 pub mod checks;
 pub(crate) mod failed_start;
 mod lookup;
@@ -17,6 +18,7 @@ pub mod plan;
 pub mod preview;
 pub mod report;
 pub mod result;
+pub mod stage;
 pub mod start;
 mod state;
 pub mod unsaved;
@@ -136,6 +138,9 @@ pub struct SessionSpec {
     pub cost_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<plan::Plan>,
+    /// Holds for one runner only. Its host must have [`change::CHANGES_FEATURE`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub action: Option<Box<change::ChangeAction>>,
 }
 
 impl SessionSpec {
@@ -257,6 +262,9 @@ pub struct Summary {
     /// Grows with each message of the model, tool call and tool result.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub steps: u64,
+    /// Unlike `checks` and `report`, it outlasts the run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub change: Option<Box<change::Change>>,
 }
 
 impl Summary {
@@ -277,6 +285,8 @@ impl Summary {
             copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_9());
             copy.report.iter_mut().for_each(|report| report.reset_fields_of_version_9());
         }
+        copy.change.take_if(|_| !state.is_version_at_least(crate::VERSION_10));
+        copy.change.iter_mut().for_each(|change| change.truncate());
         if let Some(outage) = &mut copy.outage {
             outage.error.truncate(outage.error.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
         }
@@ -354,6 +364,11 @@ pub struct SessionRecord {
     /// Read it with [`Self::result`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub result: Option<Box<result::TaskResult>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_acceptance: Option<Box<change::KeptAcceptance>>,
+    /// The ids of the warnings that a person has dismissed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dismissed_warnings: Vec<String>,
 }
 
 impl SessionRecord {

@@ -28,7 +28,7 @@ pub mod stream_socket;
 pub mod typed;
 pub mod window;
 
-pub use check_state::{CheckState, with_known_failures};
+pub use check_state::{CheckState, CheckStatus, with_known_failures, with_warnings};
 pub use preview_state::PreviewState;
 pub use session_state::SessionState;
 

@@ -83,6 +83,8 @@ pub const DELIVER: &str = "environment-deliver";
 pub const WARM: &str = "environment-warm";
 /// As the first argument, this selects the program that commits beside a session's own.
 pub const COMMIT: &str = "session-commit";
+/// Runs the checks beside a session's program.
+pub const CHECK: &str = "session-check";
 /// As the first argument, this selects the program that tidies up for `stratavore down --purge`.
 pub const PURGE: &str = "containers-purge";
 /// As the first argument, this selects a worker.
@@ -98,6 +100,10 @@ pub(crate) fn runner_command_line(plan: &Path) -> Vec<String> {
 /// The command line that commits a session's work. It is run like one of `stratavore exec`.
 pub(crate) fn commit_command_line(is_sandboxed: bool, order: String) -> Vec<String> {
     vec![if is_sandboxed { sandbox::OWN_PROGRAM } else { CURRENT_EXE }.into(), COMMIT.into(), order]
+}
+
+pub(crate) fn check_command_line(is_sandboxed: bool) -> Vec<String> {
+    vec![if is_sandboxed { sandbox::OWN_PROGRAM } else { CURRENT_EXE }.into(), CHECK.into()]
 }
 
 /// The process that runs `command_line` for `stratavore exec`. Its environment is empty.

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use stratavore_checkpoint::{Checkpoint, Pack, Vault};
+use stratavore_checkpoint::{Base, Checkpoint, Pack, Vault};
 use stratavore_journal::conversation::{self, covers_turn};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
@@ -253,7 +253,7 @@ impl SessionRun {
     pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
         let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
         let _guard = self.checkpoint_lock.lock().await;
-        let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
+        let checkpoint = Box::pin(self.save_checkpoint_locked(reason, None)).await?;
         if reason == CheckpointReason::End {
             Box::pin(self.record_added_preview()).await?;
         }
@@ -298,19 +298,40 @@ impl SessionRun {
         saved
     }
 
+    fn base_of(&self, checkpoint: &Checkpoint) -> Option<Base> {
+        let first = || self.plan.work.terms.first_commit.clone().map(Base::at_start);
+        checkpoint.line.base.as_deref().cloned().or_else(first)
+    }
+
     /// Takes a checkpoint and records it in the journal. The caller holds `checkpoint_lock`.
     ///
     /// A checkpoint with the reason `Work` is taken within a turn and is temporary: the next checkpoint replaces it. All others
     /// are permanent. A new checkpoint builds on the newest permanent checkpoint.
-    async fn save_checkpoint_locked(self: &Arc<Self>, reason: CheckpointReason) -> Result<Checkpoint, Error> {
-        let (turn, permanent_record, newest_record) = self
+    ///
+    /// After a rewind, `rewound_to` brings back its base, which otherwise only moves forward.
+    async fn save_checkpoint_locked(
+        self: &Arc<Self>,
+        reason: CheckpointReason,
+        rewound_to: Option<&Checkpoint>,
+    ) -> Result<Checkpoint, Error> {
+        let (turn, permanent_record, newest_record, mut base_rule) = self
             .with_journal(|_, journal| {
-                Ok((journal.turns, journal.permanent_checkpoint.clone(), journal.newest_checkpoint.clone()))
+                Ok((
+                    journal.turns,
+                    journal.permanent_checkpoint.clone(),
+                    journal.newest_checkpoint.clone(),
+                    journal.base_rule(),
+                ))
             })
             .await?;
         // The application's data is not kept.
         if let Some(record) = newest_record.as_ref().filter(|_| self.plan.preview.is_some()) {
             return Ok(record.checkpoint.clone());
+        }
+        if let Some((rule, base)) =
+            base_rule.as_mut().zip(rewound_to.and_then(|earlier| self.base_of(earlier)))
+        {
+            rule.current = base;
         }
         let at_ms = now_ms();
         let [permanent, newest] = [&permanent_record, &newest_record]
@@ -323,6 +344,7 @@ impl SessionRun {
             base: permanent.clone(),
             last: newest.clone(),
             baseline: self.plan.work.terms.baseline.clone(),
+            base_rule,
             secrets: self.secrets(),
         };
         let new_checkpoint = self
@@ -361,6 +383,14 @@ impl SessionRun {
                 Box::new(CheckpointRecord { turn, why: reason, at_ms, checkpoint: checkpoint.clone() });
             self.with_journal(|_, journal| journal.append([Record::Checkpoint(checkpoint_record)])).await?;
         }
+        self.with_journal(move |_, journal| {
+            if reason == CheckpointReason::End {
+                journal.queue(journal.conclusions());
+            }
+            journal.queue(journal.due_summary());
+            journal.sync()
+        })
+        .await?;
         self.upload_journal().await?;
         // The previous checkpoint is obsolete if it was temporary and differs from the new one.
         if let Some((permanent, replaced)) = permanent
@@ -425,7 +455,7 @@ impl SessionRun {
                 Ok(())
             })
             .await?;
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, None)).await?;
         }
         Ok(())
     }
@@ -472,7 +502,7 @@ impl SessionRun {
             .await?
             .ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
         let (current, tree) = (
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind)).await?,
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind, None)).await?,
             self.work_tree().to_owned(),
         );
         // The flag `apart` in the summary tells the user that the store has files that are no longer part of the conversation:
@@ -484,11 +514,12 @@ impl SessionRun {
             .with_downloaded_packs(
                 &Progress::unseen(&self.sessions, &self.gateway),
                 (&self.session_dir, &self.plan),
-                target_record.checkpoint,
+                target_record.checkpoint.clone(),
                 rewind,
             )
             .await?;
-        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
+        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, Some(&target_record.checkpoint)))
+            .await?;
         self.report_summary().await;
         Ok(())
     }

@@ -38,6 +38,7 @@ use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::preview::prepare_preview_tree;
+use super::target::import_commits;
 use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::worker::{Confinement, Outcome, Workers};
@@ -104,6 +105,7 @@ jobs! {
     SHORT_TIMEOUT settings(tree: PathBuf, trusted: Option<String>) -> Settings;
     SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>) -> Terms;
     LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
+    LONG_TIMEOUT import_commits(tree: PathBuf, pack: PathBuf, commit: String) -> ();
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
     SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
     SHORT_TIMEOUT place_worktrees(tree: PathBuf, seen_at: PathBuf) -> ();
@@ -202,6 +204,7 @@ pub(super) struct CheckpointSource {
     /// The newest checkpoint, whether permanent or temporary.
     pub(super) last: Option<Checkpoint>,
     pub(super) baseline: Option<Baseline>,
+    pub(super) base_rule: Option<stratavore_checkpoint::BaseRule>,
     /// A changed file is left out of the checkpoint if it contains one of these values.
     pub(super) secrets: Vec<String>,
 }
@@ -386,7 +389,8 @@ fn take(
     histories: Vec<History>,
     status_writer: StatusWriter,
 ) -> Result<Option<NewCheckpoint>, Error> {
-    let CheckpointSource { vault, tree, agent, base, last, baseline, secrets } = &checkpoint_source;
+    let CheckpointSource { vault, tree, agent, base, last, baseline, base_rule, secrets } =
+        &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.files_to_checkpoint(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
@@ -397,6 +401,7 @@ fn take(
         base,
         last,
         baseline: baseline.as_ref(),
+        base_rule: base_rule.as_ref(),
         histories: &histories,
         secrets,
     };

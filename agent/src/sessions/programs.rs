@@ -52,6 +52,7 @@ pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
         "pause",
         "test-reports",
         "previews",
+        "changes",
         PROVIDERS_FEATURE,
     ]
     .map(str::to_owned)

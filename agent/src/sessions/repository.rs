@@ -30,6 +30,15 @@ impl From<v1::SessionRepository> for Repository {
 }
 
 impl Repository {
+    pub(super) fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// `None` for the remote's default.
+    pub(super) fn branch(&self) -> Option<&str> {
+        Some(self.branch.as_str()).filter(|name| !name.is_empty())
+    }
+
     pub(super) fn is_base(&self, found: &RemoteBranch) -> bool {
         found.name == or_default(&self.base_branch, &found.refs)
     }

@@ -180,7 +180,7 @@ impl RunPlan {
             person: String::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
-        if spec.publishing.as_ref().is_some_and(|publishing| publishing.woken) {
+        if spec.action.is_some() || spec.publishing.as_ref().is_some_and(|publishing| publishing.woken) {
             start.wake();
         }
         let names = request.env.iter().map(|var| var.name.clone());

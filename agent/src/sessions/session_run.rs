@@ -59,6 +59,7 @@ pub(crate) struct SessionRun {
     has_started: AtomicBool,
     /// When a visitor last sent something to this preview.
     pub(super) visited_at: Mutex<Instant>,
+    pub(super) live_checks: Mutex<super::live_checks::LiveChecks>,
 }
 
 /// Keeps a chat from beginning another turn, until it is dropped.
@@ -113,6 +114,7 @@ impl SessionRun {
         run_blocking(move || {
             let secrets = SecretValues::sort(&sessions, &session_dir, &plan, answer.into_secrets(), plain);
             let (journal, start) = (Journal::open(&session_dir, &plan)?, &plan.start);
+            let is_for_publishing = start.is_woken && plan.work.publishing.is_some();
             let settings = Settings {
                 name: start.name.clone(),
                 mode: start.mode,
@@ -123,7 +125,8 @@ impl SessionRun {
                     has_checks: plan.work.has_check_commands()
                         && plan.work.publishing.is_none()
                         && !plan.work.is_planning,
-                    has_request: start.kind != Kind::Command && !start.is_woken,
+                    has_request: start.kind != Kind::Command && !is_for_publishing,
+                    is_for_publishing,
                     has_ended_before: plan.finished_with.is_some(),
                     has_evidence: plan.work.assessing.gathers_evidence,
                     reviewer: plan.work.assessing.reviewer.as_ref().map(|reviewer| reviewer.profile.clone()),
@@ -161,6 +164,7 @@ impl SessionRun {
                 traffic: Mutex::default(),
                 has_started: false.into(),
                 visited_at: Instant::now().into(),
+                live_checks: Mutex::default(),
                 sessions,
                 session_dir,
                 plan,
@@ -329,6 +333,10 @@ impl SessionRun {
         let verdict = super::terms::read_verdict(&self.session_dir, &secrets)
             .ok()
             .filter(|verdict| *verdict != journal.verdict);
+        let tests =
+            verdict.as_ref().and_then(|_| super::terms::read_test_history(&self.session_dir, &secrets).ok());
+        let tests = tests.filter(|tests| *tests != journal.change.tests);
+        journal.queue(tests.map(|tests| stratavore_journal::change::Event::Tests(tests).into()));
         journal.queue(verdict.map(|verdict| Record::Verdict(verdict.into())));
         if has_ended && !journal.verdict.tests.is_empty() && !journal.has_test_list {
             journal.queue(super::terms::read_test_list(&self.session_dir, &secrets).ok().map(Record::Tests));

@@ -4,21 +4,24 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_adapter::Start;
-use stratavore_checkpoint::{CheckSettings, PreviewSettings, Settings, SharedHistory};
+use stratavore_checkpoint::{Base, BaseRule, CheckSettings, PreviewSettings, Settings, SharedHistory};
+use stratavore_journal::change::{Event, Target};
 use stratavore_journal::test_list::{self, TestList};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
 use stratavore_settings::project::{self, NAME};
-use stratavore_test_report::Summary;
+use stratavore_test_report::{Summary, TestHistory};
 
+use super::core::History;
 use super::journal::redact;
 use super::owner::Access;
-use super::project_history::{ProjectHistory, QUICK_CHECK};
 use super::start_log::{Phase, Progress};
-use super::work::{CommitOrder, Git, Publishing, TESTS_FILE, VERDICT_FILE, Work};
+use super::target::Receiver;
+use super::work::{CommitOrder, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
 use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
 use crate::isolation::sandbox::{AGENT_HOME, workspace};
 
@@ -26,6 +29,8 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// A node may have to ask the forge for a token, and the forge may be away.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(45);
 const RESULTS_MAX: usize = 33;
+pub(super) const TEST_HISTORY_BYTES_MAX: u64 = 16 << 20;
+const NO_TRUSTED_SETTINGS: &str = "this session takes its settings from the base branch, which cannot be fetched; next: resume it when the forge answers";
 
 /// The login for the host's own fetches. That of the forge is kept in no plan and no variable.
 pub(super) async fn login(gateway: &GatewayClient, is_publishing: bool) -> Result<v1::GitLogin, Error> {
@@ -40,32 +45,10 @@ pub(super) async fn login(gateway: &GatewayClient, is_publishing: bool) -> Resul
 }
 
 /// Gives the session the remote's branches, and notes in `publishing` what is to be merged. Returns the tip of its settings' branch.
-/// An older copy is never used, since it would look like a branch that has lost commits.
-async fn fetch(
-    progress: &Progress<'_>,
-    (dir, plan): (&SessionDir, &RunPlan),
-    publishing: &mut Publishing,
-) -> Result<Option<String>, Error> {
-    let Progress { sessions, gateway, .. } = progress;
-    let listed = plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.listed_remotes);
-    let repository = v1::SessionRepository { url: publishing.url.clone(), ..Default::default() }.into();
-    let remote = sessions.remote(&repository, login(gateway, true).await?, listed, plan.account.is_some())?;
-    let (current, remote) = run_blocking(move || Ok((remote.list()?, remote))).await?;
-    let (url, own) = (publishing.url.clone(), dir.shared_history().packs);
-    let update = move |history: &ProjectHistory| {
-        let mirror = history.mirror(&url);
-        mirror.remove_if_damaged(QUICK_CHECK);
-        mirror.update(&remote, current)?;
-        mirror.link_into(&own).map(|()| mirror.refs().map(|(refs, _)| refs.branches).unwrap_or_default())
-    };
-    let mut tips = sessions.project_history(&plan.project).await.run(update).await?;
-    // Any other branch would only make the checkpoints larger.
-    tips.retain(|name, _| {
-        [&publishing.branch, &publishing.base, &publishing.settings_branch].contains(&name)
-            || publishing.rules.target.as_ref() == Some(name)
-    });
-    let (dir, tree, given) = (dir.clone(), plan.start.tree.clone(), tips.clone());
-    run_blocking(move || dir.owner.receive(tree, dir.shared_history(), given)).await?;
+async fn fetch(receiver: Receiver<'_>, publishing: &mut Publishing) -> Result<Option<String>, Error> {
+    let Publishing { url, branch, base, settings_branch, rules, .. } = &*publishing;
+    let wanted = [branch, base, settings_branch].into_iter().chain(&rules.target).cloned().collect();
+    let mut tips = Box::pin(receiver.fetch(url, true, |_| Ok(wanted))).await?;
     publishing.branch_tip = tips.get(&publishing.branch).filter(|_| !publishing.pushed.is_empty()).cloned();
     publishing.fetched_base = tips.get(&publishing.base).cloned();
     publishing.base_tip = tips
@@ -81,50 +64,107 @@ fn check_owns_tree(dir: &SessionDir, plan: &RunPlan) -> Result<(), Error> {
     dir.owns_tree(&plan.start.tree).then_some(()).ok_or_else(|| Error::Failed(refusal.into()))
 }
 
-/// Completes `plan.work` once the tree is in place. `earlier` is what the journals have.
-pub(super) async fn settle(
-    progress: &Progress<'_>,
-    (dir, plan): (&SessionDir, &RunPlan),
-    earlier: Option<Terms>,
-) -> Result<Work, Error> {
-    let (mut work, is_guarded) = (plan.work.clone(), plan.start.is_guarded);
+/// The pull request's base branch, as it was just fetched or as it was `known` before.
+fn published_target(publishing: &Publishing, known: Option<Target>) -> Option<Target> {
+    let known = known.filter(|target| target.branch == publishing.base && !target.is_uploaded);
+    let tip = publishing.fetched_base.clone().or_else(|| Some(known?.tip))?;
+    Some(Target { branch: publishing.base.clone(), tip, is_uploaded: false, is_published: true })
+}
+
+/// Fetches what a run that publishes needs. Returns the commits from which it may take its settings, the best first.
+async fn settle_publishing(
+    receiver: Receiver<'_>,
+    work: &mut Work,
+    history: &History,
+) -> Result<Vec<String>, Error> {
+    let Receiver { progress, dir, plan } = receiver;
+    let is_guarded = plan.start.is_guarded;
+    let is_update = work.is_update();
+    let mut trusted = Vec::from_iter(history.terms.as_ref().and_then(|terms| terms.settings_commit.clone()));
+    let Some(publishing) = &mut work.publishing else { return Ok(trusted) };
+    check_owns_tree(dir, plan)?;
+    publishing.merges_base |= is_update;
+    if let Some(rules) = forge::commit_rules(progress.gateway).await? {
+        publishing.omissions = Vec::from_iter(rules.author.is_none().then(|| {
+            "the forge has not named the bot's account, so new commits may belong to nobody".into()
+        }));
+        publishing.rules = rules;
+        if let Some(run_dir) = dir.run_dir(plan).filter(|_| is_guarded) {
+            publishing.omissions.extend(
+                progress.time(Phase::Repository, forge::fetch_files(progress.gateway, &run_dir)).await?,
+            );
+        }
+    }
+    let lacks_base = published_target(publishing, work.target.clone()).is_none();
+    if !publishing.pushed.is_empty() || publishing.merges_base || is_guarded || lacks_base {
+        let fetched = progress.time(Phase::Repository, fetch(receiver, publishing));
+        match progress.gateway.cancellation.run_until_cancelled(fetched).await.ok_or(Error::RunnerEnded)? {
+            Ok(tip) => trusted = tip.into_iter().chain(trusted).collect(),
+            Err(error) if is_update => return Err(error),
+            Err(error) => publishing.omissions.push(format!("new commits were not fetched, because {error}")),
+        }
+    }
+    publishing.omissions.iter().for_each(|text| progress.warn(text.clone()));
+    work.target = published_target(publishing, work.target.take());
+    if trusted.is_empty() {
+        let known = work.target.as_ref().filter(|target| target.branch == publishing.settings_branch);
+        // Only the host has written the refs of a tree in which no program has run.
+        let is_untouched = history.previous_run.is_none() && history.turns == 0 && plan.repository.is_some();
+        let of_host = is_untouched.then(|| format!("refs/remotes/origin/{}", publishing.settings_branch));
+        trusted.extend(known.map(|target| target.tip.clone()).or(of_host));
+    }
+    if trusted.is_empty() && is_guarded {
+        return Err(Error::Failed(NO_TRUSTED_SETTINGS.into()));
+    }
+    Ok(trusted)
+}
+
+/// An update brings the checks of the target branch along, if that branch has changed them.
+async fn follow_checks(receiver: Receiver<'_>, terms: &mut Terms, rule: &BaseRule) -> Result<(), Error> {
+    let owner = receiver.dir.owner.clone();
+    let tree = receiver.plan.start.tree.clone();
+    let commits = [rule.current.commit.clone(), rule.tip.clone()];
+    let read = move || Ok(commits.map(|commit| owner.read_terms(tree.clone(), vec![commit]).ok()));
+    if let [Some(old), Some(new)] = run_blocking(read).await?
+        && old.checks != new.checks
+        && terms.checks != new.checks
+        && new.problem.is_none()
+        && !new.checks.commands.is_empty()
+    {
+        receiver
+            .progress
+            .note(format!("the target branch has changed the checks in {NAME}, so those now apply"));
+        terms.checks = new.checks;
+        terms.problem = None;
+    }
+    Ok(())
+}
+
+/// Completes `plan.work` once the tree is in place.
+pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<Work, Error> {
+    let Receiver { progress, dir, plan } = receiver;
+    let is_guarded = plan.start.is_guarded;
+    let earlier = history.terms.clone();
+    let mut work = plan.work.clone();
     work.owns_tree = dir.owns_tree(&plan.start.tree);
-    let mut trusted = Vec::from_iter(earlier.as_ref().and_then(|terms| terms.settings_commit.clone()));
-    if let Some(publishing) = &mut work.publishing {
-        check_owns_tree(dir, plan)?;
-        if let Some(rules) = forge::commit_rules(progress.gateway).await? {
-            publishing.omissions = Vec::from_iter(rules.author.is_none().then(|| {
-                "the forge has not named the bot's account, so new commits may belong to nobody".into()
-            }));
-            publishing.rules = rules;
-            if let Some(run_dir) = dir.run_dir(plan).filter(|_| is_guarded) {
-                publishing.omissions.extend(
-                    progress.time(Phase::Repository, forge::fetch_files(progress.gateway, &run_dir)).await?,
-                );
-            }
+    work.target = work.target.or_else(|| history.change.target.clone());
+    let mut trusted = Box::pin(settle_publishing(receiver, &mut work, history)).await?;
+    if work.publishing.is_none() {
+        if work.is_update() {
+            check_owns_tree(dir, plan)?;
         }
-        // An uploaded tree may not know the base.
-        if !publishing.pushed.is_empty() || publishing.merges_base || is_guarded || plan.repository.is_none()
-        {
-            let fetched = progress.time(Phase::Repository, fetch(progress, (dir, plan), publishing));
-            match progress
-                .gateway
-                .cancellation
-                .run_until_cancelled(fetched)
-                .await
-                .ok_or(Error::RunnerEnded)?
-            {
-                Ok(tip) => trusted = tip.into_iter().chain(trusted).collect(),
-                Err(error) => {
-                    publishing.omissions.push(format!("new commits were not fetched, because {error}"))
-                }
-            }
-        }
-        publishing.omissions.iter().for_each(|text| progress.warn(text.clone()));
-        // Until its first guarded run, a session has read nothing that would make it forge this.
-        if trusted.is_empty() {
-            trusted.push(format!("refs/remotes/origin/{}", publishing.settings_branch));
-        }
+        let uploaded = history
+            .newest_checkpoint
+            .as_ref()
+            .and_then(|newest| newest.checkpoint.line.uploaded_branch.as_deref());
+        let usual_branch = work
+            .target
+            .as_ref()
+            .map(|target| target.branch.as_str())
+            .or(uploaded)
+            .or_else(|| plan.repository.as_ref()?.branch());
+        work.target =
+            Box::pin(receiver.of_unpublished(&work, usual_branch, history.previous_run.is_some())).await?;
     }
     trusted.retain(|_| is_guarded);
     let (owner, tree) = (dir.owner.clone(), plan.start.tree.clone());
@@ -132,6 +172,11 @@ pub(super) async fn settle(
         Some(earlier) if trusted.is_empty() && earlier.problem.is_none() => earlier,
         earlier => renew(earlier, run_blocking(move || owner.read_terms(tree, trusted)).await?),
     };
+    let base = history.base().or_else(|| work.terms.first_commit.clone().map(Base::at_start));
+    work.base_rule = work.target.as_ref().zip(base).map(|(target, base)| target.rule(base));
+    if let Some(rule) = work.base_rule.clone().filter(|_| work.is_update() && !is_guarded) {
+        follow_checks(receiver, &mut work.terms, &rule).await?;
+    }
     if plan.preview.is_some() {
         // A preview runs no checks.
         work.terms.checks = CheckSettings::default();
@@ -166,8 +211,7 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
     if let Some(commit) = &settings_commit {
         content = git.file(commit, NAME)?.unwrap_or_default();
     } else if !trusted.is_empty() {
-        let lack = "this session takes its settings from the base branch, which cannot be fetched; next: resume it when the forge answers";
-        return Err(Error::Failed(lack.into()));
+        return Err(Error::Failed(NO_TRUSTED_SETTINGS.into()));
     } else if let Ok(file) = super::Owner::default().open(&tree.join(NAME), Access::Read) {
         file.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
     }
@@ -228,7 +272,10 @@ pub(super) fn receive(
 /// What the entry point has said last, cut to a size that fits a summary. This blocks.
 pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<Verdict> {
     let file = dir.owner.open(&dir.coding_agent_home().join(VERDICT_FILE), Access::Read)?;
-    let mut verdict: Verdict = serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?;
+    Ok(clean_verdict(serde_json::from_reader(BufReader::new(file.take(FILE_BYTES_MAX)))?, secrets))
+}
+
+pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict {
     verdict.results.truncate(RESULTS_MAX);
     let texts = verdict
         .results
@@ -256,7 +303,14 @@ pub(super) fn read_verdict(dir: &SessionDir, secrets: &[String]) -> io::Result<V
     for text in texts.chain(lists).chain([&mut verdict.problem]) {
         *text = format!("{:.300}", redact(secrets, std::mem::take(text)).replace(char::is_control, " "));
     }
-    Ok(verdict)
+    verdict
+}
+
+/// What the entry point remembers of the task's tests. This blocks.
+pub(super) fn read_test_history(dir: &SessionDir, secrets: &[String]) -> io::Result<TestHistory> {
+    let file = dir.owner.open(&dir.coding_agent_home().join(TEST_HISTORY_FILE), Access::Read)?;
+    let json = io::read_to_string(file.take(TEST_HISTORY_BYTES_MAX))?;
+    Ok(serde_json::from_str(&redact(secrets, json))?)
 }
 
 /// The tests that the entry point has left at its end. This blocks.
@@ -268,32 +322,9 @@ pub(super) fn read_test_list(dir: &SessionDir, secrets: &[String]) -> io::Result
 }
 
 impl SessionRun {
-    /// Fetches, and prepares the process that merges and commits beside the program. The guard keeps a second one waiting. The
-    /// text says why nothing was fetched.
-    pub(crate) async fn prepare_commit(
-        &self,
-        publishing: v1::Publishing,
-        request: v1::TunnelStream,
-    ) -> Result<(Exec, tokio::sync::OwnedMutexGuard<()>, Option<String>), Error> {
-        let (Self { sessions, session_dir, plan, gateway, .. }, mut publishing) =
-            (self, Publishing::from(publishing));
-        check_owns_tree(session_dir, plan)?;
-        let (guard, mut note) =
-            (sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await, None);
-        publishing.rules = forge::commit_rules(gateway).await?.unwrap_or_default();
-        if !publishing.pushed.is_empty() || publishing.merges_base {
-            let fetched =
-                Box::pin(fetch(&Progress::unseen(sessions, gateway), (session_dir, plan), &mut publishing))
-                    .await;
-            note = fetched.err().map(|error| format!("new commits were not fetched, because {error}\n"));
-        }
-        if self.is_paused() {
-            return Err(Error::Transient("the session is paused".into()));
-        }
-        if self.core.lock().is_within_turn() || (self.is_running() && plan.work.follows(&plan.start)) {
-            return Err(Error::Transient("the session is working".into()));
-        }
-        // One argument holds at most 128 KiB.
+    /// What an entry point beside the program needs to know of its start.
+    pub(super) fn start_beside_program(&self) -> Start {
+        let plan = &self.plan;
         let mut start = Start {
             command: Vec::new(),
             message: None,
@@ -302,10 +333,52 @@ impl SessionRun {
             ..plan.start.clone()
         };
         if plan.sandbox.is_some() {
-            (start.tree, start.dir) = (workspace(&plan.project), AGENT_HOME.into());
+            start.tree = workspace(&plan.project);
+            start.dir = AGENT_HOME.into();
         }
+        start
+    }
+
+    /// Fetches, and prepares the process that merges and commits beside the program. The guard keeps a second one waiting. The
+    /// text says why nothing was fetched.
+    pub(crate) async fn prepare_commit(
+        self: &Arc<Self>,
+        publishing: v1::Publishing,
+        request: v1::TunnelStream,
+    ) -> Result<(Exec, tokio::sync::OwnedMutexGuard<()>, Option<String>), Error> {
+        let (Self { sessions, session_dir, plan, gateway, .. }, mut publishing) =
+            (&**self, Publishing::from(publishing));
+        check_owns_tree(session_dir, plan)?;
+        let (guard, mut note) =
+            (sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await, None);
+        publishing.rules = forge::commit_rules(gateway).await?.unwrap_or_default();
+        let known = self.with_journal(|_, journal| Ok(journal.change.target.clone())).await?;
+        if !publishing.pushed.is_empty()
+            || publishing.merges_base
+            || published_target(&publishing, known.clone()).is_none()
+        {
+            let receiver =
+                Receiver { progress: &Progress::unseen(sessions, gateway), dir: session_dir, plan };
+            let fetched = Box::pin(fetch(receiver, &mut publishing)).await;
+            note = fetched.err().map(|error| format!("new commits were not fetched, because {error}\n"));
+        }
+        if self.is_paused() {
+            return Err(Error::Transient("the session is paused".into()));
+        }
+        if self.core.lock().is_within_turn() || (self.is_running() && plan.work.follows(&plan.start)) {
+            return Err(Error::Transient("the session is working".into()));
+        }
+        let target =
+            published_target(&publishing, known.clone()).filter(|target| known.as_ref() != Some(target));
+        let record = move |_: &Self, journal: &mut super::journal::Journal| {
+            journal.queue(target.map(|target| Event::Target(target).into()));
+            journal.sync().map(|()| journal.base_rule())
+        };
+        let base_rule = self.with_journal(record).await?;
+        // One argument holds at most 128 KiB.
+        let start = self.start_beside_program();
         let terms = Terms { checks: CheckSettings::default(), ..plan.work.terms.clone() };
-        let work = Work { terms, publishing: Some(publishing), ..Work::default() };
+        let work = Work { terms, base_rule, publishing: Some(publishing), ..Work::default() };
         let order =
             serde_json::to_string(&CommitOrder { work, start, carry: plan.recipe.settings.carry.clone() })?;
         let command_line = crate::isolation::commit_command_line(plan.sandbox.is_some(), order);

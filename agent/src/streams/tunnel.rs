@@ -176,13 +176,18 @@ async fn commit(
     tunnel: v1::TunnelStream,
     writer: &mut Writer,
 ) -> Result<v1::Exit, StreamFailure> {
-    let outcome = match session_run.prepare_commit(publishing, tunnel).await {
+    let outcome = match session_run.prepare_commit(publishing, tunnel.clone()).await {
         Ok((Exec { command, uid, .. }, _only_one, note)) => {
             let exit = run_command((command, uid), None, writer, None).await?;
             if let Some(note) = note.filter(|_| exit.code == Some(0)) {
                 writer.write(output_reply(note.into(), STDERR)).await?;
             }
-            session_run.checkpoint_now().await.map(|()| exit)
+            match session_run.checkpoint_now().await {
+                Ok(()) if exit.code == Some(0) => {
+                    Box::pin(session_run.begin_live_checks(tunnel)).await.map(|()| exit)
+                }
+                stored => stored.map(|()| exit),
+            }
         }
         Err(error) => Err(error),
     };

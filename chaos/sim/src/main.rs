@@ -110,6 +110,7 @@ fn first_checkpoint(tree: &Path, vault: &Path) -> anyhow::Result<()> {
         base: None,
         last: None,
         baseline: None,
+        base_rule: None,
         histories: &[],
         secrets: &[],
     };

@@ -8,6 +8,7 @@ use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
 
 use super::launch::uncommitted;
 use crate::app::App;
+use crate::cluster_reads::{self, CHANGES_VERSION};
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
 use crate::{client, complete, session, view};
@@ -19,6 +20,12 @@ pub(crate) struct PrArgs {
     /// Publish this session's work, now and after each later turn.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: Option<String>,
+    /// Use this title instead of the agent's, also in later turns. An empty text brings the agent's back.
+    #[arg(long, value_name = "TEXT", requires = "session")]
+    title: Option<String>,
+    /// The same for the description, in Markdown.
+    #[arg(long, value_name = "TEXT", requires = "session", allow_hyphen_values = true)]
+    description: Option<String>,
     /// Do not wait for the pull request.
     #[arg(short = 'd', long, requires = "session")]
     detach: bool,
@@ -32,7 +39,7 @@ pub(crate) struct PrArgs {
 
 pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
     if let Some(name) = &args.session {
-        return Box::pin(publish(app, name, args.detach)).await;
+        return Box::pin(publish(app, name, &args)).await;
     }
     let mut request = ListPullsRequest {
         project: args.project.unwrap_or_default(),
@@ -53,14 +60,22 @@ pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
     }
 }
 
-async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
+async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
+    if args.title.is_some() || args.description.is_some() {
+        cluster_reads::require_version(app, CHANGES_VERSION, "take a title or description").await?;
+    }
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
     if session.pull.is_none() {
         Box::pin(uncommitted::warn_for_session(app, &session)).await;
     }
     let call = async |channel, request_id| {
         client::forges(channel)
-            .publish_session(PublishSessionRequest { request_id, session_id: session.id.clone() })
+            .publish_session(PublishSessionRequest {
+                request_id,
+                session_id: session.id.clone(),
+                title: args.title.clone(),
+                description: args.description.clone(),
+            })
             .await
     };
     let mut pull = Box::pin(app.client()?.mutate(&format!("publish {name}"), None, call))
@@ -68,7 +83,7 @@ async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
         .pull
         .unwrap_or_default();
     let mut said = String::new();
-    while pull.state == "working" && !detach {
+    while pull.state == "working" && !args.detach {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = Box::pin(session::get(app, &session.id)).await?;
         pull = now.pull.unwrap_or_default();
@@ -80,6 +95,9 @@ async fn publish(app: &App, name: &str, detach: bool) -> Result<ExitCode> {
         }
     }
     view::forge::print_pull(app.output(), &pull)?;
+    for warning in view::change::warnings(&Box::pin(session::get(app, &session.id)).await?) {
+        view::print_message(&one_line(&format!("warning: {}", warning.text)));
+    }
     match pull.state.as_str() {
         "working" | "draft" | "ready" | "resting" | "merged" => OK,
         "stuck" => Err(Failure::new(Exit::Conflict, format!("the work of {name} needs a person"))

@@ -102,7 +102,7 @@ pub(super) async fn pull_session(
             fields.directory = Some(dir.to_string_lossy().into_owned());
         }
     }
-    view::result::announce(&session);
+    view::result::announce_without(&session, &["diff", "pull", "publish", "pull_request", "message"]);
     if has_later_edits(&session, &content) {
         view::print_message(
             "note: the session's files have changed since that result, and those changes were not checked",
@@ -259,7 +259,7 @@ pub(crate) async fn pull_into_branch(
         .map_or_else(|| BranchName::Preferred(format!("stratavore/{}", session.name)), BranchName::Exact);
     let newest = checkpoint.clone();
     let uncommitted = temp_vault.run_blocking("list the uncommitted files", move |vault, _| {
-        vault.patches(&newest, &newest)?.uncommitted_paths(&newest)
+        vault.patches(&newest, &newest.clone().without_base())?.uncommitted_paths(&newest)
     });
     // The list only improves the message. The pull itself reports a damaged checkpoint.
     let (message, notes) = describe_commit(session, content, &uncommitted.await.unwrap_or_default());

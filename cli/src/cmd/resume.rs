@@ -8,7 +8,7 @@ use clap::Args;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_journal::Point;
 use stratavore_proto::v1::{
-    LaunchRunnersRequest, RunnerSpec, Session, SessionOrigin, SessionSpec, Workspace,
+    ChangeAction, LaunchRunnersRequest, RunnerSpec, Session, SessionOrigin, SessionSpec, Workspace,
 };
 use uuid::Uuid;
 
@@ -172,6 +172,20 @@ pub(super) async fn resume_as_task(app: &App, session: &Session, message: Option
         ResumeOptions { message: message.map(String::from), task: true, detach: true, ..Default::default() };
     let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(session) };
     let request = Box::pin(build_request(app, session, session_spec, &options)).await?;
+    launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
+}
+
+/// Starts a run that checks or updates a session's files, and prints nothing.
+pub(super) async fn resume_with_action(app: &App, session: &Session, action: ChangeAction) -> Result<()> {
+    let options = ResumeOptions { detach: true, ..Default::default() };
+    let mut session_spec = SessionSpec { origin: None, ..session::session_launch_settings(session) };
+    if session::coding_agent_kind(session) != Kind::Command {
+        session_spec.mode = Mode::Task.name().into();
+    }
+    let request = LaunchRunnersRequest {
+        action: Some(action.into()),
+        ..Box::pin(build_request(app, session, session_spec, &options)).await?
+    };
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 

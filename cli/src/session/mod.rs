@@ -71,10 +71,30 @@ pub(crate) async fn accept(app: &App, session: &Session, reason: Option<&str>) -
     let call = async |channel, request_id| {
         let reason = reason.unwrap_or_default().into();
         client::workflows(channel)
-            .accept_task(AcceptTaskRequest { request_id, session: session.id.clone(), reason })
+            .accept_task(AcceptTaskRequest {
+                request_id,
+                session: session.id.clone(),
+                reason,
+                warnings: Vec::new(),
+            })
             .await
     };
     Box::pin(app.client()?.mutate(&format!("accept {}", session.name), None, call)).await.map(drop)
+}
+
+pub(crate) async fn dismiss_warnings(app: &App, session: &Session, ids: &[String]) -> Result<()> {
+    let call = async |channel, request_id| {
+        let request = AcceptTaskRequest {
+            request_id,
+            session: session.id.clone(),
+            reason: String::new(),
+            warnings: ids.to_vec(),
+        };
+        client::workflows(channel).accept_task(request).await
+    };
+    Box::pin(app.client()?.mutate(&format!("dismiss the warnings of {}", session.name), None, call))
+        .await
+        .map(drop)
 }
 
 pub(crate) async fn delete(app: &App, session: &Session) -> Result<()> {

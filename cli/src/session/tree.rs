@@ -144,6 +144,7 @@ pub(crate) async fn upload_first_checkpoint(
                 base: None,
                 last: None,
                 baseline: None,
+                base_rule: None,
                 histories: &histories,
                 // A checkpoint leaves out files that contain one of these secret values. None is known here.
                 secrets: &[],

@@ -172,15 +172,19 @@ struct InboxJson {
     tasks: Vec<Value>,
 }
 
-fn task_json(WaitingTask { session, session_name, project, reason, has_plan }: &WaitingTask) -> Value {
+fn task_json(WaitingTask { session, session_name, project, reason, has_plan, next }: &WaitingTask) -> Value {
     serde_json::json!({
-        "session": session, "session_name": session_name, "project": project, "reason": reason, "has_plan": has_plan
+        "session": session, "session_name": session_name, "project": project, "reason": reason, "has_plan": has_plan,
+        "next": next.as_ref().map(super::change::NextJson::from)
     })
 }
 
-fn format_task(WaitingTask { session_name: name, project, reason, has_plan, .. }: &WaitingTask) -> String {
-    let answer = if *has_plan { "" } else { " ANSWER" };
-    let next = adapt_suggestions(&format!("stratavore run --continue {name}{answer}"));
+fn format_task(WaitingTask { session_name: name, project, reason, next, .. }: &WaitingTask) -> String {
+    // A node of an earlier release gives no advice.
+    let next = next
+        .as_ref()
+        .map_or_else(|| format!("stratavore run --continue {name}"), |next| next.command.clone());
+    let next = adapt_suggestions(&next);
     format!(
         "{}: {}\n  next: {}\n",
         paint(CAUTION, &one_line(&format!("{name} in {project}"))),

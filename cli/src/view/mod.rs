@@ -4,6 +4,7 @@
 mod assessment;
 pub(crate) mod attempt;
 pub(crate) mod audit;
+pub(crate) mod change;
 pub(crate) mod channel;
 pub(crate) mod cluster;
 pub(crate) mod device;

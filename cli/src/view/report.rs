@@ -2,12 +2,12 @@
 
 use serde::Serialize;
 use stratavore_proto::SETUP_FAILURE_NOTE;
-use stratavore_proto::v1::{BillLine, ChangedFile, GetDiffResponse, Session, TaskResult};
+use stratavore_proto::v1::{BillLine, ChangedFile, CheckReport, GetDiffResponse, Session};
 
 use super::json::{self, Object};
 use super::session::{SessionJson, abbreviated_count, sanitized};
 use super::style::{BAD, CAUTION, GOOD, QUIET, paint};
-use super::{assessment, result, spending};
+use super::{change, result, spending, work};
 use crate::args::Output;
 use crate::errors::Result;
 use crate::filter::one_line;
@@ -137,15 +137,27 @@ impl Report {
     pub(crate) fn text(&self) -> String {
         let session = &self.session;
         let (style, headline) = match &session.result {
-            Some(result) if result.plan.is_some() => (CAUTION, result::headline(result)),
-            Some(result) => (if result.succeeded { GOOD } else { BAD }, result::headline(result)),
+            Some(result) if result.plan.is_some() => (CAUTION, result::headline(session, result)),
+            Some(result) if !result.succeeded => (BAD, result::headline(session, result)),
+            Some(result) => (
+                if change::caveats(session).is_empty() { GOOD } else { CAUTION },
+                result::headline(session, result),
+            ),
             None if session.state == "failed" => (BAD, format!("failed: {}", latest_report(session).detail)),
             None if latest_report(session).task => {
                 (BAD, "no result, because its host has not stored its files".into())
             }
-            None => {
-                (CAUTION, format!("{}; this session is not a task, so no checks were run", session.state))
+            None if work::checks(session).is_some() => {
+                (CAUTION, format!("{}{}", session.state, change::caveats(session)))
             }
+            None => (
+                CAUTION,
+                format!(
+                    "{}{}; this session is not a task, so no checks were run",
+                    session.state,
+                    change::caveats(session)
+                ),
+            ),
         };
         let mut text = format!("{}\n\n", paint(style, &one_line(&format!("{}: {headline}", session.name))));
         if let Some(answer) = &self.answer {
@@ -167,11 +179,12 @@ impl Report {
     }
 
     fn rows(&self) -> Vec<(&'static str, String)> {
-        let mut rows = Vec::from_iter(self.file_lines().into_iter().map(|line| ("changed", line)));
+        let mut rows = Vec::from_iter(change::warning_rows(&self.session));
+        rows.extend(self.file_lines().into_iter().map(|line| ("changed", line)));
+        rows.extend(change::missing_checks(&self.session).map(|why| ("checks", why.into())));
+        rows.extend(check_lines(work::checks(&self.session)).map(|line| ("checks", line)));
         if let Some(result) = &self.session.result {
-            rows.extend(check_lines(result).map(|line| ("checks", line)));
-            rows.extend(super::test_summary::rows(result));
-            rows.extend(assessment::rows(result));
+            rows.extend(result::evidence_rows(&self.session, result));
             rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
             if result
                 .report
@@ -212,11 +225,11 @@ impl Report {
             if self.attempts > 1 { format!(", in all {} attempts", self.attempts) } else { String::new() };
         rows.push(("cost", self.cost_text() + &of_all));
         rows.extend(self.billing_note.iter().map(|note| ("cost", note.clone())));
-        rows.extend(
-            self.next_commands()
-                .iter()
-                .map(|command| ("next", adapt_suggestions(&format!("stratavore {command}")))),
-        );
+        // The report has shown the whole plan.
+        let mut commands = change::next_commands(&self.session, &["read_plan"]);
+        let attempts = format!("stratavore sessions attempts {}", self.session.attempt_of);
+        commands.extend((self.attempts > 1).then(|| adapt_suggestions(&attempts)));
+        rows.extend(commands.into_iter().map(|command| ("next", command)));
         rows
     }
 
@@ -243,29 +256,6 @@ impl Report {
         }
         lines
     }
-
-    fn next_commands(&self) -> Vec<String> {
-        let Session { name, result, pull, attempt_of, .. } = &self.session;
-        let has_changes = self
-            .changes
-            .as_ref()
-            .map_or_else(|_| latest_report(&self.session).files_changed > 0, |diff| !diff.files.is_empty());
-        let say = |what: &str| format!("run --continue {name} {what}");
-        let mut commands = match result.as_ref().map(|result| result.outcome.as_str()) {
-            _ if let Some(plan) = result.as_ref().and_then(|result| result.plan.as_ref()) => {
-                vec![say(&format!("--approve {plan}")), say("CORRECTION")]
-            }
-            Some("needs_answer") => vec![say("ANSWER")],
-            Some("succeeded" | "accepted") | None if !has_changes => vec![say("TASK")],
-            Some("succeeded" | "accepted") | None if pull.is_some() => vec!["pr".into()],
-            Some("succeeded" | "accepted") | None => {
-                vec![format!("sessions diff {name}"), format!("pull {name}")]
-            }
-            Some(_) => vec![format!("logs {name} --tail 40"), say("'go on'")],
-        };
-        commands.extend((self.attempts > 1).then(|| format!("sessions attempts {attempt_of}")));
-        commands
-    }
 }
 
 fn size_of_change(file: &ChangedFile) -> String {
@@ -280,8 +270,8 @@ fn size_of_change(file: &ChangedFile) -> String {
     }
 }
 
-pub(crate) fn check_lines(result: &TaskResult) -> impl Iterator<Item = String> {
-    result.checks.iter().flat_map(|checks| &checks.results).map(|check| {
+pub(crate) fn check_lines(report: Option<&CheckReport>) -> impl Iterator<Item = String> {
+    report.into_iter().flat_map(|checks| &checks.results).map(|check| {
         let label = check.name.as_ref().unwrap_or(&check.command);
         match check.failure.as_str() {
             "" => format!("passed: {label}"),

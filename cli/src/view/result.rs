@@ -1,14 +1,15 @@
 //! Shows a task's result. The cluster has decided it, and nothing here judges again.
 
 use serde::Serialize;
-use stratavore_adapter::{Kind, answer};
+use stratavore_adapter::answer;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{Session, TaskResult};
 
 use super::assessment::{self, EvidenceJson, OpinionJson};
 use super::json::non_empty;
 use super::test_summary::{self, TestsJson};
-use super::time;
 use super::work::CheckJson;
+use super::{change, time};
 use crate::filter::one_line;
 
 #[derive(Debug, Serialize)]
@@ -89,7 +90,7 @@ impl From<&TaskResult> for ResultJson {
 }
 
 /// Such as `failed: it has run out of turns`.
-pub(crate) fn headline(result: &TaskResult) -> String {
+pub(crate) fn headline(session: &Session, result: &TaskResult) -> String {
     let mut text = result.outcome.replace('_', " ");
     text.extend(
         result
@@ -112,45 +113,29 @@ pub(crate) fn headline(result: &TaskResult) -> String {
     text.extend(non_empty(&result.accepted_because).map(|reason| format!(" ({reason})")));
     let link = if result.succeeded { ", in spite of this" } else { "" };
     text.extend(non_empty(&result.reason).map(|reason| format!("{link}: {reason}")));
-    text.replacen("checks failed: a check has failed:", "checks failed:", 1)
+    let text = text.replacen("checks failed: a check has failed:", "checks failed:", 1);
+    text + &change::caveats(session)
 }
 
-fn advice(session: &Session, result: &TaskResult) -> Option<String> {
-    let name = &session.name;
-    if result.plan.is_some() {
-        return Some(format!(
-            "`stratavore run --continue {name}` shows the whole plan, for a person to approve or correct"
-        ));
+/// What the result says about tests and evidence, unless that was for other files.
+pub(super) fn evidence_rows(session: &Session, result: &TaskResult) -> Vec<(&'static str, String)> {
+    if change::check_status(session) == CheckStatus::Outdated {
+        return Vec::new();
     }
-    let resume = match result.outcome.as_str() {
-        "needs_answer" => format!("`stratavore resume {name} -m ANSWER` answers it"),
-        "failed" if result.report.as_ref().is_some_and(|report| report.was_blocked) => {
-            format!(
-                "`stratavore resume {name} --task -- COMMAND` continues it with a command that allows more"
-            )
-        }
-        "unstored" if result.checkpoint.is_empty() => return None,
-        "failed" | "checks_failed" | "stopped" | "unstored" => {
-            match crate::session::coding_agent_kind(session) {
-                Kind::Command => format!("`stratavore resume {name}` runs it again"),
-                _ => format!("`stratavore resume {name} --task` continues it"),
-            }
-        }
-        _ => return None,
-    };
-    let accept = non_empty(&result.checkpoint)
-        .map(|_| format!(", and `stratavore sessions accept {name}` accepts the work as is"));
-    Some(resume + &accept.unwrap_or_default())
+    [test_summary::rows(result), assessment::rows(result)].concat()
 }
 
-/// The rows of `sessions show`.
-pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
-    let Some(result) = &session.result else { return Vec::new() };
-    let mut rows = vec![("result", headline(result))];
-    rows.extend(test_summary::rows(result));
-    rows.extend(assessment::rows(result));
-    rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
-    rows.extend(advice(session, result).map(|advice| ("next", advice)));
+/// The rows of `sessions show`, without the advice of the kinds in `omitted`.
+pub(super) fn rows(session: &Session, omitted: &[&str]) -> Vec<(&'static str, String)> {
+    let mut rows = Vec::from_iter(session.result.iter().map(|result| ("result", headline(session, result))));
+    rows.extend(change::warning_rows(session));
+    if let Some(result) = &session.result {
+        rows.extend(evidence_rows(session, result));
+        rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
+    }
+    if !rows.is_empty() {
+        rows.extend(change::next_commands(session, omitted).into_iter().map(|command| ("next", command)));
+    }
     rows
 }
 
@@ -165,7 +150,12 @@ pub(super) fn answer_text(session: &Session) -> Option<String> {
 
 /// Tells the result on stderr, if there is one.
 pub(crate) fn announce(session: &Session) {
-    for (label, text) in rows(session) {
+    announce_without(session, &[]);
+}
+
+/// Like [`announce`], without the advice of the kinds in `omitted`.
+pub(crate) fn announce_without(session: &Session, omitted: &[&str]) {
+    for (label, text) in rows(session, omitted) {
         let label = if label == "result" { session.name.as_str() } else { label };
         super::print_message(&one_line(&format!("{label}: {text}")));
     }

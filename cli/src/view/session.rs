@@ -8,6 +8,7 @@ use stratavore_journal::progress::format_size;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Ranking, Session};
 
+use super::change::{self, ProgressJson};
 use super::json::{self, Object, non_empty};
 use super::preview::{self, PreviewJson};
 use super::result::{self, ResultJson};
@@ -77,6 +78,8 @@ pub(crate) struct SessionJson {
     beginning: Beginning,
     #[serde(flatten)]
     work: WorkJson,
+    #[serde(flatten)]
+    progress: ProgressJson,
 }
 
 #[derive(Debug, Serialize)]
@@ -165,6 +168,7 @@ impl From<&Session> for SessionJson {
             active_at: time::format_rfc3339(session.active_at_unix_ms),
             beginning: Beginning::new(session.spec.as_ref(), report.start),
             work: session.into(),
+            progress: session.into(),
         }
     }
 }
@@ -186,6 +190,8 @@ pub(crate) struct BriefSessionJson {
     created_by: String,
     parent_runner: Option<String>,
     result: Option<ResultJson>,
+    #[serde(flatten)]
+    progress: ProgressJson,
 }
 
 impl From<&Session> for BriefSessionJson {
@@ -206,6 +212,7 @@ impl From<&Session> for BriefSessionJson {
             created_by: all.created_by,
             parent_runner: all.parent_runner,
             result: all.result,
+            progress: all.progress,
         }
     }
 }
@@ -426,7 +433,8 @@ pub(crate) fn details_text(session: &Session) -> String {
     format_fields(
         &rows
             .into_iter()
-            .chain(result::rows(session))
+            .chain(result::rows(session, &[]))
+            .chain(change::rows(session))
             .chain(preview::rows(session))
             .chain(work::rows(session))
             .chain(Beginning::new(session.spec.as_ref(), report.start).rows())

@@ -1,9 +1,10 @@
 //! What has become of a session's work: its checks, its pull, its overlaps, and its place among other tasks.
 
 use serde::Serialize;
-use stratavore_proto::CheckState;
 use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
+use stratavore_proto::{CheckState, CheckStatus};
 
+use super::change;
 use super::forge::{PullJson, reference};
 use super::json::non_empty;
 use super::test_summary::TestsJson;
@@ -21,7 +22,7 @@ pub(super) struct WorkJson {
 }
 
 #[derive(Debug, Serialize)]
-struct ChecksJson {
+pub(super) struct ChecksJson {
     state: String,
     round: u32,
     results: Vec<CheckJson>,
@@ -52,19 +53,7 @@ impl From<&Session> for WorkJson {
     fn from(session: &Session) -> Self {
         Self {
             pull: session.pull.as_ref().map(PullJson::from),
-            checks: checks(session).cloned().map(
-                |CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked }| {
-                    ChecksJson {
-                        tests: tests.into_iter().map(TestsJson::from).collect(),
-                        skipped,
-                        unchecked,
-                        more_unchecked,
-                        state,
-                        round,
-                        results: results.into_iter().map(CheckJson::from).collect(),
-                    }
-                },
-            ),
+            checks: session.summary.as_ref().and_then(|summary| summary.checks.clone()).map(ChecksJson::from),
             overlaps: session.overlaps.iter().map(OverlapJson::from).collect(),
             profile: non_empty(&crate::session::session_launch_settings(session).profile),
             after: session.after.clone(),
@@ -72,6 +61,16 @@ impl From<&Session> for WorkJson {
             attempt_of: non_empty(&session.attempt_of),
             chosen: session.chosen,
         }
+    }
+}
+
+impl From<CheckReport> for ChecksJson {
+    fn from(
+        CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked }: CheckReport,
+    ) -> Self {
+        let results = results.into_iter().map(CheckJson::from).collect();
+        let tests = tests.into_iter().map(TestsJson::from).collect();
+        Self { state, round, results, tests, skipped, unchecked, more_unchecked }
     }
 }
 
@@ -107,8 +106,12 @@ impl OverlapJson {
     }
 }
 
-fn checks(session: &Session) -> Option<&CheckReport> {
-    session.summary.as_ref()?.checks.as_ref()
+/// The result of the checks on the newest files.
+pub(super) fn checks(session: &Session) -> Option<&CheckReport> {
+    match &session.change {
+        Some(change) => change.report.as_ref().filter(|_| !change.check_status().is_due()),
+        None => session.summary.as_ref()?.checks.as_ref(),
+    }
 }
 
 /// A few words for a list, such as `#12 draft, CI failed`. Empty if there is nothing to say.
@@ -127,6 +130,12 @@ pub(crate) fn brief(session: &Session) -> String {
     words.extend(outcome.map(|outcome| outcome.replace('_', " ")));
     let checks = checks(session).filter(|checks| pull.is_none() || checks.state() != CheckState::Passed);
     words.extend(checks.map(|checks| format!("checks {}", check_state(checks.state()))));
+    words.extend((change::check_status(session) == CheckStatus::Outdated).then(|| "checks outdated".into()));
+    words.extend(match change::warnings(session).len() {
+        0 => None,
+        1 => Some("1 warning".into()),
+        count => Some(format!("{count} warnings")),
+    });
     let report = result.and_then(|result| result.report.as_ref());
     words.extend(report.filter(|report| !report.edited_tests.is_empty()).map(|_| "edited tests".into()));
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {
@@ -147,7 +156,9 @@ pub(super) fn why_stuck(session: &Session) -> String {
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
     let CheckReport { state: outcome, round, results, .. } = checks(session).cloned().unwrap_or_default();
-    let outcome = check_state(CheckState::parse(&outcome)).to_owned();
+    let outcome = change::missing_checks(session)
+        .unwrap_or_else(|| check_state(CheckState::parse(&outcome)))
+        .to_owned();
     let mut rows = vec![
         ("profile", crate::session::session_launch_settings(session).profile),
         ("after", session.after.join(", ")),

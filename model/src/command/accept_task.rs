@@ -14,11 +14,14 @@ use crate::state::canonical::Format;
 
 const REASON_BYTES_MAX: usize = 200;
 
-/// Lets a task that has not succeeded count as if it had, until it runs again. Its failure stays in its result.
+/// Lets a task that has not succeeded count as if it had, until its files or its base change. Its failure stays in its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AcceptTask {
     pub session: Uuid,
     pub reason: Option<String>,
+    /// If there are any, the command only dismisses the warnings with these ids.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 impl CommandHandler for AcceptTask {
@@ -33,6 +36,9 @@ impl CommandHandler for AcceptTask {
     fn audit_arguments(&self, audit: &mut Arguments) {
         audit.add("session", self.session);
         audit.add_quoted("reason", &self.reason);
+        if !self.warnings.is_empty() {
+            audit.add("warnings", self.warnings.len());
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -41,6 +47,11 @@ impl CommandHandler for AcceptTask {
             return Err(Rejected::bad_argument("reason", message, "shorten it"));
         }
         let mut session = require_session(tx.state(), self.session)?.clone();
+        if !self.warnings.is_empty() {
+            session.dismiss_warnings(&self.warnings)?;
+            tx.put(session.into());
+            return Ok(Success::done(Reply::Done));
+        }
         session.check_not_planning()?;
         let name = &session.name;
         let refusal =
@@ -65,6 +76,7 @@ impl CommandHandler for AcceptTask {
         }
         let acceptance =
             Acceptance { by: tx.actor.clone(), at: tx.now(), reason: self.reason.clone(), checkpoint };
+        session.keep_acceptance(tx.state(), &result, &acceptance);
         session.result =
             Some(Box::new(TaskResult { outcome: Outcome::Accepted, acceptance: Some(acceptance), ..result }));
         tx.emit_session_event(EventKind::TaskAccepted, &session);

@@ -17,6 +17,7 @@ use crate::event::audit::Arguments;
 use crate::limits::check_spec;
 use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec};
+use crate::session::change::Change;
 use crate::session::plan::Plan;
 use crate::session::{SessionRecord, Summary};
 use crate::state::State;
@@ -59,7 +60,10 @@ impl CommandHandler for AdoptSession {
                 SessionRecord {
                     runner,
                     resume_point: from_store.resume_point,
-                    summary: from_store.summary.clone(),
+                    summary: Summary {
+                        change: newer_change(&row.summary, &from_store.summary),
+                        ..from_store.summary.clone()
+                    },
                     ..row.clone()
                 }
             }
@@ -117,7 +121,21 @@ fn later_summary(of_row: &Summary, of_journal: &Summary) -> Summary {
         return of_row.clone();
     }
     let Summary { model, tree, port, has_side_data, task, start, .. } = of_row.clone();
-    Summary { model, tree, port, has_side_data, task, start, ..of_journal.clone() }
+    Summary {
+        model,
+        tree,
+        port,
+        has_side_data,
+        task,
+        start,
+        change: newer_change(of_row, of_journal),
+        ..of_journal.clone()
+    }
+}
+
+/// A journal has a summary of the change only after its run has ended.
+fn newer_change(of_row: &Summary, of_journal: &Summary) -> Option<Box<Change>> {
+    of_journal.change.clone().or_else(|| Some(of_row.change.as_ref()?.without_files().into()))
 }
 
 /// Makes an orphan the owner of its session again, and gives it back its project, name, person and command. The running epoch gets the

@@ -7,7 +7,7 @@ use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
 use crate::event::audit::Arguments;
-use crate::forge::{ContributionState, publishing, require_forge};
+use crate::forge::{ContributionState, Wording, publishing, require_forge};
 use crate::session::require_session;
 use crate::state::canonical::Format;
 
@@ -15,6 +15,9 @@ use crate::state::canonical::Format;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PublishSession {
     pub session: Uuid,
+    /// A text that is present replaces the earlier one, and an empty text removes it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wording: Option<Wording>,
 }
 
 impl CommandHandler for PublishSession {
@@ -33,6 +36,7 @@ impl CommandHandler for PublishSession {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();
         session.check_not_planning()?;
+        self.wording.iter().try_for_each(Wording::check)?;
         require_forge(tx.state(), &session.project)?;
         crate::workflow::attempts::check_may_publish(&session)?;
         let open =
@@ -41,6 +45,9 @@ impl CommandHandler for PublishSession {
         let id = publishing::attach_later(tx, session, id);
         if let Some(mut pull) = tx.state().contribution(&id).cloned() {
             pull.requests = pull.requests.saturating_add(1);
+            if let Some(later) = &self.wording {
+                pull.wording = pull.wording.unwrap_or_default().updated(later).map(Box::new);
+            }
             // Whoever waits for the outcome must not take the last one for it.
             (pull.status.state, pull.status.detail) = (ContributionState::Working, String::new());
             pull.store(tx);

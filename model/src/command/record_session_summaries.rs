@@ -65,6 +65,9 @@ impl RecordSessionSummaries {
                 start.inputs.clone_from(&known.inputs);
             }
         }
+        if reported.change.is_none() {
+            reported.change = session.summary.change.as_ref().map(|known| known.without_files().into());
+        }
         crate::session::failed_start::defer_failure(tx.state(), &session, &mut reported);
         let summary = if reported.tree.is_empty() {
             // `tree` is the path of the session's files on the host. An empty path means that the run has not

@@ -28,6 +28,8 @@ pub struct ContributionRecord {
     /// The id of its question in the inbox.
     pub question: String,
     pub updated_at: Millis,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wording: Option<Box<super::Wording>>,
 }
 
 /// What people see of a contribution. The API's message `Pull` describes the fields.
@@ -191,6 +193,7 @@ impl ContributionRecord {
             notes,
             question,
             updated_at: Millis(0),
+            wording: None,
         }
     }
 

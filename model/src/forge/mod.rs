@@ -11,7 +11,7 @@ use serde::Serialize;
 pub use self::contribution::{
     CiSummary, ContributionRecord, ContributionState, ContributionStatus, ReviewSummary,
 };
-pub use self::publishing::Publishing;
+pub use self::publishing::{Publishing, Wording};
 pub use self::rules::ForgeRules;
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;

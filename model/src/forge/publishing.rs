@@ -32,6 +32,46 @@ pub struct Publishing {
     pub settings_branch: String,
 }
 
+/// The title and description that a person has chosen for a pull request, in place of the agent's.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Wording {
+    pub title: Option<String>,
+    pub description: Option<String>,
+}
+
+impl Wording {
+    const TITLE_BYTES_MAX: usize = 255;
+    const DESCRIPTION_BYTES_MAX: usize = 32 << 10;
+
+    pub(crate) fn check(&self) -> Result<(), Rejected> {
+        for (field, text, bytes_max) in [
+            ("title", &self.title, Self::TITLE_BYTES_MAX),
+            ("description", &self.description, Self::DESCRIPTION_BYTES_MAX),
+        ] {
+            if text.as_ref().is_some_and(|text| text.len() > bytes_max) {
+                return Err(Rejected::bad_argument(
+                    field,
+                    format!("the {field} is longer than {bytes_max} bytes"),
+                    "shorten it",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if no text is left.
+    pub(crate) fn updated(self, later: &Self) -> Option<Self> {
+        let choose = |old: Option<String>, new: &Option<String>| {
+            new.clone().or(old).filter(|text| !text.trim().is_empty())
+        };
+        let wording = Self {
+            title: choose(self.title, &later.title),
+            description: choose(self.description, &later.description),
+        };
+        (wording != Self::default()).then_some(wording)
+    }
+}
+
 impl Publishing {
     /// Fills in what follows from the pull and its project.
     #[must_use]

@@ -97,6 +97,7 @@ pub(crate) fn validate_and_complete_session_spec(
         session_spec.has_predecessors = !session.predecessors().is_empty();
     }
     session_spec.complete_plan(state)?;
+    session_spec.check_action(state)?;
     if session_spec.workspace == Workspace::Auto
         && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
     {
@@ -186,6 +187,9 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .unwrap_or_default();
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let step = previous.as_ref().and_then(|previous| previous.step.clone());
+    let kept_acceptance = previous.as_ref().and_then(|previous| previous.kept_acceptance.clone());
+    let dismissed_warnings =
+        previous.iter().flat_map(|previous| previous.dismissed_warnings.clone()).collect();
     let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
@@ -222,6 +226,8 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         step,
         has_succeeded: false,
         result: None,
+        kept_acceptance,
+        dismissed_warnings,
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());

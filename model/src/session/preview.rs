@@ -29,6 +29,9 @@ pub struct PreviewSpec {
     pub secrets: Vec<String>,
     /// How many turns of the source were stored at its launch.
     pub turn: u32,
+    /// The base of the source's change at its launch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source_base: Option<String>,
 }
 
 /// The host's report on a preview's application.
@@ -161,8 +164,12 @@ impl SessionRecord {
     fn is_current_preview(&self, state: &State) -> bool {
         let Some(spec) = self.spec.preview() else { return false };
         let Some(source) = state.session(spec.source).filter(|source| !source.deleted) else { return false };
-        let shows_first_files = spec.is_base && spec.base_commit.is_none();
         let summary = &source.summary;
+        // The first files are no longer the base once it has moved.
+        let base = summary.change.as_ref().and_then(|change| change.base.as_ref());
+        let shows_first_files = spec.is_base
+            && spec.base_commit.is_none()
+            && (spec.source_base.is_none() || spec.source_base.as_ref() == base);
         let has_newer_result =
             source.settled_checkpoint(state).is_some() || summary.checkpoint_turn > spec.turn;
         shows_first_files || !has_newer_result || summary.checkpoint == spec.checkpoint

@@ -102,6 +102,7 @@ impl SessionRecord {
             || self.summary.task
             || self.summary.checks.is_some()
             || self.is_woken()
+            || self.spec.session.as_ref().is_some_and(|spec| spec.action.is_some())
             || self.is_planning()
     }
 
@@ -125,7 +126,11 @@ impl SessionRecord {
             stored.epoch == self.resume_point.map(|point| point.epoch)
                 && (stored.handed_checkpoint().is_some() || is_failure_on_record)
         };
-        self.result.as_deref().filter(is_final).cloned().or_else(|| decide(state, self, runner))
+        self.result
+            .as_deref()
+            .filter(is_final)
+            .cloned()
+            .or_else(|| decide(state, self, runner).map(|result| self.with_kept_acceptance(result)))
     }
 
     /// The result to show to people.
@@ -215,7 +220,7 @@ impl SessionRecord {
     }
 
     /// Whether the person has its files without the store.
-    fn works_in_place(&self) -> bool {
+    pub(super) fn works_in_place(&self) -> bool {
         !self.spec.isolation.is_sandboxed()
             && self.spec.session.as_ref().is_some_and(|spec| {
                 matches!(spec.workspace, Workspace::Auto | Workspace::Path) && spec.repository.is_none()
@@ -319,7 +324,7 @@ fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
         .map(|question| (Outcome::NeedsAnswer, format!("it has changed no file, and asks: {question}")))
 }
 
-fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, String)> {
+pub(super) fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, String)> {
     let summary = &session.summary;
     let reason = match session.stored_checkpoint() {
         _ if session.works_in_place() => return None,

@@ -88,7 +88,11 @@ impl Lab {
 
     pub(crate) fn accept(&mut self, name: &str) -> Result<Reply, Rejected> {
         let session = self.session_named(name).id;
-        self.apply_as_admin(Command::AcceptTask(AcceptTask { session, reason: Some("known".into()) }))
+        self.apply_as_admin(Command::AcceptTask(AcceptTask {
+            session,
+            reason: Some("known".into()),
+            warnings: Vec::new(),
+        }))
     }
 
     pub(crate) fn finish_task(&mut self, host: HostId, name: &str, code: i32) {

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 #![allow(dead_code, reason = "the log that is written once is that of the newest version")]
 
+mod changes;
 mod channels;
 mod ends;
 mod inbox;
@@ -100,6 +101,7 @@ pub(crate) fn version_9() -> Lab {
 pub(crate) fn version_10() -> Lab {
     let mut lab = version_9();
     upgrade(&mut lab, 10);
+    changes::play(&mut lab);
     lab
 }
 

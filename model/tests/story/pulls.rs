@@ -83,7 +83,7 @@ pub(super) fn life(lab: &mut Lab) {
         lab.apply_as_admin(Command::Launch(outside)).unwrap_err().message.contains("only in a sandbox"),
         "rule G5"
     );
-    lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
+    lab.apply_as_admin(Command::PublishSession(PublishSession { session, wording: None })).unwrap();
     assert_eq!(Vec::from_iter(lab.state.contributions().map(|pull| pull.requests)), [1]);
 
     let failed = RecordPoll {
@@ -99,7 +99,7 @@ pub(super) fn life(lab: &mut Lab) {
     assert!(lab.state.contribution(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
     assert!(lab.state.outcome(ID).is_none(), "version 7 has no such rows");
     connect(lab);
-    lab.apply_as_admin(Command::PublishSession(PublishSession { session })).unwrap();
+    lab.apply_as_admin(Command::PublishSession(PublishSession { session, wording: None })).unwrap();
 }
 
 pub(super) fn outcome(lab: &mut Lab) {

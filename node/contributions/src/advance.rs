@@ -74,6 +74,7 @@ impl Contribution {
         }
         self.relay_question(session, setting);
         self.forget_outdated_plan(session);
+        self.follow_checks(session);
         let report = &mut self.notes.report;
         report.session.clone_from(&session.name);
         report.minutes = session.minutes;
@@ -180,7 +181,7 @@ impl Contribution {
             Some(ObstacleKind::Unfinished)
                 if is_idle
                     && self.notes.answering.is_none()
-                    && self.has_unassessed_head()
+                    && (self.has_unassessed_head() || self.has_unchecked_head())
                     && self.notes.head.commit != self.status.pushed =>
             {
                 self.notes.needs_run = true
@@ -198,7 +199,7 @@ impl Contribution {
                 if is_idle && self.notes.answering.is_none() && self.status.number > 0 =>
             {
                 let reruns = self.rerun();
-                self.notes.needs_run |= self.lacks_evidence();
+                self.notes.needs_run |= self.lacks_evidence() || self.held_by_checks().is_some();
                 if !reruns && !self.notes.needs_run && self.status.state == ContributionState::Ready {
                     return false;
                 }
@@ -335,11 +336,22 @@ impl Contribution {
         // A session that is not guarded has its person's settings and secrets, and stays theirs.
         let person =
             asker.filter(|_| is_guarded).map(|(person, _)| person).or_else(|| Some(&session?.person));
+        let merges_base = std::mem::take(&mut self.notes.merges_base)
+            || messages.iter().any(|message| message.cause == Cause::Conflict);
+        // The model is not asked to fix what a person has accepted.
+        let wants_only_checks =
+            std::mem::take(&mut self.notes.only_checks) || session.is_some_and(|session| session.is_accepted);
+        let can_only_check = messages.is_empty()
+            && !merges_base
+            && self.notes.refused_rewrite.is_none()
+            && !self.has_unchecked_head()
+            && session
+                .is_some_and(|session| session.can_be_checked && session.activity != Activity::Unstored);
         Run {
             person: person.cloned().unwrap_or_default(),
             is_guarded,
-            merges_base: std::mem::take(&mut self.notes.merges_base)
-                || messages.iter().any(|message| message.cause == Cause::Conflict),
+            merges_base,
+            only_checks: wants_only_checks && can_only_check,
             plan: self.notes.plan_step.take_if(|_| !messages.is_empty()),
             subject: for_forge::subject(self, messages),
             requester: asker.map_or(&self.notes.requester, |(_, name)| name).clone(),
@@ -379,6 +391,7 @@ impl Contribution {
             self.status.detail = format!("the work was stopped by {login}");
             return;
         }
+        let held = self.held_by_checks();
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
             (Some(obstacle), _) if !is_examining => (Stuck, obstacle.reason.as_str()),
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
@@ -394,6 +407,7 @@ impl Contribution {
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),
             _ if notes.head.ci.has_failed() => (Draft, "CI has failed"),
+            _ if let Some((state, reason)) = &held => (*state, reason.as_str()),
             _ if !notes.head.ci.has_passed() => {
                 (Draft, notes.head.ci.alert.as_deref().unwrap_or("waits for CI"))
             }

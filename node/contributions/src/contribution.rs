@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_forge::{ThreadId, Time};
 use stratavore_journal::publishing::CommitRules;
 use stratavore_model::forge::{
-    ContributionRecord, ContributionState, ContributionStatus, ForgeRecord, ReviewSummary,
+    ContributionRecord, ContributionState, ContributionStatus, ForgeRecord, ReviewSummary, Wording,
 };
 use uuid::Uuid;
 
@@ -17,6 +17,7 @@ use crate::marker::digest;
 use crate::measures::StuckCause;
 use crate::messages;
 use crate::outbox::{Comment, Outbox};
+use crate::readiness::Checked;
 use crate::statuses::Assessed;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
@@ -32,6 +33,7 @@ pub struct Contribution {
     pub session: Option<Uuid>,
     pub requests: u32,
     pub is_scheduled: bool,
+    pub wording: Wording,
     pub status: ContributionStatus,
     pub notes: Notes,
 }
@@ -78,6 +80,12 @@ pub struct Notes {
     /// The session must run to commit or merge, with or without a message.
     pub(crate) needs_run: bool,
     pub(crate) merges_base: bool,
+    /// That run is only for its checks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) only_checks: bool,
+    /// `None` without checks, and for what an earlier release has pushed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) checked: Option<Checked>,
     /// How often in a row its files were not fit to be pushed.
     pub(crate) attempts: u32,
     /// Digests of what a person has allowed to be pushed.
@@ -169,6 +177,11 @@ pub(crate) struct Report {
     /// In Markdown, like `checks`.
     pub(crate) story: String,
     pub(crate) checks: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+    /// `story` is a person's.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_story_chosen: bool,
     /// Set from the first run on that has been assessed.
     pub(crate) assessed: Option<Assessed>,
     /// The key of the last comment that has shown it.
@@ -268,6 +281,7 @@ impl Contribution {
             session: row.sessions.last().copied(),
             requests: row.requests,
             is_scheduled: !row.schedule.is_empty(),
+            wording: row.wording.as_deref().cloned().unwrap_or_default(),
             status: row.status.clone(),
             notes: Notes::from_json(&row.notes, row.status.issue)?,
         })

@@ -8,6 +8,7 @@ use stratavore_model::RunnerId;
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ForgeRecord;
 use stratavore_model::session::assessment::Assessment;
+use stratavore_model::session::change::CheckStatus;
 use stratavore_model::session::checks::CheckReport;
 use stratavore_model::spending::Unit;
 
@@ -65,7 +66,15 @@ pub struct Session {
     pub is_guarded: bool,
     pub has_model: bool,
     pub has_preview: bool,
+    /// For its newest files.
     pub checks: Option<CheckReport>,
+    pub check_status: CheckStatus,
+    /// Its last run has run checks itself.
+    pub is_run_checked: bool,
+    /// Some host can run its checks without calling the model.
+    pub can_be_checked: bool,
+    /// The texts of its open warnings.
+    pub warnings: Vec<String>,
     pub edited_tests: Vec<String>,
     pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.
@@ -119,6 +128,10 @@ pub struct Turn {
     /// What the model has replied to failed checks and reviews since. They can correct the answer.
     pub later_replies: Vec<String>,
     pub report: TurnReport,
+    /// Those to the earlier requests that have changed files.
+    pub earlier_answers: Vec<String>,
+    /// The session's launch or its project file names checks.
+    pub has_checks: bool,
 }
 
 /// What a linked person does in the cluster by a comment. The cluster checks their role, as for any command of theirs.
@@ -190,6 +203,8 @@ pub struct Run {
     pub subject: String,
     pub requester: String,
     pub plan: Option<crate::PlanStep>,
+    /// It commits and runs the checks, and does not call the model.
+    pub only_checks: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

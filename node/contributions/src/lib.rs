@@ -17,6 +17,7 @@ mod messages;
 mod migration;
 mod outbox;
 mod plan;
+mod readiness;
 mod replies;
 mod results;
 mod statuses;

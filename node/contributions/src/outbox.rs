@@ -103,6 +103,7 @@ pub(crate) enum Write {
     Update(Update),
     Upload(ThreadId, Screenshot),
     MarkReady,
+    MarkDraft,
     /// See [`crate::ci::Lift`].
     Lift {
         starts_ci: bool,
@@ -254,8 +255,13 @@ impl Contribution {
             })
         };
         let head = &self.notes.head;
-        let is_settled =
-            self.status.state == ContributionState::Draft && !head.conflicts && !self.is_stopped();
+        let is_settled = self.status.state == ContributionState::Draft
+            && !head.conflicts
+            && !self.is_stopped()
+            && self.held_by_checks().is_none();
+        if self.must_be_draft() {
+            return Some(Write::MarkDraft);
+        }
         self.next_text(setting)
             .or_else(comment)
             .or_else(upload)
@@ -401,6 +407,10 @@ impl Contribution {
             }
             Write::Upload(_, image) => self.uploaded(image, receipt.upload.as_ref()),
             Write::MarkReady => outbox.is_marked_ready = true,
+            Write::MarkDraft => {
+                outbox.is_marked_ready = false;
+                self.notes.head.ci.lift = None;
+            }
             Write::Lift { starts_ci } => self.lifted(*starts_ci, receipt.ci_refusal.as_deref(), now_ms),
             Write::Seal if outbox.has_taken_leave => {
                 outbox.is_sealed = true;
@@ -469,7 +479,7 @@ impl Contribution {
                 return self.wrote(write, &Receipt::default(), setting, now_ms);
             }
             // The work can go on without it.
-            Write::Update(_) | Write::Upload(..) | Write::EditComment(_) => {
+            Write::Update(_) | Write::Upload(..) | Write::EditComment(_) | Write::MarkDraft => {
                 self.wrote(write, &Receipt::default(), setting, now_ms);
                 return self.say(
                     self.thread(),

@@ -9,6 +9,7 @@ use crate::facts::{Session, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_forge, paragraphs};
 use crate::outbox::Placement;
+use crate::readiness::Checked;
 use crate::statuses::Assessed;
 
 /// For one turn, like the next. The rest goes into its comment.
@@ -150,10 +151,14 @@ impl Contribution {
             && self.notes.own_commits.iter().all(|own| own != commit);
         let has_pushed = is_new && !is_persons;
         self.take_assessment(session);
+        self.notes.checked = Checked::of(session, turn.has_checks);
         let is_reworded = self.describe(session, turn, has_pushed);
         let message = self.notes.answering.take();
         let is_task = message.is_none() && !session.is_live;
         let opens = self.status.number == 0 && (is_task || message.is_some());
+        if has_pushed && opens {
+            self.tell_earlier_answers(turn);
+        }
         if has_pushed && (opens || (is_task && self.is_scheduled)) {
             self.tell_reviewers(turn);
         }
@@ -214,6 +219,17 @@ impl Contribution {
         }
     }
 
+    /// They can hold a warning that the description has left out.
+    fn tell_earlier_answers(&mut self, turn: &Turn) {
+        let is_untold = |answer: &&str| !self.notes.report.story.contains(&for_forge::prose(answer));
+        let answers = Vec::from_iter(turn.earlier_answers.iter().map(String::as_str).filter(is_untold));
+        if !answers.is_empty() {
+            let text = for_forge::prose(&for_forge::joined(&answers, for_forge::PROSE_BYTES_MAX));
+            let text = paragraphs(["**From the session's earlier turns**".into(), text]);
+            self.notes.outbox.opening_answers.push(("earlier-answers".into(), text));
+        }
+    }
+
     /// Puts the turn's last message on the pull request, unless the description has it and it needs no answer.
     fn tell_reviewers(&mut self, turn: &Turn) {
         let text = for_forge::prose(&turn.text());
@@ -245,27 +261,38 @@ impl Contribution {
         let statement = &turn.report.statement;
         let report = &mut self.notes.report;
         let before = (report.title.clone(), report.story.clone());
-        if let Some(title) =
-            statement.title.as_deref().map(text::harmless_title).filter(|title| !title.is_empty())
+        if let Some(title) = self
+            .wording
+            .title
+            .as_ref()
+            .or(statement.title.as_ref())
+            .map(String::as_str)
+            .map(text::harmless_title)
+            .filter(|title| !title.is_empty())
         {
             report.title = Some(title);
         }
         report.is_partial = statement.closes_issue == Some(false);
-        let unstated =
-            (session.has_model && statement.description.is_none()).then(|| messages::UNSTATED.into());
+        let description = self.wording.description.as_ref().or(statement.description.as_ref());
+        let was_chosen = std::mem::replace(&mut report.is_story_chosen, self.wording.description.is_some());
+        let unstated = (session.has_model && description.is_none()).then(|| messages::UNSTATED.into());
         report.checks = paragraphs(unstated.into_iter().chain([for_forge::checks(session)]));
-        match &statement.description {
+        match description {
             Some(description) => {
                 report.story = for_forge::prose(&text::without_closing_line(description, self.status.issue))
             }
+            None if was_chosen => report.story.clear(),
             // After a restore, only the forge has the earlier answers.
             None if is_new && !report.story.is_empty() && self.notes.replaced.is_none() => {
                 report.story = for_forge::continued(&report.story, turn)
             }
             None => {}
         }
-        for fallback in [turn.text().as_str(), "The session has given no summary."] {
-            if self.status.number == 0 && report.story.is_empty() {
+        let answers = Vec::from_iter(turn.earlier_answers.iter().map(String::as_str).chain(turn.parts()));
+        for fallback in
+            [&for_forge::joined(&answers, for_forge::PROSE_BYTES_MAX), "The session has given no summary."]
+        {
+            if (self.status.number == 0 || was_chosen) && report.story.is_empty() {
                 report.story = for_forge::prose(fallback);
             }
         }

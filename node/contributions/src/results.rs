@@ -28,6 +28,8 @@ pub(crate) enum Outcome {
     Planned(String),
     /// The session has yet to commit, or to merge what people have pushed.
     Unfit,
+    /// Its checks have yet to run on its files.
+    Unchecked,
     /// Somebody else has a branch of that name.
     Taken,
     /// The merge in a live session has left these conflicts.
@@ -160,6 +162,11 @@ impl Contribution {
             }
             Outcome::Unfit | Outcome::RewriteRefused(_) => {
                 (self.notes.needs_run, self.notes.attempts) = (true, attempts)
+            }
+            Outcome::Unchecked => {
+                self.notes.needs_run = true;
+                self.notes.only_checks = true;
+                self.notes.attempts = attempts;
             }
             Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, for_model::merge(&files)),
             Outcome::Refused(reason) => self.block(ObstacleKind::Refusal, &reason, ""),

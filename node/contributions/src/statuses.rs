@@ -89,7 +89,7 @@ impl Contribution {
         let pushed = &self.status.pushed;
         let new = Assessed::of(session, pushed, self.pushed_from().unwrap_or(pushed));
         // A chat is not assessed. A task without an assessment is of a project that no longer asks for one.
-        if new.is_some() || session.checks.is_some() {
+        if new.is_some() || session.is_run_checked {
             if new.is_none() && self.notes.report.assessed.is_some() {
                 self.say(
                     self.pull_request(),

@@ -6,10 +6,12 @@ use stratavore_contributions::warnings::Survey;
 use stratavore_contributions::webhook_secret;
 use stratavore_forge::{Access, Address, Error, Kind, SigningKey, WebhookProof};
 use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
+use stratavore_model::forge::Wording;
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
     Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7, VERSION_8,
+    VERSION_10,
 };
 use stratavore_proto::v1::{
     ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
@@ -362,6 +364,11 @@ impl Api {
         request: PublishSessionRequest,
     ) -> Result<PublishSessionResponse, ApiError> {
         let session = parse_session_id(&request.session_id)?;
+        let wording = Some(Wording { title: request.title, description: request.description });
+        let wording = wording.filter(|wording| *wording != Wording::default());
+        if wording.is_some() {
+            self.check_cluster_version(VERSION_10, "choosing a title or description").await?;
+        }
         let respond = |state: &State, _: &_| {
             Some(PublishSessionResponse {
                 pull: Some(forge::pull_to_proto(state.contribution_of(state.session(session)?)?, state)),
@@ -370,7 +377,7 @@ impl Api {
         self.propose_and_respond(
             &caller,
             &request.request_id,
-            Ok(Command::PublishSession(PublishSession { session })),
+            Ok(Command::PublishSession(PublishSession { session, wording })),
             respond,
         )
         .await

@@ -83,12 +83,19 @@ impl Filter {
         };
         let mut tasks = Vec::from_iter(state.sessions().filter(waits));
         tasks.sort_by_key(|task| std::cmp::Reverse(task.active_at));
-        Vec::from_iter(tasks.into_iter().map(|task| v1::WaitingTask {
-            session: task.id.to_string(),
-            session_name: task.name.to_string(),
-            project: task.project.to_string(),
-            reason: task.result(state).and_then(|result| result.reason).unwrap_or_default(),
-            has_plan: task.is_planning(),
+        Vec::from_iter(tasks.into_iter().map(|task| {
+            v1::WaitingTask {
+                session: task.id.to_string(),
+                session_name: task.name.to_string(),
+                project: task.project.to_string(),
+                reason: task.result(state).and_then(|result| result.reason).unwrap_or_default(),
+                has_plan: task.is_planning(),
+                next: task
+                    .advice(state)
+                    .actions
+                    .first()
+                    .map(|action| crate::convert::change::next_to_proto(action, task)),
+            }
         }))
     }
 

@@ -10,6 +10,7 @@ pub(crate) mod bearers;
 mod budgets;
 pub(crate) mod caller;
 mod certificate;
+mod change_action;
 pub(crate) mod clock_reset;
 mod cluster;
 mod dry_run;

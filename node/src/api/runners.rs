@@ -123,6 +123,7 @@ impl Api {
     ) -> Result<Vec<String>, ApiError> {
         let has_predecessors = request.choices.as_ref().is_some_and(|choices| !choices.after.is_empty());
         self.complete_launch(caller, request, creates).await?;
+        Box::pin(self.prepare_action(caller, request)).await?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {

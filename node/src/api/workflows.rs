@@ -88,7 +88,7 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         model: asked_model.unwrap_or(&summary.model).into(),
         state: record.shown_state(state).as_str().into(),
         succeeded: record.is_done(state),
-        checks: summary.check_state().as_str().into(),
+        checks: crate::convert::change::checks_word(record, state).into(),
         rounds: summary.checks.as_ref().map_or(0, |report| report.round),
         files_changed: summary.files_changed,
         lines_added: None,
@@ -264,10 +264,13 @@ impl Api {
     ) -> Result<v1::AcceptTaskResponse, ApiError> {
         self.prepare_read(None).await?;
         self.check_cluster_version(VERSION_8, "accepting a task").await?;
+        if !request.warnings.is_empty() {
+            self.check_cluster_version(stratavore_model::VERSION_10, "dismissing warnings").await?;
+        }
         let session =
             self.raft.read(|state| resolve_task(state, &caller, &request.session).map(|found| found.id))?;
         let reason = Some(request.reason).filter(|reason| !reason.is_empty());
-        let command = Command::AcceptTask(AcceptTask { session, reason });
+        let command = Command::AcceptTask(AcceptTask { session, reason, warnings: request.warnings });
         self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
             Some(v1::AcceptTaskResponse {})
         })

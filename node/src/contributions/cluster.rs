@@ -287,7 +287,14 @@ impl Cluster for ProjectCluster {
         let session = self.session(contribution)?;
         let log =
             Box::pin(self.sessions.read_turns(session.id, &contribution.id)).await.map_err(transient)?;
-        Ok(self.secrets(&session).hide_in(log.last()))
+        let mut turn = log.last();
+        turn.has_checks |= session
+            .spec
+            .session
+            .as_ref()
+            .and_then(|spec| spec.checks.as_ref())
+            .is_some_and(|checks| !checks.commands.is_empty());
+        Ok(self.secrets(&session).hide_in(turn))
     }
 
     async fn images(&self, contribution: &Contribution) -> Result<Vec<Image>> {

@@ -65,6 +65,11 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         let began = owner
             .and_then(|owner| owner.started_at)
             .filter(|_| activity == Activity::Working && session.is_woken());
+        let (check_status, checks) = session.checks(state);
+        let warnings = session
+            .open_warnings(state)
+            .into_iter()
+            .map(|warning| Secrets::of(state, session).hide(&warning.text));
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
@@ -91,10 +96,14 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
-            checks: session.summary.checks.as_deref().cloned(),
+            checks: checks.filter(|_| !check_status.is_due()).cloned(),
+            check_status,
+            is_run_checked: session.summary.checks.is_some(),
+            can_be_checked: session.can_be_checked(state),
+            warnings: warnings.collect(),
             edited_tests: session.edited_tests().into(),
             assessment: session.assessment().cloned().map(Box::new),
-            is_accepted: session.is_accepted(),
+            is_accepted: session.are_files_accepted(state),
             is_planning: session.is_planning(),
             plan: session.waiting_plan(state),
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd, is_unpriced },

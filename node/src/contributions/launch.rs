@@ -4,6 +4,7 @@ use stratavore_contributions::{Contribution, PlanStep, Run};
 use stratavore_launch::ANY_AGENT;
 use stratavore_model::command::PullLaunch;
 use stratavore_model::forge::{ForgeRecord, Publishing, require_forge};
+use stratavore_model::session::change::ChangeAction;
 use stratavore_model::session::plan::Plan;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
@@ -21,7 +22,7 @@ pub(super) fn build(
     contribution: &Contribution,
     run: Run,
 ) -> Result<PullLaunch, Rejected> {
-    let Run { person, is_guarded, merges_base, subject, requester, plan } = run;
+    let Run { person, is_guarded, merges_base, subject, requester, plan, only_checks } = run;
     let person = Actor::User(id::parse("person", &person)?);
     let mut launch = command::parse_launch(v1::LaunchRunnersRequest {
         project: project.to_string(),
@@ -48,6 +49,7 @@ pub(super) fn build(
             ..Publishing::default()
         };
         (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
+        session.action = only_checks.then(|| ChangeAction::Check.into());
         match plan {
             Some(PlanStep::Propose) => session.plan = Some(Plan::Unapproved),
             Some(PlanStep::Approve(id)) => session.approve(id),

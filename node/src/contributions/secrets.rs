@@ -66,6 +66,7 @@ impl Secrets {
             .chain(report.images.iter_mut().map(|image| &mut image.name))
             .chain(&mut report.notes)
             .chain(&mut turn.later_replies)
+            .chain(&mut turn.earlier_answers)
             .for_each(|text| *text = self.hide(text));
         turn
     }

@@ -70,11 +70,18 @@ pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, 
             "launch them in several steps",
         ));
     }
+    let project = id::parse("project", &request.project)?;
+    let name = parse_runner_name(&request.name, count)?;
+    let mut spec = runner::spec_from_proto(request.spec.unwrap_or_default())?;
+    if let Some(session) = &mut spec.session {
+        session.action =
+            request.action.and_then(|action| super::change::action_from_proto(*action)).map(Box::new);
+    }
     Ok(Launch {
-        project: id::parse("project", &request.project)?,
+        project,
         ids: runner_ids(count)?,
-        name: parse_runner_name(&request.name, count)?,
-        spec: runner::spec_from_proto(request.spec.unwrap_or_default())?,
+        name,
+        spec,
         // Whether to refuse the launch if its runners would have to wait for quota or for a host.
         no_queue: request.no_queue,
     })

@@ -4,6 +4,7 @@
 
 pub(crate) mod agent;
 pub(crate) mod assessment;
+pub(crate) mod change;
 pub(crate) mod command;
 pub(crate) mod constraints;
 pub(crate) mod cost_limit;

@@ -11,7 +11,7 @@ use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-use crate::convert::{forge, id, repository, result, runner};
+use crate::convert::{change, forge, id, repository, result, runner};
 
 const PLAN_ID_BYTES_MAX: usize = 64;
 
@@ -27,14 +27,15 @@ macro_rules! summary {
             let checks = message.checks.map(forge::report_from_proto).map(Box::new);
             let report = message.report.map(result::report_from_proto).map(Box::new);
             let outage = message.outage.map(outage_from_proto).map(Box::new);
-            Summary { has_side_data: message.apart, outage, start, checks, report, $($field: message.$field),* }
+            let change = message.change.map(|reported| Box::new(change::from_proto(*reported)));
+            Summary { has_side_data: message.apart, change, outage, start, checks, report, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
             let start = summary.start.map(|start| start_to_proto(*start));
             let checks = summary.checks.map(|report| forge::report_to_proto(*report));
             let outage = summary.outage.map(|outage| outage_to_proto(*outage));
-            v1::SessionSummary { apart: summary.has_side_data, outage, start, checks, report: None, $($field: summary.$field),* }
+            v1::SessionSummary { apart: summary.has_side_data, outage, start, checks, report: None, change: None, $($field: summary.$field),* }
         }
     };
 }
@@ -114,6 +115,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             start.notes.extend(run.credentials(state).warnings());
         }
     }
+    let advice = record.advice(state);
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
@@ -162,11 +164,14 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
         result: result::to_proto(record, state),
+        change: Some(change::to_proto(record, state).into()),
+        stage: advice.stage.as_str().into(),
+        next: advice.actions.iter().map(|action| change::next_to_proto(action, record)).collect(),
     }
 }
 
 fn preview_to_proto(spec: PreviewSpec) -> v1::PreviewSpec {
-    let PreviewSpec { source, is_base, checkpoint, base_commit, person, secrets, turn: _ } = spec;
+    let PreviewSpec { source, is_base, checkpoint, base_commit, person, secrets, .. } = spec;
     v1::PreviewSpec { source: source.to_string(), is_base, checkpoint, base_commit, person, secrets }
 }
 
@@ -215,6 +220,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         plan: spec.is_planning(),
         // Clients and runners send a spec back to resume it, which must approve nothing.
         approves_plan: None,
+        action: spec.action.as_deref().cloned().map(change::action_to_proto).map(Box::new),
     }
 }
 
@@ -269,6 +275,8 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
         plan: spec.plan.then_some(Plan::Unapproved),
+        // A spec that is sent back must not repeat it. A launch request has a field of its own.
+        action: None,
     });
     if let Some(plan) = spec.approves_plan {
         if plan.len() > PLAN_ID_BYTES_MAX {

@@ -203,14 +203,10 @@ impl Composer<'_> {
             fields["project"] = json!(event.project.as_ref().map(ProjectName::as_str));
             fields["runner"] = json!(event.runner.map(|id| id.to_string()));
             fields["name"] = json!(name);
-            if let Some(result) = task.and_then(|task| task.result(self.state)) {
-                fields["outcome"] = json!(result.outcome.as_str());
-            }
+            task.inspect(|task| super::task::add_fields(&mut fields, self.state, task));
             fields["host"] = json!(event.host_name.as_ref().map(ToString::to_string));
-            for (name, number) in [("exit_code", event.exit_code), ("signal", event.signal)]
-                .into_iter()
-                .filter(|(_, number)| number.is_some())
-            {
+            let numbers = [("exit_code", event.exit_code), ("signal", event.signal)];
+            for (name, number) in numbers.into_iter().filter(|(_, number)| number.is_some()) {
                 fields[name] = json!(number);
             }
         }
@@ -255,10 +251,12 @@ impl Composer<'_> {
         );
         // `SessionWaited` means that the session is waiting for a person at its terminal, so suggest attaching to that terminal.
         let subcommand = if event.kind == EventKind::SessionWaited { "attach" } else { "describe" };
-        let hint = event.runner.filter(|_| name.is_some()).map(|id| format!("stratavore {subcommand} {id}"));
+
+        let advice = task.and_then(|task| super::task::next_command(self.state, task));
+        let hint = advice.or_else(|| Some(format!("stratavore {subcommand} {}", event.runner?)));
         let pull_url = pull.filter(|_| disclosure >= Disclosure::Names).and_then(url_of);
         Message {
-            hint: hint.filter(|_| pull.is_none()).unwrap_or_default(),
+            hint: hint.filter(|_| name.is_some() && pull.is_none()).unwrap_or_default(),
             pull_url,
             page_url: runner.and_then(|runner| {
                 self.page_url(session::session_of_runner(self.state, runner)?.id, disclosure)

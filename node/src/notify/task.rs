@@ -1,5 +1,6 @@
 //! The words for a task's result.
 
+use serde_json::{Value, json};
 use stratavore_adapter::answer;
 use stratavore_model::session::Summary;
 use stratavore_model::session::result::Outcome;
@@ -16,13 +17,27 @@ pub(super) fn request(state: &State, task: &SessionRecord) -> Option<&'static st
     (task.result(state)?.outcome == Outcome::NeedsAnswer).then_some(words)
 }
 
+pub(super) fn next_command(state: &State, task: &SessionRecord) -> Option<String> {
+    Some(task.advice(state).actions.first()?.command(task.name.as_str()))
+}
+
+/// Adds to the fields of the event with which a task has ended.
+pub(super) fn add_fields(fields: &mut Value, state: &State, task: &SessionRecord) {
+    let Some(result) = task.result(state) else { return };
+    fields["outcome"] = json!(result.outcome.as_str());
+    fields["warnings"] = json!(Vec::from_iter(task.open_warnings(state).iter().map(|warning| &warning.kind)));
+    fields["next"] = json!(next_command(state, task));
+}
+
 pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
     let Some(result) = task.result(state) else {
         return "no result yet: its host has not stored its files; another message follows once they are stored or the host is removed".into();
     };
     let checks = task.summary.checks.as_deref().cloned().unwrap_or_default();
+    let warnings = task.open_warnings(state);
     let outcome = result.outcome.as_str().replace('_', " ")
-        + &stratavore_proto::with_known_failures(checks.known_failures());
+        + &stratavore_proto::with_known_failures(checks.known_failures())
+        + &stratavore_proto::with_warnings(warnings.len());
     let tests = checks
         .tests
         .into_iter()
@@ -30,7 +45,13 @@ pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
         .collect();
     let first =
         result.reason.as_ref().map_or_else(|| outcome.clone(), |reason| format!("{outcome}: {reason}"));
-    with_report(&[vec![first], tests, task.remarks(&result)].concat().join("\n"), &task.summary)
+    let warnings = warnings
+        .iter()
+        .map(|warning| format!("warning: {}", text::truncate_with_ellipsis(&warning.text, BYTES_MAX / 6)));
+    with_report(
+        &[vec![first], warnings.collect(), tests, task.remarks(&result)].concat().join("\n"),
+        &task.summary,
+    )
 }
 
 /// The model's report may take half of the room, and whatever `facts` leave.

@@ -13,10 +13,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
+use stratavore_journal::publishing::{Statement, TurnKind, TurnReport};
 use stratavore_journal::remote::{self, PIECE_BYTES};
 use stratavore_journal::{CheckpointReason, Point, Record, names};
 use stratavore_model::session::{self, Origin};
-use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State};
+use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State, VERSION_10};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, StoreKey, attach_response, host_stream_reply, stream_header};
 use stratavore_store::Error;
@@ -43,6 +44,9 @@ impl Sessions {
         // `buffer` holds the part of the new journal that is not stored yet.
         let (mut buffer, mut stored_bytes, mut copied_pack_names) = (Vec::new(), 0, BTreeSet::new());
         Record::Begin(Box::default()).write(&mut buffer);
+        // An upload can come from a runner, which must not choose its base or its results (rule G9).
+        let copies_change = !origin.scope.starts_with(names::UPLOAD_PREFIX)
+            && self.raft.read(|state| state.is_version_at_least(VERSION_10));
         // `origin.turn`, if set, is the last turn to copy. A turn's checkpoint comes a few records after the turn's end, so the
         // loop finishes copying the conversation before it finishes copying the tree. `is_conversation_done` and `is_tree_done`
         // track the two separately.
@@ -80,6 +84,9 @@ impl Sessions {
                     .await?;
                     record.write(&mut buffer);
                 }
+                _ if copies_change && !is_tree_done => {
+                    part_of_change(record).iter().for_each(|part| part.write(&mut buffer))
+                }
                 _ => {}
             }
             if buffer.len() >= PIECE_BYTES as usize {
@@ -116,15 +123,20 @@ impl Sessions {
             let project = "";
             let (source, target) =
                 (names::pack(from_scope, project, pack), names::pack(to_scope, project, pack));
-            // These two calls only serve to get the lengths of the source and the target. The nodes' replicas of a pack can
-            // differ in length, so `replicate_longest_copy` writes the longest one it finds to a majority and returns its length.
-            let end = self.store.replicate_longest_copy(&store_key_from_proto(source.clone())).await?;
-            let mut offset = self.store.replicate_longest_copy(&store_key_from_proto(target.clone())).await?;
-            // Starting at the target's length resumes an earlier attempt that was interrupted.
-            while offset < end {
-                let data = remote::read_piece(self, &source, offset, end).await?;
-                offset = self.append_all(&target, offset, data).await?;
-            }
+            self.copy_object(&source, &target).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn copy_object(&self, source: &StoreKey, target: &StoreKey) -> Result<(), ApiError> {
+        // These two calls only serve to get the lengths of the source and the target. The nodes' replicas of an object can
+        // differ in length, so `replicate_longest_copy` writes the longest one it finds to a majority and returns its length.
+        let end = self.store.replicate_longest_copy(&store_key_from_proto(source.clone())).await?;
+        let mut offset = self.store.replicate_longest_copy(&store_key_from_proto(target.clone())).await?;
+        // Starting at the target's length resumes an earlier attempt that was interrupted.
+        while offset < end {
+            let data = remote::read_piece(self, source, offset, end).await?;
+            offset = self.append_all(target, offset, data).await?;
         }
         Ok(())
     }
@@ -207,6 +219,20 @@ impl Sessions {
         let host_stream_reply::Reply::Attach(reply) = replies.next().await.ok()?? else { return None };
         let attach_response::Message::Output(output) = reply.message? else { return None };
         Some(output.data)
+    }
+}
+
+/// What a fork keeps of a record about its origin's change.
+fn part_of_change(record: Record) -> Option<Record> {
+    match record {
+        Record::Terms(_) | Record::Change(_) | Record::Assessment(_) => Some(record),
+        // Its replies and comments were for the origin's pull request.
+        Record::Report(report) if report.statement.kind != Some(TurnKind::Review) => {
+            let Statement { title, description, commit_message, .. } = report.statement;
+            let statement = Statement { title, description, commit_message, ..Statement::default() };
+            Some(Record::Report(TurnReport { id: report.id, statement, ..TurnReport::default() }.into()))
+        }
+        _ => None,
     }
 }
 

@@ -105,13 +105,16 @@ impl Sessions {
             )
             .into());
         }
-        let base_commit = assessed_base.or_else(|| result.terms.settings_commit.clone()).filter(|_| is_base);
+        let moved_base = result.record.checkpoint.moved_base().map(String::from);
+        let base_commit =
+            moved_base.or(assessed_base).or_else(|| result.terms.settings_commit.clone()).filter(|_| is_base);
         let version = first.filter(|_| is_base && base_commit.is_none()).unwrap_or(result);
         // A fork of a guarded session has read its terms from files that a stranger may have shaped.
         let is_trusted = !source.spec.is_guarded() || terms.settings_commit.is_some();
         let spec = PreviewSpec {
             source: source.id,
             turn: source.summary.checkpoint_turn,
+            source_base: source.summary.change.as_ref().and_then(|change| change.base.clone()),
             is_base,
             checkpoint: version.record.checkpoint.commit,
             base_commit,

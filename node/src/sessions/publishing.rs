@@ -3,6 +3,7 @@
 use stratavore_checkpoint::Remote;
 
 use stratavore_model::forge::Publishing;
+use stratavore_model::session::change::ChangeAction;
 use stratavore_model::{Actor, ProjectName, SessionRecord};
 use stratavore_proto::v1::attach_response::Message;
 use stratavore_proto::v1::host_stream_reply::Reply;
@@ -22,9 +23,14 @@ impl Sessions {
     pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
         let (SessionRecord { project, spec, .. }, _) = self.current_run(run)?;
         let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
+        let fetched = match spec.session.as_ref().and_then(|session| session.action.as_deref()) {
+            Some(ChangeAction::Fetch { url, .. }) => Some(url),
+            _ => None,
+        };
         let url = spec
             .publishing()
             .map(|publishing| &publishing.url)
+            .or(fetched)
             .or_else(|| Some(&spec.session.as_ref()?.repository.as_ref()?.url));
         Ok(if url == present.as_ref() { self.forges.fetch_login(&self.raft, &project).await } else { None })
     }

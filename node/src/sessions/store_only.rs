@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use stratavore_journal::change::Event;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Totals, names};
 use stratavore_model::session::plan::Plan;
@@ -66,8 +67,14 @@ impl Sessions {
             .skipping(journal_end.offset.saturating_sub(TAIL_BYTES));
         let (mut totals, mut closed) = (Totals::default(), false);
         let (mut last_checkpoint, mut has_checkpoint_after_end) = (None, false);
+        let mut change = None;
         while let Some(record) = tail.next(self).await? {
             match record {
+                Record::Change(event) => {
+                    if let Event::Summary(summary) = *event {
+                        change = Some(summary);
+                    }
+                }
                 Record::Totals(newer) => totals = newer,
                 Record::End { .. } => closed = true,
                 Record::Checkpoint(record) => {
@@ -79,6 +86,13 @@ impl Sessions {
         let Some(mut row) = build_row(id, journal_end.epoch, begin_record, totals, closed) else {
             return Ok(None);
         };
+        // An uploaded journal could claim any result.
+        let is_trusted = journal_end.epoch > 0
+            && self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_10));
+        let newest_tree = last_checkpoint.as_ref().map(|record| &record.checkpoint.tree);
+        row.summary.change = change
+            .filter(|summary| is_trusted && newest_tree.is_none_or(|tree| *tree == summary.tree))
+            .map(|summary| crate::convert::change::from_proto(summary.into_proto()).into());
         let packs =
             last_checkpoint.map(|record| describe_checkpoint(&mut row.summary, record)).unwrap_or_default();
         Ok(Some(StoredSession { row, packs, has_checkpoint_after_end }))
@@ -174,6 +188,8 @@ fn build_row(
         step: None,
         has_succeeded: false,
         result: None,
+        kept_acceptance: None,
+        dismissed_warnings: Vec::new(),
         allowed_hosts: Vec::new(),
         overlaps: Vec::new(),
     })

@@ -2,9 +2,9 @@
 
 use stratavore_adapter::answer::Answer;
 use stratavore_contributions::Turn;
-use stratavore_journal::Record;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::publishing::{Image, Statement, TurnKind, TurnReport};
+use stratavore_journal::{CheckpointReason, Record};
 use uuid::Uuid;
 
 use super::Sessions;
@@ -15,8 +15,20 @@ const IMAGES_MAX: usize = 8;
 /// Twice what an entry point takes. More must not get into a contribution's row.
 const STATEMENT_BYTES_MAX: usize = 128 << 10;
 
+/// The first is kept, and the newest.
+const EARLIER_ANSWERS_MAX: usize = 20;
+const ANSWERS_OMITTED: &str = "*Some replies are omitted. See the session's transcript.*";
+
 #[derive(Debug, Default)]
 pub(crate) struct TurnLog {
+    /// To the earlier requests that have changed files.
+    earlier_answers: Vec<String>,
+    /// The newest files, and those at the last request.
+    tree: String,
+    requested_tree: String,
+    /// From the commit message that the model has stated for unpublished work.
+    subject: Option<String>,
+    has_checks: bool,
     answer: Answer,
     /// Since the last message.
     report: TurnReport,
@@ -29,13 +41,47 @@ impl TurnLog {
     fn see(&mut self, record: Record, contribution: &str) {
         match record {
             Record::Said { role, text } => {
+                let earlier = (role == "person").then(|| self.answer.clone());
                 self.answer.see(&role, &text);
-                if role == "person" && self.answer.text().is_none() {
-                    self.report = TurnReport::default();
+                if let Some(earlier) = earlier.filter(|_| self.answer.text().is_none()) {
+                    self.begin_request(&earlier);
                 }
             }
+            Record::Checkpoint(record) => {
+                if record.why == CheckpointReason::Start {
+                    self.requested_tree.clone_from(&record.checkpoint.tree);
+                }
+                self.tree = record.checkpoint.tree;
+            }
+            Record::Terms(terms) => self.has_checks = !terms.checks.commands.is_empty(),
             Record::Report(report) if report.contribution == contribution => self.add(*report),
+            Record::Report(report) if report.contribution.is_empty() => {
+                let Statement { title, description, commit_message, .. } = report.statement;
+                self.subject = commit_message
+                    .and_then(|message| message.lines().next().map(String::from))
+                    .or_else(|| self.subject.take());
+                self.lasting.update(Statement { title, description, ..Statement::default() });
+            }
+            // What came before belongs to an earlier pull request.
+            Record::Report(_) => {
+                self.lasting = Statement::default();
+                self.subject = None;
+                self.earlier_answers.clear();
+                self.requested_tree.clone_from(&self.tree);
+            }
             _ => {}
+        }
+    }
+
+    fn begin_request(&mut self, earlier: &Answer) {
+        self.report = TurnReport::default();
+        let has_changed_files = std::mem::replace(&mut self.requested_tree, self.tree.clone()) != self.tree;
+        let Some(text) = earlier.text().filter(|_| has_changed_files) else { return };
+        let parts =
+            Vec::from_iter([text].into_iter().chain(earlier.later_replies().iter().map(String::as_str)));
+        self.earlier_answers.push(parts.join("\n\n"));
+        if self.earlier_answers.len() > EARLIER_ANSWERS_MAX {
+            self.earlier_answers.splice(1..3, [ANSWERS_OMITTED.into()]);
         }
     }
 
@@ -72,12 +118,14 @@ impl TurnLog {
         // It is cut for the forge later, when its secrets have been hidden.
         let said = self.answer.text().map(String::from);
         let parts = Vec::from_iter(review.into_iter().chain(said));
-        statement.title = None;
+        statement.title = self.subject;
         statement.update(self.lasting);
         Turn {
             answer: (!parts.is_empty()).then(|| parts.join("\n\n")),
             later_replies: self.answer.later_replies().to_vec(),
             report: self.report,
+            earlier_answers: self.earlier_answers,
+            has_checks: self.has_checks,
         }
     }
 }

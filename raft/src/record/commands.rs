@@ -63,7 +63,7 @@ commands! {
     Launch { project, ids, name, spec, no_queue }
     LaunchTasks { tasks, ids }
     ChooseAttempt { session }
-    AcceptTask { session, reason }
+    AcceptTask { session, reason, warnings }
     SetProfile { project, is_for_cluster, name, description, options }
     Assign { placements }
     Report { host, host_epoch, connection, observations }
@@ -125,7 +125,7 @@ commands! {
     ConnectForge { project, login, rules, secret_key, since }
     DisconnectForge { project }
     RecordPoll { project, cursor, problem, is_alarm, is_poke }
-    PublishSession { session }
+    PublishSession { session, wording }
     AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks, measures }
     RecordOverlaps { session, overlaps }
     Preempt { runner, host, victims }

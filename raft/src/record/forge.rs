@@ -17,8 +17,10 @@ message!(forge::ForgeRules as ForgeRules {
     branch_prefix, reviewers, labels, open_max, signs_off, skips_hooks, pushes_to_author, wants_second_approval, signing_key
 });
 message!(forge::ContributionRecord as PullRow {
-    id, project, revision, sessions, schedule, requests, status, notes, question, updated_at: updated_at_ms
+    id, project, revision, sessions, schedule, requests, status, notes, question, updated_at: updated_at_ms,
+    wording
 });
+message!(forge::Wording as Wording { title, description });
 message!(forge::ContributionStatus as PullStatus {
     state, detail, title, issue, issue_url, number, url, branch, base, pushed, ci, review
 });

@@ -104,7 +104,7 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
 message!(model::SessionSpec as SessionSpec {
     preview, id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
     checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue,
-    cost_limit, waits_for_busy_host, needs_test_reports, plan
+    cost_limit, waits_for_busy_host, needs_test_reports, plan, action
 });
 message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);
@@ -120,7 +120,7 @@ message!(model::session::start::Start as SessionStart {
 });
 message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step, host });
 message!(model::session::preview::PreviewSpec as PreviewSpec {
-    source, is_base, checkpoint, base_commit, person, secrets, turn
+    source, is_base, checkpoint, base_commit, person, secrets, turn, source_base
 });
 message!(model::session::start::Phase as StartPhase { name, ms });
 numbered!(model::session::outage::Service as OutageService, "failing service", [Provider, Registry]);
@@ -135,7 +135,7 @@ message!(model::session::Summary as SessionSummary {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start, checks, report,
-    outage, steps
+    outage, steps, change
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

@@ -3,10 +3,12 @@
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::Mode;
 use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
+use stratavore_model::session::change::{Change, ChangeAction, KeptAcceptance, Warning};
 use stratavore_model::session::plan::Plan;
 use stratavore_model::session::report::TaskReport;
 use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
 use stratavore_proto::raft as pb;
+use stratavore_proto::raft::change_action::Action;
 
 use super::RecordError;
 use super::fields::{Field, Stored, message, scalar};
@@ -40,3 +42,33 @@ message!(Conclusion as Conclusion { holds, text, output });
 message!(Opinion as Opinion { profile, findings, problem, rounds });
 message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });
+message!(KeptAcceptance as KeptAcceptance { acceptance, tree, base, failure, covers_checks });
+message!(Change as SessionChange {
+    tree, base, branch, title, description, description_is_cut, checks, report, warnings, has_gap
+});
+message!(Warning as Warning { id, kind, text });
+
+impl Stored for ChangeAction {
+    type Pb = pb::ChangeAction;
+
+    fn store(&self) -> pb::ChangeAction {
+        let action = match self.clone() {
+            Self::Check => Action::Check(true),
+            Self::Fetch { url, branch } => Action::Fetch(pb::FetchedBranch { url, branch }),
+            Self::Upload { branch, commit, pack } => {
+                Action::Upload(pb::UploadedBranch { branch, commit, pack })
+            }
+        };
+        pb::ChangeAction { action: Some(action) }
+    }
+
+    fn load(stored: pb::ChangeAction) -> Result<Self, RecordError> {
+        Ok(match stored.action.ok_or(RecordError::Unknown("action on a change"))? {
+            Action::Check(_) => Self::Check,
+            Action::Fetch(pb::FetchedBranch { url, branch }) => Self::Fetch { url, branch },
+            Action::Upload(pb::UploadedBranch { branch, commit, pack }) => {
+                Self::Upload { branch, commit, pack }
+            }
+        })
+    }
+}

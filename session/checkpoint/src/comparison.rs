@@ -87,32 +87,39 @@ impl Vault {
         let (store, after) = self.load(last, Need::Heads)?;
         let empty = new_empty_directories(&before.tree, &after.tree, last.tree.len());
         let since_start = differences(&store, &[&first.tree, &last.tree])?;
-        let Some(tip) = base_tip else {
+        let work = Work::read(&store, last)?;
+        let repository = work.repository(b"");
+        let (state, old, new) = if let Some(tip) = base_tip {
+            let (state, head) = repository.ok_or(Error::Incomparable("the tree has no commit"))?;
+            if work.has_uncommitted(state, head)? {
+                return Err(Error::Incomparable("files have changed after the commit"));
+            }
+            let fork = match &last.line.base {
+                Some(base) => Some(base.commit.clone()).filter(|commit| is_object_id(commit)),
+                None => is_object_id(tip).then(|| merge_base(&store, head, tip)).transpose()?.flatten(),
+            };
+            let fork = fork.ok_or(Error::Incomparable("the commit does not build on the base branch"))?;
+            (state, fork, head.to_owned())
+        } else if let Some(((state, _), [old, new])) = repository.zip(last.trees_since_base(&store)?) {
+            (state, old, new)
+        } else {
             let [old, new] = [first, last].map(|side| side.tree.clone());
             return Ok(Diff { store, old, new, files: since_start, unpublished: empty });
         };
-        let work = Work::read(&store, last)?;
-        let (state, head) = work.repository(b"").ok_or(Error::Incomparable("the tree has no commit"))?;
-        if work.has_uncommitted(state, head)? {
-            return Err(Error::Incomparable("files have changed after the commit"));
-        }
-        let fork = is_object_id(tip).then(|| merge_base(&store, head, tip)).transpose()?.flatten();
-        let fork = fork.ok_or(Error::Incomparable("the commit does not build on the base branch"))?;
-        let committed = store.files(head)?;
+        let committed = store.files(&new)?;
         let carried = since_start
             .into_iter()
             .map(|file| file.old)
             .filter(|file| work.is_carried(&file.path) && !committed.contains_key(&file.path));
         let is_hidden =
             |path: &[u8]| state.index.skipped.contains(path) || state.index.assumed.contains(path);
-        let hidden = differences(&store, &[head, &last.tree])?
+        let hidden = differences(&store, &[&new, &last.tree])?
             .into_iter()
             .map(|file| file.old)
             .filter(|file| is_hidden(&file.path) && file.mode != SUBMODULE_MODE);
         let unpublished = empty.into_iter().chain(carried).chain(hidden).collect();
-        let files = differences(&store, &[&fork, head])?;
-        let new = head.to_owned();
-        Ok(Diff { store, old: fork, new, files, unpublished })
+        let files = differences(&store, &[&old, &new])?;
+        Ok(Diff { store, old, new, files, unpublished })
     }
 
     pub fn compare(&self, sides: &Sides, checks: &CheckSettings) -> Result<Comparison> {

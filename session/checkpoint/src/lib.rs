@@ -17,6 +17,7 @@
 //! files) and `manifest` (all metadata). For the Nth repository it also contains `lfs/N/` (git-lfs objects) and, if that
 //! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects).
 
+mod base;
 mod beside;
 mod changed_texts;
 mod checkout;
@@ -32,6 +33,7 @@ mod history_parts;
 mod index;
 mod inputs;
 mod linked;
+mod local_branch;
 mod location;
 mod manifest;
 mod merge;
@@ -69,12 +71,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+pub use base::{Base, BaseRule};
 pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
 pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};
 pub use error::{CheckoutObstacle, Error, Result};
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
+pub use local_branch::LocalBranch;
 pub use location::{Baseline, WorkLocation, locate_work, work_directory};
 pub use merge::{
     CONFLICT_LIST, Conflict, MergePlan, Merged, Side, TaskRun, Tip, record_conflicts, unresolved_conflicts,
@@ -160,7 +164,7 @@ pub struct Checkpoint {
     pub tree: String,
     /// All packs that a restore needs, in order.
     pub packs: Vec<Pack>,
-    /// How many files differ from the session's first checkpoint.
+    /// How many files differ from the session's first checkpoint, or from [`Self::moved_base`].
     pub files_changed: u32,
     /// Descriptions of at most 20 paths that were left out, the most unexpected first.
     pub left_out: Vec<String>,
@@ -204,6 +208,12 @@ pub struct Lineage {
     /// What [`locate_work`] said when the checkpoint was taken.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub location: Option<Box<WorkLocation>>,
+    /// `None` while no host knows a target branch for the session.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub base: Option<Box<Base>>,
+    /// The branch that a person had checked out when they uploaded the session's first files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub uploaded_branch: Option<String>,
 }
 
 /// The arguments of [`Vault::take`].
@@ -221,6 +231,8 @@ pub struct CheckpointRequest<'a> {
     pub last: Option<&'a Checkpoint>,
     /// How the tree was when the session began.
     pub baseline: Option<&'a Baseline>,
+    /// Decides [`Lineage::base`]. Without it, that stays as it is.
+    pub base_rule: Option<&'a BaseRule>,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
     /// An uncommitted file that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.

@@ -35,9 +35,10 @@ impl std::fmt::Debug for Patches {
 }
 
 impl Vault {
+    /// If `to` has a [moved base](Checkpoint::moved_base), it is compared with that commit instead of `from`.
     pub fn patches(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Patches> {
         let _lock = self.lock()?;
-        self.load_pair(from, to, Skipped::Kept).map(|(store, trees)| Patches { store, trees })
+        self.load_change(from, to, Skipped::Kept).map(|(store, trees)| Patches { store, trees })
     }
 }
 

@@ -177,6 +177,10 @@ fn take_without(
         let Checkpoint { left_out, unsaved, .. } = checkpoint;
         let mut checkpoint = Checkpoint { left_out, unsaved, ..last.clone() };
         checkpoint.line.location = location;
+        follow_base(store, request, &states, &mut checkpoint);
+        if checkpoint.line.base != last.line.base {
+            count_changed_files(store, request, &states, &mut checkpoint);
+        }
         return Ok((checkpoint != *last).then_some(NewCheckpoint {
             checkpoint,
             new_packs: Vec::new(),
@@ -220,6 +224,10 @@ fn take_without(
     lineage.anchors = lineage.anchors.take().and_then(|earlier_anchors| {
         pack::find_anchors(store, &states, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
     });
+    if !is_session {
+        checkpoint.line.uploaded_branch = checked_out_branch(&states);
+    }
+    follow_base(store, request, &states, &mut checkpoint);
     count_changed_files(store, request, &states, &mut checkpoint);
     Ok(Some(NewCheckpoint { checkpoint, new_packs, history: new_history }))
 }
@@ -235,6 +243,24 @@ fn locate_work(
         Some(WorkLocation { elsewhere: vec![unknown], ..WorkLocation::default() })
     });
     location.map(Box::new)
+}
+
+fn checked_out_branch(states: &[RepositoryState]) -> Option<String> {
+    let top = states.iter().find(|state| state.prefix.0.is_empty())?;
+    top.symbolic.get(&b"HEAD"[..])?.0.strip_prefix(b"refs/heads/").map(lossy_string)
+}
+
+fn follow_base(
+    store: &Store,
+    request: &CheckpointRequest<'_>,
+    states: &[RepositoryState],
+    checkpoint: &mut Checkpoint,
+) {
+    let line = &mut checkpoint.line;
+    let origin = if is_object_id(&line.origin) { &line.origin } else { &checkpoint.tree };
+    if let Some(base) = request.base_rule.and_then(|rule| rule.for_checkpoint(store, states, origin)) {
+        line.base = Some(base.into());
+    }
 }
 
 fn count_changed_files(
@@ -267,6 +293,13 @@ fn count_changed_files(
         changes.retain(|change| linked::worktree_of(states, change.path.as_bytes()) == work);
     }
     checkpoint.files_changed = checkpoint.line.changed_before.saturating_add(changes.len() as u32);
+    // A session that has done nothing has no change, whatever it began with.
+    if checkpoint.files_changed > 0
+        && let Ok(Some([base, work])) = checkpoint.trees_since_base(store)
+        && let Ok(changes) = changed_files(store, &base, &work)
+    {
+        checkpoint.files_changed = changes.len() as u32;
+    }
 }
 
 /// Selects the shared packs that the checkpoint builds on. If the request names no base, this also builds and returns a new

@@ -103,7 +103,7 @@ impl Vault {
         by_products: &[String],
     ) -> Result<TestChanges> {
         let _lock = self.lock()?;
-        let (store, [from, to]) = self.load_pair(from, to, Skipped::Deleted)?;
+        let (store, [from, to]) = self.load_change(from, to, Skipped::Deleted)?;
         let mut changes = changed_files(&store, &from, &to)?;
         let made = changes.extract_if(.., |change| {
             change.kind == "added" && by_products.iter().any(|path| Path::new(&change.path).starts_with(path))

@@ -3,6 +3,7 @@
 //! [`Remote`]. `docs/internals/formats.md` describes the format.
 
 pub mod assessment;
+pub mod change;
 pub mod commit_message;
 pub mod conversation;
 pub mod memory;

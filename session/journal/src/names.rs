@@ -13,6 +13,8 @@ pub const HISTORY: &str = "history.";
 pub const SETTINGS_PREFIX: &str = "home.";
 /// The prefix of a long piece of a message that waits for the session.
 pub const MESSAGE: &str = "message.";
+/// The file of an upload with a git pack of new commits, and the prefix of its copy in a session's scope.
+pub const UPDATE: &str = "update";
 /// The file that says who has begun to import a session.
 pub const IMPORTER: &str = "importer";
 /// Prefixes of the scopes that are not sessions: a project's shared objects, and data uploaded for a new session to start from.
@@ -45,6 +47,12 @@ pub fn journal(scope: &str, epoch: u64) -> StoreKey {
 #[must_use]
 pub fn object(scope: &str, file: &str) -> StoreKey {
     StoreKey { scope: scope.into(), epoch: 0, file: file.into() }
+}
+
+/// The session's own copy of the commits that were uploaded to the scope `upload`.
+#[must_use]
+pub fn update(session: &str, upload: &str) -> StoreKey {
+    object(session, &with_content_hash(&format!("{UPDATE}."), upload.as_bytes()))
 }
 
 /// `name` is a UUID of version 7 with the file's ending.

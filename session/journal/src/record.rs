@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{
     Baseline, CheckSettings, Checkpoint, MergePlan, PreviewSettings, Side, TestChanges,
 };
-use stratavore_proto::CheckState;
+use stratavore_proto::{CheckState, v1};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -67,6 +67,7 @@ pub enum Record {
     Report(Box<crate::publishing::TurnReport>),
     /// Only in journal 0, after the checkpoint with the files of `first`.
     Handover(Box<Handover>),
+    Change(Box<crate::change::Event>),
 }
 
 /// What a session has from the tasks that it comes after.
@@ -174,6 +175,47 @@ pub struct Verdict {
     pub unchecked: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_unchecked: Option<u32>,
+}
+
+impl Verdict {
+    /// Whether the checks have run to their end.
+    #[must_use]
+    pub const fn is_final(&self) -> bool {
+        matches!(self.state, CheckState::Passed | CheckState::Failed | CheckState::FailsOnBase)
+    }
+
+    #[must_use]
+    pub fn to_proto(&self) -> v1::CheckReport {
+        let result = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
+            command,
+            failure,
+            fails_on_base,
+            name,
+            is_explained,
+        };
+        let tests = |summary: &stratavore_test_report::Summary| v1::TestSummary {
+            check: summary.check.clone(),
+            passed: summary.counts.passed,
+            failed: summary.counts.failed,
+            skipped: summary.counts.skipped,
+            verdicts: summary
+                .groups
+                .iter()
+                .map(|(verdict, group)| (verdict.as_str().into(), group.count.into()))
+                .collect(),
+            doubt: summary.doubt.clone(),
+            text: summary.to_string(),
+        };
+        v1::CheckReport {
+            state: self.state.as_str().into(),
+            round: self.round,
+            results: self.results.iter().cloned().map(result).collect(),
+            tests: self.tests.iter().map(tests).collect(),
+            skipped: self.skipped.clone(),
+            unchecked: self.unchecked.clone(),
+            more_unchecked: self.more_unchecked,
+        }
+    }
 }
 
 mod as_word {

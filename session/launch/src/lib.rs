@@ -178,6 +178,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         needs_test_reports,
         plan,
         approves_plan: None,
+        action: None,
     }
 }
 

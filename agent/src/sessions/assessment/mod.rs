@@ -90,7 +90,10 @@ pub(super) async fn serve(run: &Arc<SessionRun>, ended: &CancellationToken) {
         .publishing
         .as_ref()
         .is_some_and(|publishing| publishing.base_tip.is_some() && !publishing.pushed.is_empty());
-    let mut is_base_due = run.plan.work.tries_fresh_first(start) && run.plan.work.follows(start) && !merges;
+    let mut is_base_due = run.plan.work.tries_fresh_first(start)
+        && run.plan.work.follows(start)
+        && !merges
+        && !run.plan.work.is_update();
     while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         if is_base_due && run.has_started() {
             is_base_due = false;
@@ -248,10 +251,9 @@ impl Assessor<'_> {
         });
         let (first, last) = pair.await?.ok_or_else(|| Error::Failed("the files are not stored".into()))?;
         let work = &self.run.plan.work;
-        let base_tip = work
-            .publishing
-            .as_ref()
-            .and_then(|publishing| publishing.fetched_base.as_ref().or(work.terms.first_commit.as_ref()));
+        let base_tip = work.publishing.as_ref().and_then(|_| {
+            work.target.as_ref().map(|target| &target.tip).or(work.terms.first_commit.as_ref())
+        });
         Ok(Sides { first, last: last.checkpoint, base_tip: base_tip.cloned() })
     }
 

@@ -5,7 +5,9 @@ use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::test_list::{ListedTest, TestList};
-use stratavore_test_report::{Judgement, Policy, Report, Role, Status, Summary, Test, TestVerdict};
+use stratavore_test_report::{
+    JudgedTest, Judgement, Policy, Report, Role, Status, Summary, Test, TestVerdict,
+};
 
 use super::verdict::Finding;
 
@@ -128,6 +130,11 @@ pub fn judge(last: &Finding, earlier: &[&Finding], base: &[&Finding], policy: &P
             found.result.failure = failure;
             found.is_conclusive = true;
         }
+    } else if let Some(judgement) = found.judgement.as_mut().filter(|all| never_passes(all, &runs, base)) {
+        judgement.tests.iter_mut().for_each(|judged| judged.counts |= judged.is_newly_flaky);
+        judgement.tests.sort_by_key(|judged| (!judged.counts, judged.verdict));
+        let contrast = if base.is_empty() { "" } else { "passes on the base, but " };
+        found.result.failure = format!("{contrast}failed in all {} runs with the change", runs.len());
     } else if last.is_conclusive && found.counting_tests().next().is_none() {
         match found
             .judgement
@@ -147,6 +154,26 @@ pub fn judge(last: &Finding, earlier: &[&Finding], base: &[&Finding], policy: &P
         }
     }
     found
+}
+
+/// Whether each run on the change has a failure that the base is not known to have, although no test has failed in all of them. A new
+/// race looks like this.
+fn never_passes(judgement: &Judgement, runs: &[&Finding], base: &[&Finding]) -> bool {
+    let names = |is_wanted: fn(&JudgedTest) -> bool| {
+        HashSet::<&str>::from_iter(
+            judgement.tests.iter().filter(|judged| is_wanted(judged)).map(|judged| judged.test.name.as_str()),
+        )
+    };
+    let flaky = names(|judged| judged.is_newly_flaky);
+    let excused =
+        names(|judged| matches!(judged.verdict, TestVerdict::AlreadyFailing | TestVerdict::KnownFailure));
+    let passes = |run: &&Finding| {
+        let failed = run.failed_names();
+        !run.has_failed() || (!failed.is_empty() && failed.is_subset(&excused))
+    };
+    judgement.counting().next().is_none()
+        && base.iter().all(passes)
+        && runs.iter().all(|run| run.has_failed() && !run.failed_names().is_disjoint(&flaky))
 }
 
 fn failure_despite_exit(found: &Finding, base: &[&Finding]) -> Option<String> {

@@ -114,6 +114,8 @@ pub enum Event {
     TurnsReleased,
     /// The store has the tree from before a rewind.
     Rewound,
+    /// Whether the checks are running beside the program.
+    Checking(bool),
     /// How far the start has got.
     Starting(Box<SessionStart>),
 }

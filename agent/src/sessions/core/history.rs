@@ -10,7 +10,7 @@ use stratavore_journal::{
 };
 use stratavore_proto::v1::{SessionSummary, TaskReport};
 
-use super::Messages;
+use super::{ChangeLog, Messages};
 
 #[derive(Debug, Clone)]
 pub struct History {
@@ -54,6 +54,7 @@ pub struct History {
     pub rounds_used: u32,
     /// The tests of `verdict` are recorded.
     pub has_test_list: bool,
+    pub change: ChangeLog,
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
@@ -103,6 +104,8 @@ pub struct JournalFacts {
     pub(super) task: TaskReport,
     /// What a task shows as `missing`. Unlike a chat, it has repeated the work that it lost.
     pub(super) missing_in_task: String,
+    /// See [`ChangeLog::earlier_failure`].
+    pub(super) earlier_failure: Option<String>,
     pub(super) checkpointed_turn: u32,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
@@ -142,6 +145,7 @@ impl History {
             verdict: Verdict::default(),
             rounds_used: 0,
             has_test_list: false,
+            change: ChangeLog::default(),
             run: PreviousRun::default(),
             is_run_prepared: false,
             steps: 0,
@@ -160,6 +164,7 @@ impl History {
     }
 
     pub fn apply(&mut self, record: Record) {
+        self.change.see(&record);
         match record {
             Record::Begin(begin) => {
                 self.messages
@@ -184,6 +189,9 @@ impl History {
             // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,
             Record::Message(message) => {
+                if message.id.starts_with(super::messages::FILE_LOSS_PREFIX) {
+                    self.change.see_loss_of_files();
+                }
                 self.messages.add(message);
                 self.lacks_changes |= self.is_loss_untold() && !self.is_last_turn_stored();
             }
@@ -221,8 +229,19 @@ impl History {
                 self.assessment = Some(*assessment);
             }
             Record::TestChanges(changes) => self.test_changes = *changes,
-            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
+            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) | Record::Change(_) => {}
         }
+    }
+
+    /// How many messages, tool calls and results the conversation has.
+    #[must_use]
+    pub const fn steps(&self) -> u64 {
+        self.steps
+    }
+
+    /// The run whose journal is being read.
+    pub(super) const fn current_run(&self) -> &PreviousRun {
+        &self.run
     }
 
     fn is_loss_untold(&self) -> bool {
@@ -230,7 +249,7 @@ impl History {
     }
 
     /// Whether the newest checkpoint was taken after all of the model's work.
-    fn is_last_turn_stored(&self) -> bool {
+    pub(super) fn is_last_turn_stored(&self) -> bool {
         self.turns > 0
             && !self.reader.summary().in_turn
             && self.messages.pending().all(|record| record.source != MessageSource::Continue)
@@ -250,6 +269,9 @@ impl History {
         let entries = self.reader.read(file, text.as_bytes());
         self.steps += entries.iter().filter(|entry| entry.role != "note").count() as u64;
         entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
+        if entries.iter().any(|entry| ["agent", "tool"].contains(&entry.role.as_str())) {
+            self.change.see_model();
+        }
         for entry in entries.iter().filter(|entry| entry.role == "person") {
             self.messages.see(&entry.text);
             if entry.text.lines().any(|line| line.starts_with(REVIEW_MARK)) {
@@ -337,6 +359,7 @@ impl History {
             checkpoint_at_ms: last.map_or(0, |record| record.at_ms),
             left_out: last.map(|record| record.checkpoint.left_out.clone()).unwrap_or_default(),
             missing: self.messages.missing.clone(),
+            change: self.change_summary().map(|summary| summary.into_proto().into()),
             ..SessionSummary::default()
         };
         let pending = self.messages.pending().filter(|record| record.source != MessageSource::Hint);
@@ -345,6 +368,7 @@ impl History {
             summary,
             verdict: super::task_report::verdict_with_evidence(self),
             task: super::task_report::of_history(self),
+            earlier_failure: self.change.earlier_failure().cloned(),
             missing_in_task: if self.lacks_changes {
                 &self.messages.missing
             } else {

@@ -2,6 +2,7 @@
 //! out, and `stratavore-sim sessions` plays them against simulated disks, stores and programs.
 //!
 //! - [`History`] is what the journals say: turns, checkpoints, how the previous run ended, and which [`Messages`] still wait.
+//! - [`ChangeLog`] is the part of that which describes the whole change: its base, its check results and its warnings.
 //! - [`opening`] decides how a run begins: what the model is sent first, and what person and model are told about losses.
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 //! - [`check_runs`] judges the runs of one check, test by test.
@@ -9,6 +10,7 @@
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
 pub mod briefing;
+mod change;
 pub mod check_runs;
 mod events;
 pub mod evidence;
@@ -19,12 +21,15 @@ mod messages;
 pub mod opening;
 pub mod opinion;
 mod run;
+#[cfg(test)]
+mod sequences;
 pub mod task_report;
 #[cfg(test)]
 mod tests;
 pub(super) mod unchecked;
 pub mod verdict;
 
+pub use change::ChangeLog;
 pub use events::{Action, Event, Job, Look, Process, Settings};
 pub use history::{Entry, History, JournalFacts, PreviousRun};
 pub use message_fetcher::Collected;

@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use stratavore_adapter::Mode;
 use stratavore_adapter::mail::{MailStart, Message, NOTICE_MARK, is_slash_command};
+use stratavore_journal::change::Event;
 use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record};
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
@@ -44,6 +45,8 @@ pub struct Circumstances {
     pub after_lack_of_memory: bool,
     /// The cluster has started the runner, which never begins a conversation again.
     pub is_woken: bool,
+    /// The runner is only to check or update the files, so it does not take up an earlier runner's turn.
+    pub has_action: bool,
     /// The run ends with a commit, which can be repeated without the program's work.
     pub can_commit_again: bool,
     /// The tree is the one that the previous run left on this host.
@@ -78,6 +81,8 @@ struct Loss {
     advice: &'static str,
     /// It is known that work is missing, so the model is told even if nobody has a message for it.
     is_certain: bool,
+    /// The change may lack work for which the conversation or the user gives it credit.
+    affects_change: bool,
 }
 
 fn note(text: String) -> Record {
@@ -129,9 +134,11 @@ impl Circumstances {
     fn loss_of_files(&self, history: &History) -> Option<Loss> {
         let run = history.previous_run.as_ref().filter(|_| !self.is_same_tree)?;
         let id = format!("{FILE_LOSS_PREFIX}{}", self.epoch);
+        let has_model = history.reader.summary().own_id.is_some();
+        let affects_change = if has_model { !history.is_last_turn_stored() } else { run.exited_by_itself };
         let Some(newest) = &history.newest_checkpoint else {
             let about = "no checkpoint was stored: what the session has done to files is missing here".into();
-            return Some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain: true });
+            return Some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain: true, affects_change });
         };
         let is_certain =
             !run.are_files_stored && (newest.why == CheckpointReason::Work || newest.turn < history.turns);
@@ -151,7 +158,13 @@ impl Circumstances {
         let about = format!(
             "the previous host did not store the session's final state: the files date from {when}{place}; {any}later changes are missing"
         );
-        (is_certain || is_possible).then_some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain })
+        (is_certain || is_possible).then_some(Loss {
+            id,
+            about,
+            advice: CHECK_FILES_TEXT,
+            is_certain,
+            affects_change,
+        })
     }
 
     fn losses(&self, history: &History) -> Vec<Loss> {
@@ -162,12 +175,13 @@ impl Circumstances {
                     .into(),
             advice: "Check the files before you repeat anything.",
             is_certain: false,
+            affects_change: false,
         });
         let gap = self.gaps.last().map(|line| Loss {
             id: format!("gap-{line}"),
             about: "a part of the conversation was never written down, probably because the disk was full; what came before and after it is there".into(),
             advice: "The files can have changes that you do not remember.",
-            is_certain: false,
+            is_certain: false, affects_change: false,
         });
         let restored = (!self.unconfirmed_hosts.is_empty()).then(|| Loss {
             id: format!("restored-{}", self.epoch),
@@ -177,7 +191,7 @@ impl Circumstances {
                 self.unconfirmed_hosts.join(", ")
             ),
             advice: "The user might refer to turns that you do not have.",
-            is_certain: false,
+            is_certain: false, affects_change: true,
         });
         // The row shows the last of them.
         let losses = [restored, self.loss_of_files(history), late, gap].into_iter().flatten();
@@ -238,7 +252,8 @@ impl Circumstances {
         {
             opening.write(history, [Record::Delivered(self.runner.clone())]);
         }
-        for Loss { id, about, advice, .. } in losses {
+        for Loss { id, about, advice, affects_change, .. } in losses {
+            opening.write(history, affects_change.then(|| Event::Lost(about.clone()).into()));
             let text = format!("{NOTICE_MARK}Note that {about}. {advice}");
             let notice =
                 MessageRecord { id: id.clone(), text, source: MessageSource::Loss, about: about.clone() };
@@ -265,7 +280,7 @@ impl Circumstances {
         }
         opening.write(history, repetition);
         // The person says what comes next.
-        if launch_message.is_some() {
+        if launch_message.is_some() || (self.has_action && self.previous_run(history).is_none()) {
             opening.drop_pending(history, MessageSource::Continue);
         }
         // Before cluster version 7 only the runner's spec has the launch's message.

@@ -73,6 +73,7 @@ pub struct Run {
     /// When, and after which turn, a checkpoint was last tried.
     attempted: (u64, u32),
     must_resend: bool,
+    is_checking: bool,
     parks: Option<bool>,
     ended_at_ms: u64,
     disk_problem: String,
@@ -163,6 +164,7 @@ impl Run {
             Event::MemoryShort { force } => self.parks = Some(force),
             Event::TurnsHeld => self.turn_holds += 1,
             Event::TurnsReleased => self.turn_holds = self.turn_holds.saturating_sub(1),
+            Event::Checking(is_checking) => self.is_checking = is_checking,
             Event::Rewound => self.settings.summary.apart = true,
             Event::Starting(start) => self.settings.summary.start = Some(*start),
         }
@@ -259,7 +261,15 @@ impl Run {
             }
             state => (state, &self.look.detail),
         };
+        let mut change = self.journal.summary.change.clone();
+        if let Some(change) =
+            change.as_mut().filter(|change| self.is_checking && change.check_status().is_due())
+        {
+            change.checks = stratavore_proto::CheckStatus::Running.as_str().into();
+            change.report = None;
+        }
         SessionSummary {
+            change,
             activity: state.as_activity().into(),
             detail: detail.clone(),
             checks,

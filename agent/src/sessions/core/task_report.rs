@@ -19,6 +19,8 @@ pub struct Expectations {
     pub has_checks: bool,
     /// A person has asked a model for something. The cluster also wakes a session just to commit.
     pub has_request: bool,
+    /// The cluster has started the run to publish what there is, finished or not.
+    pub is_for_publishing: bool,
     /// The run only repeats the exit code of an earlier one.
     pub has_ended_before: bool,
     pub has_evidence: bool,
@@ -70,7 +72,7 @@ pub(super) fn verdict_with_evidence(history: &History) -> Verdict {
     verdict
 }
 
-fn current_assessment(history: &History) -> Option<&Assessment> {
+pub(super) fn current_assessment(history: &History) -> Option<&Assessment> {
     let newest = &history.newest_checkpoint.as_ref()?.checkpoint;
     history.assessment.as_ref().filter(|assessment| assessment.tree == newest.tree)
 }
@@ -110,7 +112,10 @@ impl Expectations {
         } else if self.has_ended_before && summary.own_id.is_empty() && !summary.missing.is_empty() {
             Some("its last files were lost with its host".into())
         } else {
-            journal.task.problem.clone().filter(|_| self.has_request)
+            let unfinished = journal.earlier_failure.as_ref().filter(|_| !self.is_for_publishing);
+            let unfinished =
+                unfinished.map(|reason| format!("its last request is still unfinished: {reason}"));
+            journal.task.problem.clone().filter(|_| self.has_request).or(unfinished)
         };
         TaskReport {
             problem,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::{REPLY_ADVICE, ROUND_MARK};
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::{CheckState, v1};
-use stratavore_test_report::{Judgement, Report, Summary, TestVerdict};
+use stratavore_test_report::{Judgement, Report, TestVerdict};
 
 use super::check_runs::{self, CheckFacts};
 use super::feedback;
@@ -106,43 +106,10 @@ pub fn failing_tests(findings: &[Finding]) -> Option<BTreeSet<(String, String)>>
     Some(all).filter(|all| !all.is_empty())
 }
 
-fn summary_to_proto(summary: &Summary) -> v1::TestSummary {
-    v1::TestSummary {
-        check: summary.check.clone(),
-        passed: summary.counts.passed,
-        failed: summary.counts.failed,
-        skipped: summary.counts.skipped,
-        verdicts: summary
-            .groups
-            .iter()
-            .map(|(verdict, group)| (verdict.as_str().into(), group.count.into()))
-            .collect(),
-        doubt: summary.doubt.clone(),
-        text: summary.to_string(),
-    }
-}
-
 /// A run that has ended in the middle of its checks has no result.
 pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckReport> {
-    let to_proto = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
-        command,
-        failure,
-        fails_on_base,
-        name,
-        is_explained,
-    };
-    let state = verdict.state;
-    (matches!(state, CheckState::Passed | CheckState::Failed | CheckState::FailsOnBase)
-        || (matches!(state, CheckState::Running | CheckState::Fixing) && !has_ended))
-        .then(|| v1::CheckReport {
-            state: state.as_str().into(),
-            round: verdict.round,
-            results: verdict.results.iter().cloned().map(to_proto).collect(),
-            tests: verdict.tests.iter().map(summary_to_proto).collect(),
-            skipped: verdict.skipped.clone(),
-            unchecked: verdict.unchecked.clone(),
-            more_unchecked: verdict.more_unchecked,
-        })
+    let is_under_way = matches!(verdict.state, CheckState::Running | CheckState::Fixing) && !has_ended;
+    (verdict.is_final() || is_under_way).then(|| verdict.to_proto())
 }
 
 /// One short line in which a forge finds no mention, no reference and no order to skip CI.

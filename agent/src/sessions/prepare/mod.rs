@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use stratavore_adapter::Mode;
 use stratavore_checkpoint::{Checkpoint, Destination, Remote};
+use stratavore_journal::change::{Event, Target};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
@@ -29,6 +30,7 @@ use super::owner::{Access, RestoreTarget};
 use super::repository::{Fetch, Repository};
 use super::spare_trees::{FileTime, TreeMaker};
 use super::start_log::{Phase, Progress};
+use super::target::Receiver;
 use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking, terms};
 
 /// The longest wait for the previous run's host to upload its remaining data. There is no wait if that host is unreachable.
@@ -272,7 +274,9 @@ impl Preparation<'_> {
                 let Self { progress, session_dir, .. } = *self;
                 let remote = &self.remote(repository).await?;
                 let fetch = Fetch { progress, session_dir, project: &self.plan.project, repository, remote };
-                if repository.is_base(&Box::pin(fetch.make_tree(&branch, maker)).await?) {
+                let found = Box::pin(fetch.make_tree(&branch, maker)).await?;
+                self.plan.work.target = found.commit().map(|tip| Target::fetched(&found.name, tip));
+                if repository.is_base(&found) {
                     self.plan.recipe.person.clear();
                 }
             }
@@ -362,7 +366,10 @@ impl Preparation<'_> {
     /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
     /// that no program has worked in the tree. The project's own directory is never set up.
     async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
-        let work = terms::settle(self.progress, (self.session_dir, &self.plan), journal.terms.clone());
+        let work = terms::settle(
+            Receiver { progress: self.progress, dir: self.session_dir, plan: &self.plan },
+            journal,
+        );
         self.plan.work = Box::pin(work).await?;
         self.plan.work.settle_mode(&mut self.plan.start);
         Box::pin(super::preview::prepare(self.session_dir, &mut self.plan)).await?;
@@ -376,6 +383,10 @@ impl Preparation<'_> {
         if journal.terms.as_ref() != Some(&self.plan.work.terms) {
             self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
         }
+        self.records.push(Event::Run(self.plan.work.describe_run(&self.plan.start)).into());
+        let target =
+            self.plan.work.target.clone().filter(|target| journal.change.target.as_ref() != Some(target));
+        self.records.extend(target.map(|target| Event::Target(target).into()));
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         if !self.session_dir.owns_tree(&tree) {
             return Ok(());

@@ -32,6 +32,7 @@ impl Preparation<'_> {
             known_exits: self.plan.known_exits.clone(),
             after_lack_of_memory: self.plan.after_lack_of_memory,
             is_woken: start.is_woken,
+            has_action: self.plan.work.action.is_some(),
             can_commit_again: self.plan.work.publishing.is_some()
                 && !self.plan.work.is_planning
                 && (start.is_woken || (start.mode == Mode::Task && journal.turns > 0)),
@@ -49,6 +50,7 @@ impl Preparation<'_> {
         let opening = circumstances.open(journal, given, &waiting);
         self.plan.work.rounds_used = journal.rounds_used;
         self.plan.work.strays = journal.strays.clone();
+        self.plan.work.test_history = journal.change.tests.clone();
         self.plan.work.commit_message.clone_from(&journal.commit_message);
         for record in opening.records {
             match record {

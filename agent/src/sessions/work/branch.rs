@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use stratavore_checkpoint::LAYER_MARKER;
 use stratavore_checkpoint::commit::SEEN_REF as SEEN;
+use stratavore_checkpoint::{BaseRule, LAYER_MARKER};
 use stratavore_journal::publishing::STATEMENT_FILE;
 
 use super::Publishing;
@@ -35,6 +35,7 @@ pub(super) struct Branch<'a> {
     pub(super) session: &'a str,
     /// Commits up to this one are not the session's.
     pub(super) first_commit: Option<&'a str>,
+    pub(super) base_rule: Option<&'a BaseRule>,
     pub(super) guard: Option<&'a Guard<'a>>,
     pub(super) hooks: &'a Hooks,
     /// A program has the tree open, and goes on working in it whatever happens here.
@@ -56,6 +57,8 @@ pub(super) fn recover(git: Git<'_>) -> io::Result<()> {
         BEFORE_MERGE,
         ACKNOWLEDGED,
         COMMITTED,
+        super::update::UPDATING,
+        super::update::TEMPORARY,
     ] {
         fs::remove_file(git.0.join(format!(".git/{name}.lock"))).ok();
     }
@@ -96,17 +99,17 @@ impl Branch<'_> {
         self.git.0.join(".git/MERGE_HEAD").exists()
     }
 
-    /// The newest commit of the base branch that the session has.
+    /// The commit that the change is compared with (rule G9).
     pub(super) fn fork_point(&self) -> Option<String> {
-        let base = format!("refs/remotes/origin/{}", self.publishing.base);
-        self.git
-            .run("merge-base", &[&base, "HEAD", if self.is_merging() { "MERGE_HEAD" } else { "HEAD" }])
-            .ok()
+        let Some(rule) = self.base_rule else { return self.first_commit.map(Into::into) };
+        let heads =
+            Vec::from_iter(["HEAD", "MERGE_HEAD"].into_iter().filter_map(|name| self.git.commit_of(name)));
+        let heads = Vec::from_iter(heads.iter().map(String::as_str));
+        Some(rule.apply(&heads, |ids| self.git.run("merge-base", ids).ok()).commit)
     }
 
     pub(super) fn has_changes(&self) -> bool {
-        let base = self.fork_point().or_else(|| self.first_commit.map(Into::into));
-        base != self.git.commit_of("HEAD")
+        self.fork_point() != self.git.commit_of("HEAD")
             || !self.git.run("status --porcelain -unormal", &[]).is_ok_and(|text| text.is_empty())
     }
 
@@ -218,7 +221,12 @@ impl Branch<'_> {
     }
 
     /// Merges `tip` without a commit, or puts what follows `dropped` on top of it. Returns the settings in which `tip` has won.
-    fn bring_in(&self, tip: &str, dropped: Option<&str>, is_base: bool) -> io::Result<Vec<PathBuf>> {
+    pub(super) fn bring_in(
+        &self,
+        tip: &str,
+        dropped: Option<&str>,
+        is_base: bool,
+    ) -> io::Result<Vec<PathBuf>> {
         let (git, before) = (self.git, self.git.run("rev-parse HEAD", &[])?);
         git.run("update-ref", &[INCOMING, tip])?;
         if self.is_beside_program {

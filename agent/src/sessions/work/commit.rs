@@ -40,7 +40,7 @@ impl Branch<'_> {
         self.hooks.run(self.git, &self.with_trailers(message.as_bytes())?, &|| self.stage())
     }
 
-    fn has_staged(&self) -> bool {
+    pub(super) fn has_staged(&self) -> bool {
         self.git.run("diff --cached --quiet", &[]).is_err()
     }
 

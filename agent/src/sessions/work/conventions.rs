@@ -29,18 +29,32 @@ impl Work {
     pub(in crate::sessions) fn add_notices(&self, start: &mut Start) {
         name_forge_files(start);
         if self.prepares_pull(start) {
-            let style = self.trusted_commit().and_then(|commit| describe_style(Git(&start.tree), commit));
-            start.add_instructions(&format!(
+            let git = Git(&start.tree);
+            let template = self.trusted_commit().and_then(|commit| describe_template(git, commit));
+            let style = self.trusted_commit().and_then(|commit| describe_style(git, commit));
+            let request = format!(
                 "The user reads your last message, and fetches your work as a git branch: your own commits, if you make any, and one \
                  commit of everything that is uncommitted. {SCRATCH_ADVICE} Before you end a turn in which you changed files, write \
-                 {{\"commit_message\": \"…\"}} to {STATEMENT_FILE} at the top of the repository, unless you have committed everything. \
-                 The message describes the whole uncommitted diff as it is then, including earlier turns. {}",
-                style.unwrap_or_default()
+                 {{\"title\": \"…\", \"description\": \"…\", \"commit_message\": \"…\"}} to {STATEMENT_FILE} at the top of the \
+                 repository. The title and the Markdown description are for a pull request. They cover your whole change as it is \
+                 then, and not just this turn, so keep what a reviewer still has to know, such as guesses and risks. The commit \
+                 message describes the whole uncommitted diff, including earlier turns. Leave it out if you have committed everything."
+            );
+            start.add_instructions(
+                &Vec::from_iter([request].into_iter().chain(template).chain(style)).join("\n"),
+            );
+        }
+        let fetched =
+            self.target.as_ref().filter(|target| !target.is_uploaded && self.purpose == Purpose::Session);
+        if let Some(target) = fetched.filter(|_| start.unattended) {
+            start.add_instructions(&format!(
+                "origin/{} is fetched for you whenever the session starts. If `git fetch` is refused, use it as it is.",
+                target.branch
             ));
         }
     }
 
-    /// Whether the model writes the commit message for `pull`. In an attended task, that would cost a permission prompt.
+    /// Whether the model describes its change for `pull` and for a later pull request. In an attended task, that would cost a permission prompt.
     pub(super) fn prepares_pull(&self, start: &Start) -> bool {
         self.is_task
             && self.owns_tree
@@ -71,10 +85,7 @@ impl Work {
         if Path::new(FORGE_DIR).is_dir() {
             parts.push(format!("{FORGE_DIR}/README.md lists the discussion on the forge, its images and attachments, and the whole logs of failed jobs."));
         }
-        parts.extend(
-            template(git, trusted)
-                .map(|text| format!("The description follows this template:\n{}", quoted(&text))),
-        );
+        parts.extend(describe_template(git, trusted));
         // The instructions would otherwise change, and be sent again, whenever the base moves.
         let first = self.terms.first_commit.as_deref();
         let shared = first.and_then(|first| git.run("merge-base", &[trusted, first]).ok());
@@ -105,6 +116,10 @@ fn describe_style(git: Git<'_>, commit: &str) -> Option<String> {
     let subjects = git.run("log -10 --no-merges --no-show-signature --format=%s", &[commit, "--"]).ok()?;
     let subjects = quoted(&format!("{subjects:.1500}"));
     Some(format!("Titles and commits follow the style of these recent subjects:\n{subjects}"))
+}
+
+fn describe_template(git: Git<'_>, commit: &str) -> Option<String> {
+    template(git, commit).map(|text| format!("The description follows this template:\n{}", quoted(&text)))
 }
 
 fn template(git: Git<'_>, commit: &str) -> Option<String> {

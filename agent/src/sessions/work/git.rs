@@ -35,6 +35,8 @@ impl Git<'_> {
         let mut command = Command::new("git");
         command.current_dir(self.0).env("GIT_DIR", self.0.join(".git")).env("GIT_WORK_TREE", self.0);
         command.env("GIT_TERMINAL_PROMPT", "0").env("GIT_NO_REPLACE_OBJECTS", "1").env("LC_ALL", "C");
+        // Grafts would give commits other parents, and so move the base.
+        command.env("GIT_GRAFT_FILE", "/dev/null/none");
         command.args(OVERRIDES.iter().flat_map(|setting| ["-c", setting])).args(words.split(' '));
         command
     }
@@ -42,6 +44,16 @@ impl Git<'_> {
     /// Returns the output without its last line end.
     pub(crate) fn run(self, words: &str, more: &[&str]) -> io::Result<String> {
         text_of(self.command(words).args(more), b"")
+    }
+
+    pub(crate) fn import_pack(self, pack: std::fs::File) -> io::Result<()> {
+        let output = self.command("index-pack --stdin").stdin(pack).output()?;
+        let said = || String::from_utf8_lossy(&output.stderr).replace('\n', " ");
+        output
+            .status
+            .success()
+            .then_some(())
+            .ok_or_else(|| io::Error::other(format!("git cannot read the commits: {:.300}", said())))
     }
 
     /// Like [`Self::run`], for a command that needs an author.

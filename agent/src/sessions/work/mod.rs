@@ -14,6 +14,7 @@ mod guard;
 mod hooks;
 mod leftovers;
 mod lfs;
+mod live_checks;
 mod live_commit;
 mod plan;
 pub(super) mod planning;
@@ -23,8 +24,10 @@ mod run_checks;
 mod services;
 mod statement;
 pub(super) mod strays;
+mod test_history;
 mod trial;
 mod turn;
+mod update;
 mod worktree;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,12 +35,14 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
+use stratavore_adapter::answer::{CONFLICT_MARK, REPLY_ADVICE};
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_adapter::{Kind, Mode, Start, Task};
 use stratavore_checkpoint::Baseline;
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
 use stratavore_proto::CheckState;
+use stratavore_test_report::TestHistory;
 
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
@@ -46,11 +51,14 @@ use self::git::names;
 use self::guard::{Guard, PROPOSED};
 pub(super) use self::guard::{is_agent_setting, unmask};
 use self::hooks::Hooks;
+pub(super) use self::live_checks::LiveResult;
+pub use self::live_checks::check_main;
 pub(super) use self::live_commit::CommitOrder;
 pub use self::live_commit::commit_main;
-pub use self::plan::{Assessing, Publishing, Purpose, Reviewer, Work};
+pub use self::plan::{Action, Assessing, Publishing, Purpose, Reviewer, Work};
 pub(super) use self::services::Compose;
 pub use self::statement::REPORT_FILE;
+pub use self::test_history::TEST_HISTORY_FILE;
 use super::core::check_runs;
 use super::core::verdict::{self, CHECKS_FAILED, DEFAULT_ROUNDS, Finding, NOT_COMMITTED};
 use super::journal::{SECRET_BYTES_MIN, redact};
@@ -100,6 +108,11 @@ pub struct Steward<'a> {
     statement_problem: Option<String>,
     /// The commit that was made for an assessment, until the model goes on.
     early_commit: Option<String>,
+    /// The changed files in the current round of checks.
+    changed: Option<BTreeSet<String>>,
+    test_history: TestHistory,
+    /// Stands in for [`Work::publishing`] in a session without a pull request.
+    unpublished: Publishing,
 }
 
 impl<'a> Steward<'a> {
@@ -140,32 +153,44 @@ impl<'a> Steward<'a> {
             },
             statement_problem: None,
             early_commit: None,
+            changed: None,
+            test_history: work.test_history.clone(),
+            unpublished: Publishing::default(),
         })
     }
 
+    /// `None` unless the session is published.
     fn branch(&self) -> Option<Branch<'_>> {
-        Some(Branch {
+        self.work.publishing.as_ref().map(|_| self.any_branch())
+    }
+
+    fn any_branch(&self) -> Branch<'_> {
+        Branch {
             git: Git(&self.start.tree),
-            publishing: self.work.publishing.as_ref()?,
+            publishing: self.work.publishing.as_ref().unwrap_or(&self.unpublished),
             session: &self.start.name,
             first_commit: self.work.terms.first_commit.as_deref(),
+            base_rule: self.work.base_rule.as_ref(),
             guard: self.guard.as_ref(),
             hooks: &self.hooks,
             is_beside_program: false,
-        })
+        }
     }
 
     fn conflicts(&self) -> Vec<PathBuf> {
-        self.branch().and_then(|branch| branch.conflicts().ok()).unwrap_or_default()
+        self.branch().map_or_else(|| self.update_conflicts(), |branch| branch.conflicts().unwrap_or_default())
     }
 
     /// Makes the tree ready for the program, and returns what the model should know. After an error the program must not start.
     pub fn begin(&mut self, carry: &[String]) -> io::Result<Vec<String>> {
-        if self.guard.is_some() || self.work.publishing.is_some() {
+        let merges = self.work.publishing.is_some() || self.work.is_update() || self.is_updating();
+        if self.guard.is_some() || merges {
             base_trial::recover(Git(&self.start.tree))?;
             branch::recover(Git(&self.start.tree))?;
         }
-        self.branch().map_or(Ok(()), |branch| branch.keep_private(carry))?;
+        if merges {
+            self.any_branch().keep_private(carry)?;
+        }
         if let Some(Err(error)) =
             self.branch().filter(|_| self.start.is_guarded).map(|branch| branch.configure_author())
         {
@@ -184,8 +209,10 @@ impl<'a> Steward<'a> {
 
     fn merge_and_mask(&mut self) -> io::Result<Vec<String>> {
         let mut notes = Vec::new();
-        self.merge_problem =
-            self.branch().and_then(|branch| branch.merge(&|| self.commit_message(), &mut notes).err());
+        self.merge_problem = match self.branch() {
+            Some(branch) => branch.merge(&|| self.commit_message(), &mut notes).err(),
+            None => self.advance_update().map(|note| notes.extend(note)).err(),
+        };
         notes.extend(self.merge_problem.iter().map(|error| format!("new commits cannot be merged: {error}")));
         let masked = self.guard.as_ref().map(Guard::mask).transpose()?.unwrap_or_default();
         let conflicts = self.conflicts();
@@ -235,11 +262,17 @@ impl<'a> Steward<'a> {
 
     fn run_rounds(mut self, mut task: Task) -> io::Result<u8> {
         let mut verdict = Verdict { round: self.work.rounds_used, ..Verdict::default() };
-        let rounds = self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS);
+        let only_checks = self.work.action == Some(Action::Check);
+        let rounds = if only_checks {
+            0
+        } else {
+            self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS)
+        };
         let (mut has_work, mut has_conflicts) = (task.has_work(), !self.conflicts().is_empty());
         // The run is there to resolve them, so that costs no round.
-        let mut message = (has_conflicts && !has_work && verdict.round == 0 && task.takes_messages())
-            .then(|| format!("{NOTICE_MARK}{HOW_TO_RESOLVE}"));
+        let mut message =
+            (has_conflicts && !has_work && !only_checks && verdict.round == 0 && task.takes_messages())
+                .then(|| self.conflict_message());
         let mut is_reviewed = false;
         let mut has_worked = false;
         // The tests that have last gone back to the model, and the files that it began that turn with.
@@ -269,7 +302,7 @@ impl<'a> Steward<'a> {
             }
             let unfixed = last_failure.take().filter(|(_, files)| self.fingerprint().as_ref() == Some(files));
             let (findings, review) = self.examine(verdict.round)?;
-            let review = review.filter(|_| task.takes_messages());
+            let review = review.filter(|_| task.takes_messages() && !only_checks);
             has_conflicts = !self.conflicts().is_empty();
             let failing = verdict::failing_tests(&findings);
             let is_stuck = unfixed.is_some_and(|(tests, _)| failing.as_ref() == Some(&tests));
@@ -296,6 +329,15 @@ impl<'a> Steward<'a> {
             }
             self.reopen()?;
             last_failure = failing.and_then(|tests| Some((tests, self.fingerprint()?)));
+        }
+    }
+
+    /// After an update, the reply is added to the task's report, and does not replace it.
+    fn conflict_message(&self) -> String {
+        if self.work.is_update() {
+            format!("{CONFLICT_MARK} {HOW_TO_RESOLVE} {REPLY_ADVICE}")
+        } else {
+            format!("{NOTICE_MARK}{HOW_TO_RESOLVE}")
         }
     }
 
@@ -349,6 +391,9 @@ impl<'a> Steward<'a> {
     fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         self.skipped.clear();
         self.unchecked.clear();
+        if self.is_updating() {
+            self.merge_problem = self.advance_update().err();
+        }
         let conflicts = self.conflicts();
         if !conflicts.is_empty() {
             let failure = format!("has left conflicts in {}", names(&conflicts));
@@ -405,7 +450,12 @@ impl<'a> Steward<'a> {
 
     /// On a full disk only the exit code says the result.
     fn save(&self, verdict: &Verdict) {
-        let verdict = &Verdict {
+        self.hand_over(VERDICT_FILE, &serde_json::to_vec(&self.complete(verdict)).unwrap_or_default()).ok();
+    }
+
+    /// Adds what holds for the whole run.
+    fn complete(&self, verdict: &Verdict) -> Verdict {
+        Verdict {
             left_running: self.left_running.iter().cloned().collect(),
             rewritten: self.rewritten.clone(),
             skipped: self.skipped.clone(),
@@ -415,8 +465,7 @@ impl<'a> Steward<'a> {
             setup_failure: self.setup_failure.clone(),
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()
-        };
-        self.hand_over(VERDICT_FILE, &serde_json::to_vec(verdict).unwrap_or_default()).ok();
+        }
     }
 
     /// Writes a file for the host agent, which sees all of it or none.

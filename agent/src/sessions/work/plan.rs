@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Mode, Start};
-use stratavore_checkpoint::CheckSettings;
+use stratavore_checkpoint::{BaseRule, CheckSettings};
 use stratavore_journal::assessment::Opinion;
+use stratavore_journal::change::{Run, Target};
 use stratavore_journal::publishing::CommitRules;
-use stratavore_journal::{Strays, Terms};
-use stratavore_proto::v1;
+use stratavore_journal::{Strays, Terms, names};
+use stratavore_proto::v1::{self, change_action};
 use stratavore_settings::project::{Check, NAME, checks_to_run};
-use stratavore_test_report::Policy;
+use stratavore_test_report::{Policy, TestHistory};
 
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
 
@@ -38,10 +39,36 @@ pub struct Work {
     pub publishing: Option<Publishing>,
     /// What the model has stated in an earlier run that has not come to its commit.
     pub commit_message: Option<String>,
+    pub action: Option<Action>,
+    /// Set once the tree is in place, like the next.
+    pub target: Option<Target>,
+    pub base_rule: Option<BaseRule>,
+    /// From the session's earlier runs.
+    pub test_history: TestHistory,
     pub assessing: Assessing,
     pub purpose: Purpose,
     /// For [`Purpose::Checks`].
     pub order: RunOrder,
+}
+
+/// See [`v1::ChangeAction`]. An update merges [`Work::target`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    Check,
+    Fetch { url: String, branch: Option<String> },
+    Upload { branch: String, commit: String, pack: String },
+}
+
+impl From<change_action::Action> for Action {
+    fn from(message: change_action::Action) -> Self {
+        match message {
+            change_action::Action::Check(_) => Self::Check,
+            change_action::Action::Fetch(v1::FetchedBranch { url, branch }) => Self::Fetch { url, branch },
+            change_action::Action::Upload(v1::UploadedBranch { branch, commit, pack }) => {
+                Self::Upload { branch, commit, pack }
+            }
+        }
+    }
 }
 
 /// See [`v1::Publishing`].
@@ -97,7 +124,29 @@ impl Work {
             checks: commands,
             rounds,
             publishing: spec.publishing.clone().map(Into::into),
+            action: spec.action.as_ref().and_then(|asked| asked.action.clone()).map(Into::into),
             ..Self::default()
+        }
+    }
+
+    pub(in crate::sessions) fn is_update(&self) -> bool {
+        self.action.as_ref().is_some_and(|action| *action != Action::Check)
+    }
+
+    /// What the journal records about this run. Call it once the terms are known.
+    pub(in crate::sessions) fn describe_run(&self, start: &Start) -> Run {
+        // Rounds and time limits do not change what a result says about the files.
+        let checks = CheckSettings { rounds: None, timeout: None, ..self.all_checks() };
+        let digest = || {
+            names::with_content_hash(
+                "",
+                &serde_json::to_vec(&(&checks, &self.terms.problem)).unwrap_or_default(),
+            )
+        };
+        Run {
+            checks: self.has_check_commands().then(digest),
+            is_task: self.is_task,
+            runs_command: start.kind == Kind::Command && !start.is_woken,
         }
     }
 
@@ -192,6 +241,7 @@ impl Work {
     pub(in crate::sessions) fn follows(&self, start: &Start) -> bool {
         match start.kind {
             _ if self.is_planning => false,
+            _ if self.action.is_some() => true,
             Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
             // Without a driver the program would replace this process, and nobody would see what it leaves running.
             kind => {

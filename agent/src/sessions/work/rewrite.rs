@@ -58,7 +58,8 @@ impl Branch<'_> {
         };
         let git = self.git;
         self.commit(&message())?;
-        let new_base = self.fork_point().filter(|base| !git.is_ancestor(base, &seen));
+        let new_base =
+            self.fork_point().filter(|base| git.is_ancestor(base, "HEAD") && !git.is_ancestor(base, &seen));
         let on_top = |more: &[&str]| {
             git.run_as(self.author(), "commit-tree HEAD^{tree} -p", &[&[seen.as_str()], more].concat())
         };

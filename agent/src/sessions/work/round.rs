@@ -32,8 +32,23 @@ struct Round<'a> {
 impl Steward<'_> {
     /// Also returns the reviewer's message, if there is one. After an error the tree may have the base's files, so nothing must be committed.
     pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
+        let is_due =
+            self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes());
+        let (findings, review) = self.check_and_assess(is_due, round)?;
+        if is_due {
+            self.observe_tests(&findings);
+            self.save_test_history();
+        }
+        Ok((findings, review))
+    }
+
+    fn check_and_assess(
+        &mut self,
+        has_checks: bool,
+        round: u32,
+    ) -> io::Result<(Vec<Finding>, Option<String>)> {
         let mut findings = Vec::new();
-        if self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes()) {
+        if has_checks {
             self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
             self.rewritten.clear();
             let (fresh, review) = self.try_fresh_first()?;
@@ -61,10 +76,11 @@ impl Steward<'_> {
         let listed = &self.work.terms.checks.unchecked;
         self.unchecked =
             changed.iter().flat_map(|changed| unchecked::files(changed, &checks, listed, exists)).collect();
+        self.changed.clone_from(&changed);
         RunOrder { scopes, changed, ..RunOrder::default() }
     }
 
-    fn check_in_session(&mut self, fresh: FreshRun) -> io::Result<Vec<Finding>> {
+    pub(super) fn check_in_session(&mut self, fresh: FreshRun) -> io::Result<Vec<Finding>> {
         // In the project's own directory, the work stays in its worktree.
         let top = stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
             .map_err(io::Error::other)?;
@@ -92,10 +108,7 @@ impl Steward<'_> {
 
     /// Includes what was uncommitted when the session began.
     fn changed_files(&self, top: &Path) -> Option<BTreeSet<String>> {
-        let base = self
-            .branch()
-            .and_then(|branch| branch.fork_point())
-            .or_else(|| self.work.terms.first_commit.clone())?;
+        let base = self.any_branch().fork_point()?;
         let tracked = Git(top).paths("diff -z --name-only --no-renames", &[&base, "--"]).ok()?;
         let untracked = Git(top).paths("ls-files -zo --exclude-standard", &[]).ok()?;
         Some(tracked.iter().chain(&untracked).map(|path| path.display().to_string()).collect())

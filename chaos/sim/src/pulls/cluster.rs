@@ -309,9 +309,9 @@ impl Cluster for Leader {
             threads.map(|id| ThreadReply { thread: *id, body: "Done.".into(), resolve: true }).collect();
         let statement = Statement { title: Some("The wishes".into()), replies, ..Statement::default() };
         Ok(Turn {
-            later_replies: Vec::new(),
             answer: Some(answer.clone()),
             report: TurnReport { id: answer, statement, images: vec![screenshot()], ..TurnReport::default() },
+            ..Turn::default()
         })
     }
 }

@@ -204,7 +204,7 @@ impl World {
     }
 
     fn accept(&mut self, at: usize) -> Result<()> {
-        let accept = AcceptTask { session: self.truth.sessions[at].id, reason: None };
+        let accept = AcceptTask { session: self.truth.sessions[at].id, reason: None, warnings: Vec::new() };
         let has_succeeded = matches!(self.truth.of_session(at), Standing::Succeeded(_));
         if self.ask("accept", at, Command::AcceptTask(accept)) && !has_succeeded {
             self.truth.sessions[at].accepted = Some(self.judge_acceptance(at)?);

@@ -156,7 +156,8 @@ impl<'a> Prover<'a> {
         }
         start.shortfalls.iter().for_each(|text| say(&format!("warning: {text}")));
         if proof.failure.is_none() || !proof.failed_checks.is_empty() {
-            session.result.iter().flat_map(view::report::check_lines).for_each(|line| say(&line));
+            view::report::check_lines(session.result.as_ref().and_then(|result| result.checks.as_ref()))
+                .for_each(|line| say(&line));
             session
                 .result
                 .iter()

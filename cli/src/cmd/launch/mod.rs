@@ -272,6 +272,7 @@ async fn build_request_with(
         spec: None,
         choices: None,
         no_queue: args.no_queue,
+        action: None,
     };
     (request.spec, request.choices) =
         Box::pin(session_args::prepare_session(app, args, spec, uploads)).await?;

@@ -189,7 +189,7 @@ pub(super) async fn resume_for_waiting(app: &App, session: &Session) -> Result<b
         return Box::pin(resume(app, session, None)).await.map(|()| true);
     }
     view::print_message(&format!(
-        "a message has not reached the model, and waits for `stratavore resume {} --task`",
+        "a message has not reached the model, and waits until {} continues",
         session.name
     ));
     Ok(false)

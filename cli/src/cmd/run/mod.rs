@@ -107,7 +107,7 @@ pub(crate) async fn run(app: &App, mut args: RunArgs) -> Result<ExitCode> {
 async fn begin_and_follow(app: &App, args: &RunArgs) -> Result<Option<Vec<Followed>>> {
     let prompt = Prompt::read(args).await?;
     let has_prompt = prompt.is_some();
-    let mut all = match (&args.session, prompt) {
+    let all = match (&args.session, prompt) {
         (Some(name), _) if let Some(id) = &args.approve => {
             vec![Box::pin(plan::approve(app, name, id)).await?]
         }
@@ -115,17 +115,35 @@ async fn begin_and_follow(app: &App, args: &RunArgs) -> Result<Option<Vec<Follow
         (None, Some(prompt)) => Box::pin(start(app, args, prompt)).await?,
         (None, None) => return Err(prompt::missing()),
     };
+    Box::pin(follow_to_end(app, all, args.detach, has_prompt)).await
+}
+
+/// Follows a run that has just begun without a prompt, and reports its result.
+pub(super) async fn follow_and_report(app: &App, followed: Followed, detach: bool) -> Result<ExitCode> {
+    let has_prompt = false;
+    match Box::pin(follow_to_end(app, vec![followed], detach, has_prompt)).await? {
+        Some(all) => Box::pin(conclude(app, &all)).await,
+        None => OK,
+    }
+}
+
+async fn follow_to_end(
+    app: &App,
+    mut all: Vec<Followed>,
+    detach: bool,
+    has_prompt: bool,
+) -> Result<Option<Vec<Followed>>> {
     let name = match &all[..] {
         [first, _, ..] => first.session.attempt_of.clone(),
         one => String::from_iter(one.iter().map(|only| only.session.name.as_str())),
     };
     let names = Vec::from_iter(all.iter().map(|one| one.session.name.as_str())).join(" ");
     // A task that was just submitted may still wait for a host.
-    let state = if args.detach { "is queued or running" } else { "keeps running" };
+    let state = if detach { "is queued or running" } else { "keeps running" };
     let goes_on = format!(
         "{name} {state}; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
     );
-    if args.detach {
+    if detach {
         if let Some(first) = all.iter().find(|one| one.session.live) {
             view::print_message(&format!("{name}: {}", setting_of(&first.session)));
         }

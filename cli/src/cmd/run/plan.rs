@@ -7,22 +7,15 @@ use crate::app::App;
 use crate::cmd::launch::is_interactive_output;
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{chat, preflight};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::Result;
 use crate::term::prompt::{ask_for_text, can_ask};
-use crate::{client, cluster_reads, session};
+use crate::{cluster_reads, session};
 
 const PLANS_VERSION: u32 = 9;
 
 /// A node of an earlier release would ignore the request for a plan, and start the work.
 pub(super) async fn check_cluster_version(app: &App) -> Result<()> {
-    let allow_stale = false;
-    let status = cluster_reads::fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?;
-    if status.cluster_version >= PLANS_VERSION {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::Conflict, "this cluster cannot plan first")
-        .cause(format!("that needs cluster version {PLANS_VERSION}"))
-        .advise("update every node, then run `stratavore cluster finalize`"))
+    cluster_reads::require_version(app, PLANS_VERSION, "plan first").await
 }
 
 pub(super) async fn approve(app: &App, name: &str, id: &str) -> Result<Followed> {

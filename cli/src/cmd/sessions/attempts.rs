@@ -17,10 +17,11 @@ pub(super) async fn compare(app: &App, name: &str) -> Result<()> {
     task.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
     match task.attempts.iter().find(|attempt| attempt.chosen) {
         Some(chosen) if !chosen.succeeded && ["resting", "failed"].contains(&chosen.state.as_str()) => {
-            view::print_message(&format!(
-                "{0} is not handed on until it succeeds; next: stratavore resume {0} --task, or stratavore sessions accept {0}",
-                chosen.name
-            ));
+            view::print_message(&format!("{} is not handed on until it succeeds", chosen.name));
+            let session = crate::session::get(app, &chosen.session).await?;
+            for command in view::change::next_commands(&session, &["logs"]) {
+                view::print_message(&format!("next: {command}"));
+            }
         }
         None if task.choose == "manual" => {
             view::print_message("none is chosen yet; next: stratavore sessions choose ATTEMPT")

@@ -20,7 +20,7 @@ pub(super) struct DiffArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// Show only the changes of this turn (one message and the work on it). The default is all changes since the session began.
+    /// Show only the changes of this turn (one message and the work on it). The default is the whole change since its base.
     #[arg(value_name = "TURN", value_parser = clap::value_parser!(u32).range(1..))]
     turn: Option<u32>,
     /// Show only the names of the changed files and the size of each change.
@@ -44,6 +44,7 @@ pub(super) async fn run(app: &App, args: DiffArgs) -> Result<()> {
     // The checkpoint of a turn is taken at the end of the turn. Turn 0 stands for the start of the session, and `None` selects
     // the newest checkpoint.
     let to = content.checkpoint_of_turn(&session, args.turn)?.checkpoint.clone();
+    let to = if args.turn.is_some() { to.without_base() } else { to };
     let from =
         content.checkpoint_of_turn(&session, Some(args.turn.map_or(0, |turn| turn - 1)))?.checkpoint.clone();
     // A vault is a local store for the git objects of checkpoints.

@@ -10,6 +10,7 @@ mod like;
 mod messages;
 pub(super) mod network;
 mod overlaps;
+mod update;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -99,9 +100,17 @@ enum Action {
         #[arg(value_name = "ATTEMPT", add = complete::sessions())]
         attempt: String,
     },
-    /// Accept a failed task as a success, so that dependent tasks can start from its work.
-    #[command(after_help = "Example:\n  stratavore sessions accept parser --reason 'that test is flaky'")]
+    /// Accept a failed task as a success, or dismiss a session's warnings.
+    #[command(after_help = "Examples:\n  \
+        stratavore sessions accept parser --reason 'that test is flaky'\n  \
+        stratavore sessions accept parser --warnings")]
     Accept(accept::AcceptArgs),
+    /// Run a session's checks on its newest files. The model is not called.
+    #[command(after_help = "Example:\n  stratavore sessions check web-1")]
+    Check(update::CheckArgs),
+    /// Merge a task's target branch into its work, and run the checks. The model is called only for conflicts and failures.
+    #[command(after_help = "Example:\n  stratavore sessions update web-1")]
+    Update(update::UpdateArgs),
     /// Show a session's changes as a diff.
     #[command(after_help = "Examples:\n  \
         stratavore sessions diff web-1 --stat\n  \
@@ -137,6 +146,8 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Attempts { task } => attempts::compare(app, &task).await?,
         Action::Choose { attempt } => attempts::choose(app, &attempt).await?,
         Action::Accept(args) => Box::pin(accept::run(app, args)).await?,
+        Action::Check(args) => return Box::pin(update::check(app, args)).await,
+        Action::Update(args) => return Box::pin(update::update(app, args)).await,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,

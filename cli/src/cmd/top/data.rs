@@ -131,7 +131,10 @@ impl Entry {
         // `status_line` can say what the session waits for. A live session's runner has its own `Entry`, with newer information
         // about that, so a live session gets only the coding agent's last sentence here.
         let detail = match asking {
-            Some(result) => format!("{}; next: stratavore run --continue {}", result.reason, session.name),
+            Some(result) => {
+                let next = view::change::next_commands(session, &[]).into_iter().next();
+                result.reason.clone() + &next.map(|command| format!("; next: {command}")).unwrap_or_default()
+            }
             None if session.live => summary.last_sentence,
             None => view::session::status_line(session),
         };

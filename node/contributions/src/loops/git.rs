@@ -10,6 +10,7 @@ use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
 use crate::messages::for_forge;
+use crate::readiness::Checked;
 use crate::results::Outcome;
 
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ impl GitLoop {
             let Some(contribution) = cluster.contribution(&listed.id) else { continue };
             let result = match cluster.facts(&contribution).session {
                 Some(session) if contribution.needs_examination(&session) => {
-                    Box::pin(publish(project, &contribution, &session)).await
+                    Box::pin(publish(project, &contribution, session)).await
                 }
                 None if contribution.session.is_some() => cluster.find_session(&contribution).await,
                 _ => continue,
@@ -97,16 +98,16 @@ impl GitLoop {
 async fn publish(
     project: &Project<'_, impl Cluster>,
     contribution: &Contribution,
-    session: &Session,
+    mut session: Session,
 ) -> Result<()> {
     let mut turn = Turn::default();
-    let outcome = match Box::pin(attempt(project, contribution, session, &mut turn)).await {
+    let outcome = match Box::pin(attempt(project, contribution, &mut session, &mut turn)).await {
         Err(Failure::Refused(reason)) => Outcome::Refused(reason),
         outcome => outcome?,
     };
     project
         .update(&contribution.id, |row| {
-            row.examined((session, contribution.requests), outcome.clone(), &turn, project.cluster.now_ms())
+            row.examined((&session, contribution.requests), outcome.clone(), &turn, project.cluster.now_ms())
         })
         .await
 }
@@ -121,6 +122,8 @@ async fn why_not_to_author(
         Some("the project no longer allows a push to this branch")
     } else if session.has_failed_checks() {
         Some("its checks fail")
+    } else if Checked::of(session, false).is_some_and(|checked| checked != Checked::Done) {
+        Some("its checks have not run")
     } else if branch == setting.base_branch
         || branch == forge.access().await?.default_branch
         || forge.branch_rules(branch).await?.is_protected
@@ -131,11 +134,11 @@ async fn why_not_to_author(
     })
 }
 
-/// Fills in `turn` once the session has said all.
+/// Fills in `turn` once the session has said all, and brings the checks of a live `session` up to date.
 async fn attempt(
     project: &Project<'_, impl Cluster>,
     contribution: &Contribution,
-    session: &Session,
+    session: &mut Session,
     turn: &mut Turn,
 ) -> Result<Outcome> {
     let cluster = project.cluster;
@@ -152,6 +155,13 @@ async fn attempt(
     {
         return Ok(Outcome::Conflicted(files));
     }
+    // The commit may have changed its files, and started its checks.
+    if session.is_live
+        && let Some(now) = cluster.facts(contribution).session
+    {
+        session.checks = now.checks;
+        session.check_status = now.check_status;
+    }
     *turn = cluster.last_turn(contribution).await?;
     if turn.report.is_held_back && contribution.status.pushed.is_empty() && !contribution.is_requested() {
         return Ok(Outcome::Empty);
@@ -164,6 +174,11 @@ async fn attempt(
         Examination::Taken => return Ok(Outcome::Taken),
         Examination::Refused(reason) => return Ok(Outcome::Refused(reason)),
         Examination::RewriteRefused(why) => return Ok(Outcome::RewriteRefused(why.into())),
+        Examination::UpToDate { .. } | Examination::Ready(_)
+            if contribution.needs_check_run(session, turn) =>
+        {
+            return Ok(Outcome::Unchecked);
+        }
         Examination::UpToDate { commit } => return Ok(Outcome::Published(commit)),
         Examination::Ready(push) => push,
     };

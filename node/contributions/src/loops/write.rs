@@ -226,6 +226,7 @@ async fn send(
             forge.mark_ready(number).await?;
             receipt.ci_refusal = start_ci(project, contribution).await?;
         }
+        Write::MarkDraft => forge.mark_draft(number, &contribution.status.base).await?,
         Write::Seal => {}
     }
     Ok(receipt)

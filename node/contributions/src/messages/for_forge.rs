@@ -10,6 +10,7 @@ use super::{
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
 use crate::facts::{Cost, OpenQuestion, Permission, Session, Setting, Turn};
 use crate::outbox::{Comment, Placement};
+use crate::readiness::Checked;
 
 /// A forge takes 65,536 characters, and the cluster adds its own.
 pub(crate) const PROSE_BYTES_MAX: usize = 40_000;
@@ -214,7 +215,19 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
             code(contribution.trunk())
         )
     });
+    let held = contribution
+        .held_by_checks()
+        .filter(|_| contribution.is_open() && notes.checked != Some(Checked::Failed));
+    let warnings =
+        Vec::from_iter(notes.report.warnings.iter().map(|warning| format!("- {}", sentence(warning))));
+    let warnings = (!warnings.is_empty()).then(|| format!("**Warnings**\n\n{}", warnings.join("\n")));
     let results = match &notes.report.assessed {
+        _ if let Some((_, reason)) = held
+            .as_ref()
+            .filter(|_| !contribution.has_unchecked_head() || notes.report.assessed.is_none()) =>
+        {
+            sentence(reason)
+        }
         None => notes.report.checks.clone(),
         Some(_) if contribution.awaits_assessment() => super::assessment::coming(&notes.head.commit),
         Some(_) if contribution.has_unassessed_head() => {
@@ -231,6 +244,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     paragraphs(notes.report.images.iter().cloned().chain([
         "---".into(),
         super::preview::line(contribution, setting).unwrap_or_default(),
+        warnings.unwrap_or_default(),
         results,
         set_aside.unwrap_or_default(),
         skipped_jobs(contribution).unwrap_or_default(),

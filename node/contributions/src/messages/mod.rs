@@ -123,12 +123,17 @@ pub(crate) fn fails_on_base(base: &str) -> String {
     format!("CI fails, but the same jobs fail on {base}, so the session leaves them alone")
 }
 
+pub(crate) const CHECKS_RUN: &str = "its checks are running";
+
 pub(crate) fn checks_failed(session: &Session) -> String {
-    let Some(report) = session.checks.as_ref().filter(|report| report.state() == checks::CheckState::Failed)
-    else {
+    let is_new = |result: &&checks::CheckResult| !result.failure.is_empty() && !result.fails_on_base;
+    let has_failed = |report: &&checks::CheckReport| {
+        report.state() == checks::CheckState::Failed && report.results.iter().any(|result| is_new(&result))
+    };
+    let Some(report) = session.checks.as_ref().filter(has_failed) else {
         return format!("{CHECKS_FAIL} in a fresh sandbox");
     };
-    let failed = report.results.iter().filter(|result| !result.failure.is_empty() && !result.fails_on_base);
+    let failed = report.results.iter().filter(is_new);
     format!(
         "{CHECKS_FAIL} after {} {}: {}",
         report.round,
@@ -166,6 +171,7 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
     let what = match write {
         Write::Open(_) => "the pull request could not be opened",
         Write::MarkReady | Write::Lift { .. } => "the draft could not be marked ready",
+        Write::MarkDraft => "its checks have not passed, but it could not be made a draft again",
         Write::EditComment(_) => "a question has ended, but its comment could not be updated",
         Write::EditTitle(_) => "the title could not be updated",
         Write::Upload(_, image) => &format!("the screenshot {} could not be published", image.name),

@@ -10,7 +10,7 @@ const HOUR_MS: u64 = 3_600_000;
 type Jobs<'a> = &'a [(&'a str, CiState)];
 
 /// Each is the job `build` of that workflow. The one of `audit` fails on the base. Returns what the model is told.
-fn report(scene: &mut Scene, jobs: Jobs<'_>, required: &[&str], now_ms: u64) -> String {
+pub(super) fn report(scene: &mut Scene, jobs: Jobs<'_>, required: &[&str], now_ms: u64) -> String {
     let job = |&(workflow, state): &(&str, _)| CiJob {
         key: JobKey { workflow: Some(workflow.into()), ..JobKey::named("build") },
         state,

@@ -4,6 +4,7 @@ mod ci;
 mod events;
 mod evidence;
 mod plans;
+mod readiness;
 mod reports;
 mod texts;
 mod turns;
@@ -36,8 +37,8 @@ fn comment(text: &str) -> EventKind {
 fn turn(answer: &str, statement: serde_json::Value) -> Turn {
     Turn {
         answer: Some(answer.into()),
-        later_replies: Vec::new(),
         report: serde_json::from_value(serde_json::json!({"statement": statement})).unwrap(),
+        ..Turn::default()
     }
 }
 

@@ -74,10 +74,13 @@ impl Api {
         // `problem` says why the session cannot be stored at the moment.
         response.notes.extend([summary.problem, summary.missing].into_iter().filter(|text| !text.is_empty()));
         let found = Box::pin(self.find_checkpoints(&session.id, request.turn)).await?;
-        let Some(Checkpoints { root, from, to }) = found else {
+        let Some(Checkpoints { root, from, mut to }) = found else {
             response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);
         };
+        if request.turn > 0 || request.uncommitted_at_start {
+            to.checkpoint = to.checkpoint.without_base();
+        }
         if request.turn > 0 && to.turn > request.turn {
             let note =
                 format!("This turn has no checkpoint of its own, so the diff extends to turn {}.", to.turn);
@@ -88,7 +91,8 @@ impl Api {
             response.notes.push(format!("Paths left out of the checkpoint: {paths}"));
         }
         response.stored_at_unix_ms = id::millis_to_proto(Millis(to.at_ms));
-        if from.checkpoint.tree == to.checkpoint.tree && !request.uncommitted_at_start {
+        let is_unchanged = from.checkpoint.tree == to.checkpoint.tree && to.checkpoint.moved_base().is_none();
+        if is_unchanged && !request.uncommitted_at_start {
             return Ok(response);
         }
         if request.by_file {

@@ -2,6 +2,7 @@
 //! at most one live runner at a time.
 
 use stratavore_model::forge::ContributionState;
+
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
 use uuid::Uuid;
@@ -86,7 +87,9 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         files_changed: summary.files_changed,
         tokens: summary.tokens(),
         pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
-        checks: summary.check_state().as_str().into(),
+        checks: crate::convert::change::checks_word(record, state).into(),
+        stage: record.advice(state).stage.as_str().into(),
+        warnings: u32::try_from(record.open_warnings(state).len()).unwrap_or(u32::MAX),
         overlaps: forge::overlaps_to_proto(record, state),
         after: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),

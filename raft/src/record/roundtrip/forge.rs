@@ -44,6 +44,10 @@ pub(super) fn sample_rows() -> [Row; 2] {
         notes: "{}".into(),
         question: "q".into(),
         updated_at: Millis(5),
+        wording: Some(
+            stratavore_model::forge::Wording { title: Some("t".into()), description: Some(String::new()) }
+                .into(),
+        ),
     };
     [forge.into(), pull.into()]
 }

@@ -6,6 +6,7 @@ use model::command::{
     RecordMemoryPressure, RecordPrograms, RecordSessionSummaries, SessionNote, SetSecret,
 };
 use model::repository::SessionRepository;
+use model::session::change::{Change, ChangeAction, KeptAcceptance, Warning};
 use model::session::result::{Acceptance, Outcome, TaskResult};
 use model::session::start::{Phase, Start};
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
@@ -54,6 +55,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
             base_commit: Some("b".into()),
             person: "p".into(),
             secrets: vec!["S".into()],
+            source_base: Some("s".into()),
         })),
         profile: "p".into(),
         instructions: "t".into(),
@@ -66,6 +68,36 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         waits_for_busy_host: true,
         needs_test_reports: true,
         plan: Some(model::session::plan::Plan::Approved("1".into())),
+        action: Some(
+            ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
+        ),
+    })
+}
+
+fn change() -> Box<Change> {
+    Box::new(Change {
+        tree: Some("t".into()),
+        base: Some("b".into()),
+        branch: Some("m".into()),
+        title: Some("i".into()),
+        description: Some("d".into()),
+        description_is_cut: true,
+        checks: "outdated".into(),
+        report: Some(Default::default()),
+        warnings: vec![Warning { id: "1".into(), kind: "flaky".into(), text: "w".into() }],
+        has_gap: true,
+    })
+}
+
+fn kept_acceptance() -> Box<KeptAcceptance> {
+    let acceptance =
+        Acceptance { by: Actor::System, at: Millis(5), reason: Some("r".into()), checkpoint: "d".into() };
+    Box::new(KeptAcceptance {
+        acceptance,
+        tree: "t".into(),
+        base: Some("b".into()),
+        failure: Some("f".into()),
+        covers_checks: true,
     })
 }
 
@@ -104,17 +136,14 @@ fn session_record() -> SessionRecord {
     SessionRecord {
         step: Some(Box::new(Step { after, skipped_because: "s".into(), attempt: Some(attempt) })),
         has_succeeded: true,
+        kept_acceptance: Some(kept_acceptance()),
+        dismissed_warnings: vec!["1".into()],
         result: Some(Box::new(TaskResult {
             outcome: Outcome::Accepted,
             reason: Some("r".into()),
             epoch: Some(EPOCH),
             checkpoint: Some("c".into()),
-            acceptance: Some(Acceptance {
-                by: Actor::System,
-                at: Millis(5),
-                reason: None,
-                checkpoint: "d".into(),
-            }),
+            acceptance: Some(kept_acceptance().acceptance),
         })),
         allowed_hosts: vec!["example.com:443".into()],
         overlaps: vec![model::session::overlap::Overlap {
@@ -130,7 +159,14 @@ fn session_record() -> SessionRecord {
         runner: Some(runner_id()),
         resume_point: Some(ResumePoint { epoch: EPOCH, host: host_id(), after: Some(POINT), at: Millis(1) }),
         requested_host: Some(host_id()),
-        summary: Summary { turns: 3, left_out: vec!["a".into()], closed: true, start, ..Summary::default() },
+        summary: Summary {
+            turns: 3,
+            left_out: vec!["a".into()],
+            closed: true,
+            start,
+            change: Some(change()),
+            ..Summary::default()
+        },
         created_at: Millis(2),
         active_at: Millis(3),
         losses: vec![Millis(4)],

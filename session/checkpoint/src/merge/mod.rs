@@ -49,6 +49,7 @@ impl Checkpoint {
         // Without a repository of its own, a tree's origin also says which files count as tracked.
         let origin = if is_provisional && self.line.within.is_none() { "" } else { &self.tree };
         (self.line.origin, self.line.changed_before, self.files_changed) = (origin.into(), 0, 0);
+        self.line.base.iter_mut().for_each(|base| base.is_start = true);
         self
     }
 }

@@ -79,6 +79,7 @@ impl Pull<'_> {
     ) -> Result<Changes> {
         let within = root.line.within.as_ref();
         let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
+        let first_commit = self.checkpoint.line.base.as_ref().map(|base| &base.commit).or(first_commit);
         let subdirectory = within.map_or(&[][..], |within| &within.prefix.0);
         let mut changes = Changes::default();
         let mut add = |file: &Entry, is_edited: bool| {
@@ -99,6 +100,9 @@ impl Pull<'_> {
             for file in &committed {
                 let is_submodule = [file.old.mode, file.new.mode].contains(&SUBMODULE_MODE);
                 add(&file.new, is_submodule || edited.contains(&file.new.path));
+            }
+            if self.checkpoint.moved_base().is_some() {
+                changes.of_session = committed.len().try_into().unwrap_or(u32::MAX);
             }
             return Ok(changes);
         }

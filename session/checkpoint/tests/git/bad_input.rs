@@ -88,6 +88,7 @@ fn first(home: &Path) -> Result<Option<NewCheckpoint>> {
         base: None,
         last: None,
         baseline: None,
+        base_rule: None,
         histories: &[],
         secrets: &[],
     };

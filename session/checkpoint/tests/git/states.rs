@@ -166,6 +166,7 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
         base: last,
         last,
         baseline: None,
+        base_rule: None,
         histories: &[],
         secrets: &[],
     };
@@ -187,6 +188,7 @@ fn take_with_secrets(world: &World, secrets: &[&str]) -> String {
         base: None,
         last: None,
         baseline: None,
+        base_rule: None,
         histories: &[],
         secrets: &Vec::from_iter(secrets.iter().map(ToString::to_string)),
     };
@@ -218,6 +220,7 @@ fn an_uploaded_file_with_a_secret_is_withheld_only_once_it_is_edited() {
         base: Some(&upload),
         last: Some(&upload),
         baseline: None,
+        base_rule: None,
         histories: &[],
         secrets: &["uploaded-key".into()],
     };

@@ -69,6 +69,7 @@ impl World {
             base: self.base.as_ref(),
             last,
             baseline: self.baseline.as_ref(),
+            base_rule: None,
             histories: &self.histories,
             secrets: &[SECRET.into(), "1".into()],
         };

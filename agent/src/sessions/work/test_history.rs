@@ -1,0 +1,110 @@
+//! Adds each round of checks to the task's [`stratavore_test_report::TestHistory`], and hands that to the host agent.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use stratavore_journal::names::with_content_hash;
+use stratavore_test_report::{Observation, Sources};
+
+use super::Steward;
+use crate::isolation::say;
+use crate::sessions::core::verdict::Finding;
+
+/// In the folder of the private home that each run begins without.
+pub const TEST_HISTORY_FILE: &str = "run/test-history.json";
+const SOURCE_BYTES_MAX: u64 = 1 << 20;
+/// Of all changed files that are searched for the names of tests.
+const SEARCHED_BYTES_MAX: usize = 4 << 20;
+
+struct ChangedFiles<'a, F> {
+    top: &'a Path,
+    /// Paths and their texts.
+    texts: LazyCell<Vec<(String, String)>, F>,
+}
+
+fn read_source(path: &Path) -> Option<String> {
+    path.metadata().ok().filter(|found| found.is_file() && found.len() <= SOURCE_BYTES_MAX)?;
+    stratavore_settings::file::read(path).ok()?
+}
+
+fn read_sources(top: &Path, changed: &BTreeSet<String>) -> Vec<(String, String)> {
+    let mut paths = Vec::from_iter(changed);
+    paths.sort_by_key(|path| !(path.contains("test") || path.contains("spec")));
+    let mut bytes = 0;
+    let texts = paths.into_iter().filter_map(|path| Some((path.clone(), read_source(&top.join(path))?)));
+    texts
+        .take_while(|(_, text)| {
+            bytes += text.len();
+            bytes <= SEARCHED_BYTES_MAX
+        })
+        .collect()
+}
+
+impl<F: FnOnce() -> Vec<(String, String)>> Sources for ChangedFiles<'_, F> {
+    fn find(&self, text: &str) -> Option<String> {
+        self.texts.iter().find(|(_, source)| source.contains(text)).map(|(path, _)| path.clone())
+    }
+
+    fn contains(&self, file: &str, text: &str) -> bool {
+        read_source(&self.top.join(file)).is_some_and(|source| source.contains(text))
+    }
+}
+
+impl Steward<'_> {
+    /// Equal for the same change on the same base, whether or not it is committed.
+    fn digest_of(&self, top: &Path, changed: &BTreeSet<String>) -> String {
+        let is_by_product =
+            |path: &str| self.strays.by_products.iter().any(|made| Path::new(path).starts_with(made));
+        let mut listing = self.any_branch().fork_point().unwrap_or_default();
+        for name in changed.iter().filter(|path| !is_by_product(path)) {
+            let path = top.join(name);
+            let content = match path.symlink_metadata() {
+                Ok(found) if found.is_file() && found.len() <= stratavore_checkpoint::FILE_BYTES_MAX => {
+                    let hash = with_content_hash("", &fs::read(path).unwrap_or_default());
+                    format!("{hash} {:?}", found.permissions())
+                }
+                Ok(found) => format!("{:?}", found.modified().ok()),
+                Err(_) => String::new(),
+            };
+            listing += &format!("\0{name}\0{content}");
+        }
+        with_content_hash("", listing.as_bytes())
+    }
+
+    /// Call it after [`Self::choose_checks`], with the final findings of the round.
+    pub(super) fn observe_tests(&mut self, findings: &[Finding]) {
+        let baseline = self.work.terms.baseline.as_ref();
+        let top = &stratavore_checkpoint::work_directory(&self.start.tree, baseline)
+            .unwrap_or_else(|_| self.start.tree.clone());
+        let changed = self.changed.take();
+        let digest = changed.as_ref().map(|changed| self.digest_of(top, changed));
+        let sources =
+            ChangedFiles { top, texts: LazyCell::new(|| read_sources(top, &changed.unwrap_or_default())) };
+        for found in findings.iter().filter(|found| found.check.is_some()) {
+            // A timeout, a missing program or a failure of the base says nothing about these files.
+            let is_telling = !found.has_failed() || (found.is_conclusive && !found.is_excused_blindly());
+            let seen = Observation {
+                check: found.label(),
+                files: digest.as_deref().filter(|_| is_telling),
+                has_failed: Some(found.has_failed()),
+                report: found.report.as_ref(),
+                judgement: found.judgement.as_ref(),
+            };
+            self.test_history.observe(seen, &sources);
+        }
+        for check in &self.skipped {
+            let seen = Observation { check, files: None, has_failed: None, report: None, judgement: None };
+            self.test_history.observe(seen, &sources);
+        }
+    }
+
+    /// The host agent reads it with the next verdict.
+    pub(super) fn save_test_history(&self) {
+        let content = serde_json::to_vec(&self.test_history).unwrap_or_default();
+        if let Err(error) = self.hand_over(TEST_HISTORY_FILE, &content) {
+            say(&format!("the results of this round are not remembered: {error}"));
+        }
+    }
+}

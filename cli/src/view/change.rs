@@ -1,0 +1,141 @@
+//! Shows the summary of a session's whole change, and the cluster's advice about what to do next.
+
+use serde::Serialize;
+use stratavore_proto::v1::{NextAction, Session, SessionChange, Warning};
+use stratavore_proto::{CheckStatus, with_warnings};
+
+use super::json::non_empty;
+use super::work::ChecksJson;
+use crate::suggested_commands::adapt_suggestions;
+
+/// The fields that a session's JSON has for its change. An earlier release of the cluster leaves them empty.
+#[derive(Debug, Serialize)]
+pub(super) struct ProgressJson {
+    change: Option<ChangeJson>,
+    stage: Option<String>,
+    next: Vec<NextJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct ChangeJson {
+    tree: Option<String>,
+    base: Option<String>,
+    branch: Option<String>,
+    title: Option<String>,
+    description: Option<String>,
+    description_is_cut: bool,
+    checks: String,
+    report: Option<ChecksJson>,
+    warnings: Vec<WarningJson>,
+    has_gap: bool,
+    is_accepted: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct WarningJson {
+    id: String,
+    kind: String,
+    text: String,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct NextJson {
+    kind: String,
+    command: String,
+}
+
+impl From<&Session> for ProgressJson {
+    fn from(session: &Session) -> Self {
+        Self {
+            change: session.change.as_deref().cloned().map(ChangeJson::from),
+            stage: non_empty(&session.stage),
+            next: session.next.iter().map(NextJson::from).collect(),
+        }
+    }
+}
+
+impl From<SessionChange> for ChangeJson {
+    fn from(change: SessionChange) -> Self {
+        let warning = |Warning { id, kind, text }| WarningJson { id, kind, text };
+        Self {
+            tree: non_empty(&change.tree),
+            base: change.base,
+            branch: change.branch,
+            title: change.title,
+            description: change.description,
+            description_is_cut: change.description_is_cut,
+            checks: change.checks,
+            report: change.report.map(ChecksJson::from),
+            warnings: change.warnings.into_iter().map(warning).collect(),
+            has_gap: change.has_gap,
+            is_accepted: change.is_accepted,
+        }
+    }
+}
+
+impl From<&NextAction> for NextJson {
+    fn from(action: &NextAction) -> Self {
+        Self { kind: action.kind.clone(), command: action.command.clone() }
+    }
+}
+
+pub(crate) fn check_status(session: &Session) -> CheckStatus {
+    session.change.as_deref().map(SessionChange::check_status).unwrap_or_default()
+}
+
+pub(crate) fn warnings(session: &Session) -> &[Warning] {
+    session.change.as_ref().map_or(&[], |change| &change.warnings)
+}
+
+/// What follows a successful outcome, or the state of a session without one.
+pub(super) fn caveats(session: &Session) -> String {
+    let is_accepted = session.change.as_ref().is_some_and(|change| change.is_accepted);
+    let has_succeeded = session.result.as_ref().is_some_and(|result| result.succeeded);
+    let checks = match check_status(session) {
+        CheckStatus::Outdated if has_succeeded => ", but its checks are outdated",
+        CheckStatus::Failed if has_succeeded && !is_accepted => ", but the checks fail on its newest files",
+        _ => "",
+    };
+    checks.to_owned() + &with_warnings(warnings(session).len())
+}
+
+/// Why no result of the checks is shown for the newest files.
+pub(super) fn missing_checks(session: &Session) -> Option<&'static str> {
+    match check_status(session) {
+        CheckStatus::Outdated => {
+            Some("outdated: the files, the checks or the base have changed since they ran")
+        }
+        CheckStatus::Missing if !session.live => Some("not run on these files"),
+        _ => None,
+    }
+}
+
+pub(super) fn warning_rows(session: &Session) -> impl Iterator<Item = (&'static str, String)> {
+    warnings(session).iter().map(|warning| ("warning", warning.text.clone()))
+}
+
+/// The rows of `sessions show`. Some are empty.
+pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
+    let change = session.change.as_deref().cloned().unwrap_or_default();
+    let branch = change.branch.map(|branch| format!(" of {branch}")).unwrap_or_default();
+    let gap = if change.has_gap { "unknown for the turns that an earlier release ran" } else { "" };
+    vec![
+        ("change", change.title.unwrap_or_default()),
+        ("base", change.base.map(|commit| format!("{commit:.10}{branch}")).unwrap_or_default()),
+        ("warnings", gap.into()),
+    ]
+}
+
+/// The commands that the cluster advises, without those of the kinds in `omitted`.
+pub(crate) fn next_commands(session: &Session, omitted: &[&str]) -> Vec<String> {
+    // A node of an earlier release gives no advice, and nothing else shows the id.
+    let plan =
+        session.result.as_ref().and_then(|result| result.plan.as_ref()).filter(|_| session.stage.is_empty());
+    let approval = plan.map(|plan| format!("stratavore run --continue {} --approve {plan}", session.name));
+    let advised = session.next.iter().filter(|action| !omitted.contains(&action.kind.as_str()));
+    advised
+        .map(|action| action.command.clone())
+        .chain(approval)
+        .map(|command| adapt_suggestions(&command))
+        .collect()
+}

@@ -1,0 +1,334 @@
+//! A session's *change* is all of its work, across its runs (rule G9 in docs/internals/protocol.md). Its host keeps the whole record in the
+//! journal, and reports a summary of bounded size. People's decisions about the change are kept here.
+
+use serde::Serialize;
+
+use super::assessment::shorten;
+use super::checks::{CheckReport, CheckState};
+use super::result::{Acceptance, Outcome, TaskResult};
+use super::{SHORT_TEXT_BYTES_MAX, SessionRecord, SessionSpec};
+use crate::apply::reply::{Code, Rejected};
+use crate::{HostState, State};
+
+/// The feature of a host that records changes, and carries out a [`ChangeAction`].
+pub const CHANGES_FEATURE: &str = "changes";
+/// Every node keeps these texts of all sessions in memory.
+const DESCRIPTION_BYTES_MAX: usize = 4096;
+const WARNING_BYTES_MAX: usize = 800;
+/// A host reports one warning of each kind.
+const WARNINGS_MAX: usize = 16;
+const ARGUMENT_BYTES_MAX: usize = 2048;
+/// The kinds of warning on which decisions depend.
+const UNFINISHED: &str = "unfinished";
+pub(super) const DETACHED_BASE: &str = "detached_base";
+
+/// The API's message `SessionChange` describes the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Change {
+    /// `None` if a host of an earlier release has reported since.
+    pub tree: Option<String>,
+    pub base: Option<String>,
+    pub branch: Option<String>,
+    pub title: Option<String>,
+    pub description: Option<String>,
+    pub description_is_cut: bool,
+    pub checks: String,
+    pub report: Option<CheckReport>,
+    pub warnings: Vec<Warning>,
+    pub has_gap: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Warning {
+    pub id: String,
+    pub kind: String,
+    pub text: String,
+}
+
+/// What the checks say about the newest files of a session. Programs that cannot know this crate use the type of the same name in
+/// `stratavore_proto`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum CheckStatus {
+    /// The session has no checks.
+    NotNeeded,
+    /// Its host does not say. Also stands for a word of a later release.
+    #[default]
+    Unknown,
+    Missing,
+    /// The checks have only run on other files, with other commands, or with excuses from another base.
+    Outdated,
+    Running,
+    Fixing,
+    Passed,
+    Failed,
+    FailsOnBase,
+}
+
+impl CheckStatus {
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::NotNeeded => "none",
+            Self::Unknown => "unknown",
+            Self::Missing => "missing",
+            Self::Outdated => "outdated",
+            Self::Running => "running",
+            Self::Fixing => "fixing",
+            Self::Passed => "passed",
+            Self::Failed => "failed",
+            Self::FailsOnBase => "fails_on_base",
+        }
+    }
+
+    #[must_use]
+    pub fn parse(word: &str) -> Self {
+        use CheckStatus::{Failed, FailsOnBase, Fixing, Missing, NotNeeded, Outdated, Passed, Running};
+        let known = [NotNeeded, Missing, Outdated, Running, Fixing, Passed, Failed, FailsOnBase];
+        known.into_iter().find(|status| status.as_str() == word).unwrap_or_default()
+    }
+
+    /// Whether the files have checks that have yet to run.
+    #[must_use]
+    pub const fn is_due(self) -> bool {
+        matches!(self, Self::Missing | Self::Outdated)
+    }
+}
+
+impl From<CheckState> for CheckStatus {
+    fn from(state: CheckState) -> Self {
+        match state {
+            CheckState::NotRun => Self::Missing,
+            CheckState::Running => Self::Running,
+            CheckState::Fixing => Self::Fixing,
+            CheckState::Passed => Self::Passed,
+            CheckState::Failed => Self::Failed,
+            CheckState::FailsOnBase => Self::FailsOnBase,
+        }
+    }
+}
+
+/// An acceptance that outlasts its run. It holds while the files and the base are the same.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct KeptAcceptance {
+    pub acceptance: Acceptance,
+    pub tree: String,
+    pub base: Option<String>,
+    /// The reason of the result that was accepted.
+    pub failure: Option<String>,
+    /// The checks had failed on those files.
+    pub covers_checks: bool,
+}
+
+/// Makes a run work on a session's files without a new request to the model. The API's message of this name describes the variants.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub enum ChangeAction {
+    Check,
+    Fetch { url: String, branch: Option<String> },
+    Upload { branch: String, commit: String, pack: String },
+}
+
+impl Change {
+    pub(super) fn truncate(&mut self) {
+        if let Some(description) = &mut self.description {
+            self.description_is_cut |= description.len() > DESCRIPTION_BYTES_MAX;
+            shorten(description, DESCRIPTION_BYTES_MAX);
+        }
+        self.report.iter_mut().for_each(CheckReport::truncate);
+        self.warnings.truncate(WARNINGS_MAX);
+        self.warnings.iter_mut().for_each(|warning| shorten(&mut warning.text, WARNING_BYTES_MAX));
+        let of_warnings = self.warnings.iter_mut().flat_map(|warning| [&mut warning.id, &mut warning.kind]);
+        let optional =
+            [&mut self.tree, &mut self.base, &mut self.branch, &mut self.title].into_iter().flatten();
+        for text in optional.chain(of_warnings).chain([&mut self.checks]) {
+            shorten(text, SHORT_TEXT_BYTES_MAX);
+        }
+    }
+
+    /// What still holds after a report that says nothing about the change.
+    pub(crate) fn without_files(&self) -> Self {
+        Self {
+            tree: None,
+            base: None,
+            checks: CheckStatus::Unknown.as_str().into(),
+            report: None,
+            has_gap: true,
+            ..self.clone()
+        }
+    }
+}
+
+impl SessionSpec {
+    pub(super) fn check_action(&self, state: &State) -> Result<(), Rejected> {
+        let Some(action) = self.action.as_deref() else { return Ok(()) };
+        let Some(session) = self.source(state).filter(|_| self.resumes && self.message.is_empty()) else {
+            return Err(Rejected::bad_argument(
+                "action",
+                "only a resume without a message can check or update a session",
+                "send the message afterwards",
+            ));
+        };
+        let texts = match action {
+            ChangeAction::Check => Vec::new(),
+            ChangeAction::Fetch { url, branch } => branch.iter().chain([url]).collect(),
+            ChangeAction::Upload { branch, commit, pack } => vec![branch, commit, pack],
+        };
+        if texts.iter().any(|text| text.len() > ARGUMENT_BYTES_MAX || text.contains(char::is_control)) {
+            return Err(Rejected::bad_argument(
+                "action",
+                "that is not the name of a branch",
+                "name an existing branch",
+            ));
+        }
+        session.check_not_planning()?;
+        let name = &session.name;
+        let refuse =
+            |why: &str, next: String| Err(Rejected::new(Code::SessionOwned, format!("{name} {why}"), next));
+        let is_update = *action != ChangeAction::Check;
+        let pull = state.contribution_of(session).filter(|pull| pull.is_continued_by(session.id));
+        match (action, pull) {
+            _ if session.stored_checkpoint().is_none() => {
+                refuse("has not stored its last files", format!("stratavore sessions show {name}"))
+            }
+            _ if is_update && session.works_in_place() => refuse(
+                "works in the project's own directory, where Stratavore merges nothing",
+                format!("run `stratavore fork {name}`, and update the fork"),
+            ),
+            // The merge needs a commit, which would bring those files into the store.
+            _ if is_update && super::result::failure_of_storing(session).is_some() => refuse(
+                &format!(
+                    "cannot be updated while {}",
+                    session.summary.describe_withheld().unwrap_or_default()
+                ),
+                "remove those files, or make git ignore them".into(),
+            ),
+            (ChangeAction::Upload { .. }, Some(pull))
+            | (ChangeAction::Fetch { branch: Some(_), .. }, Some(pull)) => refuse(
+                &format!(
+                    "has a pull request, so it can only be updated from {} on the forge",
+                    pull.status.base
+                ),
+                format!("stratavore sessions update {name}"),
+            ),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl SessionRecord {
+    /// The summary of its change, if that describes its newest files.
+    fn current_change(&self) -> Option<&Change> {
+        self.summary.change.as_deref().filter(|change| change.tree.is_some())
+    }
+
+    /// What the checks say about its newest files, with the report to show. Every interface and publishing ask here.
+    #[must_use]
+    pub fn checks(&self, state: &State) -> (CheckStatus, Option<&CheckReport>) {
+        let of_run = self.summary.checks.as_deref();
+        let is_live = self.owning_runner(state).is_some();
+        let status = CheckStatus::from(self.summary.check_state());
+        if is_live && matches!(status, CheckStatus::Running | CheckStatus::Fixing) {
+            return (status, of_run);
+        }
+        if let Some(change) = self.current_change() {
+            return match CheckStatus::parse(&change.checks) {
+                CheckStatus::Running if !is_live => (CheckStatus::Missing, None),
+                status => (status, change.report.as_ref()),
+            };
+        }
+        // A host of an earlier release only reports the checks of its last run.
+        let judged = self.result(state).and_then(|result| result.checkpoint);
+        let is_edited = judged.is_some_and(|judged| judged != self.summary.checkpoint);
+        match of_run {
+            None => (CheckStatus::Unknown, None),
+            Some(_) if is_edited => (CheckStatus::Outdated, of_run),
+            Some(_) => (status, of_run),
+        }
+    }
+
+    /// The warnings that nothing has resolved, and nobody has dismissed.
+    #[must_use]
+    pub fn open_warnings(&self, state: &State) -> Vec<&Warning> {
+        // The state or the outcome says it already.
+        let is_known_unfinished = || {
+            self.result(state).is_none_or(|result| {
+                matches!(result.outcome, Outcome::Failed | Outcome::Stopped | Outcome::Accepted)
+            })
+        };
+        let all = self.summary.change.iter().flat_map(|change| &change.warnings);
+        all.filter(|warning| !self.dismissed_warnings.contains(&warning.id))
+            .filter(|warning| warning.kind != UNFINISHED || !is_known_unfinished())
+            .collect()
+    }
+
+    pub(crate) fn dismiss_warnings(&mut self, ids: &[String]) -> Result<(), Rejected> {
+        let all = self.summary.change.as_ref().map_or(&[][..], |change| &change.warnings);
+        if let Some(id) = ids.iter().find(|id| all.iter().all(|warning| warning.id != **id)) {
+            return Err(Rejected::bad_argument(
+                "warnings",
+                format!("{} has no warning {id:.20}", self.name),
+                format!("read its current warnings with `stratavore sessions show {}`", self.name),
+            ));
+        }
+        let is_dismissed = |id: &String| ids.contains(id) || self.dismissed_warnings.contains(id);
+        self.dismissed_warnings = all.iter().map(|warning| warning.id.clone()).filter(is_dismissed).collect();
+        Ok(())
+    }
+
+    /// Makes the acceptance of `result` outlast the current run.
+    pub(crate) fn keep_acceptance(&mut self, state: &State, result: &TaskResult, acceptance: &Acceptance) {
+        let covers_checks = self.checks(state).0 == CheckStatus::Failed;
+        self.kept_acceptance = self.current_change().and_then(|change| {
+            Some(Box::new(KeptAcceptance {
+                acceptance: acceptance.clone(),
+                tree: change.tree.clone()?,
+                base: change.base.clone(),
+                failure: result.reason.clone(),
+                covers_checks,
+            }))
+        });
+    }
+
+    fn valid_acceptance(&self) -> Option<&KeptAcceptance> {
+        let change = self.current_change()?;
+        self.kept_acceptance
+            .as_deref()
+            .filter(|kept| Some(&kept.tree) == change.tree.as_ref() && kept.base == change.base)
+    }
+
+    /// Applies an earlier acceptance to the result of a later run, if that has failed in the same way on the same files.
+    pub(super) fn with_kept_acceptance(&self, result: TaskResult) -> TaskResult {
+        let covers = |kept: &&KeptAcceptance| match result.outcome {
+            Outcome::ChecksFailed => kept.covers_checks,
+            Outcome::Failed => kept.failure == result.reason,
+            _ => false,
+        };
+        let Some((kept, checkpoint)) = self.valid_acceptance().filter(covers).zip(result.checkpoint.clone())
+        else {
+            return result;
+        };
+        let acceptance = Some(Acceptance { checkpoint, ..kept.acceptance.clone() });
+        TaskResult { outcome: Outcome::Accepted, acceptance, ..result }
+    }
+
+    /// Whether a person has accepted its newest files, including any failure of their checks.
+    #[must_use]
+    pub fn are_files_accepted(&self, state: &State) -> bool {
+        if self.current_change().is_none() {
+            return self.is_accepted();
+        }
+        let has_failed = self.checks(state).0 == CheckStatus::Failed;
+        self.valid_acceptance()
+            .is_some_and(|kept| if has_failed { kept.covers_checks } else { self.is_accepted() })
+    }
+
+    /// Whether some host could run its checks without calling the model.
+    #[must_use]
+    pub fn can_be_checked(&self, state: &State) -> bool {
+        state.is_version_at_least(crate::VERSION_10)
+            && state.hosts().any(|host| {
+                host.state == HostState::Ready
+                    && self.spec.isolation.is_offered_by(host)
+                    && host.features.iter().any(|feature| feature == CHANGES_FEATURE)
+            })
+    }
+}

@@ -1,0 +1,89 @@
+//! When the checks let a pull request be ready (rule G9).
+
+use serde_json::json;
+use stratavore_model::session::change::CheckStatus;
+
+use super::{Scene, turn};
+use crate::messages::for_forge;
+use crate::results::Outcome;
+use crate::{Activity, Turn};
+
+fn pass_ci(scene: &mut Scene) {
+    super::ci::report(scene, &[("a", stratavore_forge::CiState::Passed)], &[], 0);
+}
+
+fn publish(scene: &mut Scene, commit: &str, status: CheckStatus, turn: Turn) {
+    scene.session().check_status = status;
+    scene.end_turn(Outcome::Published(commit.into()), turn);
+    pass_ci(scene);
+}
+
+#[test]
+fn g9_only_checked_files_are_ready_and_a_ready_pull_request_becomes_a_draft_again() {
+    use CheckStatus::{Failed, FailsOnBase, Missing, NotNeeded, Outdated, Passed, Unknown};
+    for (status, has_checks, can_be_checked, state, words) in [
+        (Passed, true, true, "ready", ""),
+        (FailsOnBase, true, true, "ready", ""),
+        (NotNeeded, false, true, "ready", ""),
+        (Unknown, false, false, "ready", ""),
+        (Unknown, true, false, "draft", "no host can run them"),
+        (Outdated, true, false, "draft", "no host can run them"),
+        (Missing, true, true, "draft", "have not run on these files"),
+        (Failed, true, true, "draft", "still fail"),
+    ] {
+        let mut scene = Scene::with_pull_request();
+        publish(&mut scene, "c2", Passed, Turn::default());
+        assert!(scene.state() == "ready" && scene.row.notes.outbox.is_marked_ready);
+        scene.session().can_be_checked = can_be_checked;
+        publish(&mut scene, "c3", status, Turn { has_checks, ..Turn::default() });
+        assert!(
+            scene.state() == state && scene.row.status.detail.contains(words),
+            "{status:?}: {:?}",
+            scene.row.status
+        );
+        assert_eq!(scene.row.notes.outbox.is_marked_ready, state == "ready", "{status:?}");
+    }
+}
+
+#[test]
+fn missing_checks_get_a_run_without_the_model_and_at_most_two() {
+    let mut scene = Scene::labelled();
+    for is_due in [true, true, false] {
+        scene.end_run(Activity::Done);
+        scene.session().check_status = CheckStatus::Outdated;
+        scene.session().can_be_checked = true;
+        let session = scene.session().clone();
+        assert_eq!(scene.row.needs_check_run(&session, &Turn::default()), is_due);
+        if is_due {
+            assert!(scene.end_turn(Outcome::Unchecked, Turn::default()).run.unwrap().only_checks);
+        }
+    }
+}
+
+#[test]
+fn a_persons_commit_is_not_ready_until_the_checks_have_run_on_it() {
+    let mut scene = Scene::with_pull_request();
+    publish(&mut scene, "c2", CheckStatus::Passed, Turn::default());
+    scene.row.saw_head("theirs", 0);
+    pass_ci(&mut scene);
+    assert!(scene.state() == "draft" && scene.row.notes.outbox.is_marked_ready);
+    assert!(for_forge::footer(&scene.row, &scene.setting).contains("have not run on the newest commit"));
+    assert!(scene.act("writer", super::comment("@bot retry")).run.is_some());
+    publish(&mut scene, "theirs", CheckStatus::Passed, Turn::default());
+    assert_eq!(scene.state(), "ready");
+}
+
+#[test]
+fn warnings_and_earlier_answers_reach_the_pull_request() {
+    for statement in [json!({}), json!({"description": "Adds the hours."})] {
+        let mut scene = Scene::labelled();
+        scene.session().warnings = vec!["1 test no longer runs".into()];
+        let last = Turn { earlier_answers: vec!["I guessed them.".into()], ..turn("Done.", statement) };
+        scene.end_turn(Outcome::Published("c1".into()), last);
+        assert!(
+            for_forge::footer(&scene.row, &scene.setting).contains("**Warnings**\n\n- 1 test no longer runs")
+        );
+        let texts = scene.comments.iter().chain([&scene.row.notes.report.story]);
+        assert_eq!(texts.filter(|text| text.contains("I guessed them.")).count(), 1);
+    }
+}

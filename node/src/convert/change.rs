@@ -1,0 +1,85 @@
+//! Converts the summary of a session's change, the actions on it, and the advice about what to do next.
+
+use stratavore_model::session::change::{Change, ChangeAction, CheckStatus, Warning};
+use stratavore_model::session::stage::Action;
+use stratavore_model::{SessionRecord, State};
+use stratavore_proto::v1::{self, change_action};
+
+use super::forge;
+
+pub(crate) fn from_proto(change: v1::SessionChange) -> Change {
+    let warning = |v1::Warning { id, kind, text }| Warning { id, kind, text };
+    Change {
+        tree: Some(change.tree).filter(|tree| !tree.is_empty()),
+        base: change.base,
+        branch: change.branch,
+        title: change.title,
+        description: change.description,
+        description_is_cut: change.description_is_cut,
+        checks: change.checks,
+        report: change.report.map(forge::report_from_proto),
+        warnings: change.warnings.into_iter().map(warning).collect(),
+        has_gap: change.has_gap,
+    }
+}
+
+/// Also describes a session of an earlier release, as far as anything is known.
+pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionChange {
+    let unrecorded =
+        Change { has_gap: session.summary.turns > 0 || session.summary.closed, ..Change::default() };
+    let change = session.summary.change.as_deref().unwrap_or(&unrecorded);
+    let (status, report) = session.checks(state);
+    let warning = |Warning { id, kind, text }| v1::Warning { id, kind, text };
+    let wording =
+        state.contribution_of(session).and_then(|pull| pull.wording.as_deref()).cloned().unwrap_or_default();
+    v1::SessionChange {
+        tree: change.tree.clone().unwrap_or_default(),
+        base: change.base.clone(),
+        branch: change.branch.clone(),
+        title: wording.title.or_else(|| change.title.clone()),
+        description_is_cut: change.description_is_cut && wording.description.is_none(),
+        description: wording.description.or_else(|| change.description.clone()),
+        checks: status.as_str().into(),
+        report: report.cloned().map(forge::report_to_proto),
+        warnings: session.open_warnings(state).into_iter().cloned().map(warning).collect(),
+        has_gap: change.has_gap,
+        is_accepted: session.are_files_accepted(state),
+    }
+}
+
+/// For a list, where a session without any result of its checks has no word.
+pub(crate) fn checks_word(session: &SessionRecord, state: &State) -> &'static str {
+    match session.checks(state).0 {
+        CheckStatus::NotNeeded | CheckStatus::Unknown | CheckStatus::Missing => "",
+        status => status.as_str(),
+    }
+}
+
+pub(crate) fn next_to_proto(action: &Action, session: &SessionRecord) -> v1::NextAction {
+    v1::NextAction { kind: action.kind().into(), command: action.command(session.name.as_str()) }
+}
+
+pub(super) fn action_from_proto(action: v1::ChangeAction) -> Option<ChangeAction> {
+    Some(match action.action? {
+        change_action::Action::Check(_) => ChangeAction::Check,
+        change_action::Action::Fetch(v1::FetchedBranch { url, branch }) => {
+            ChangeAction::Fetch { url, branch }
+        }
+        change_action::Action::Upload(v1::UploadedBranch { branch, commit, pack }) => {
+            ChangeAction::Upload { branch, commit, pack }
+        }
+    })
+}
+
+pub(super) fn action_to_proto(action: ChangeAction) -> v1::ChangeAction {
+    let action = match action {
+        ChangeAction::Check => change_action::Action::Check(true),
+        ChangeAction::Fetch { url, branch } => {
+            change_action::Action::Fetch(v1::FetchedBranch { url, branch })
+        }
+        ChangeAction::Upload { branch, commit, pack } => {
+            change_action::Action::Upload(v1::UploadedBranch { branch, commit, pack })
+        }
+    };
+    v1::ChangeAction { action: Some(action) }
+}
