@@ -4,6 +4,7 @@ export interface AcceptTaskRequest {
   reason: string;
   request_id: string;
   session: string;
+  warnings: string[];
 }
 
 export interface AcceptTaskResponse {
@@ -183,6 +184,12 @@ export interface BudgetUser {
   host: string;
   refusal: string;
   session: string;
+}
+
+export interface ChangeAction {
+  check?: boolean;
+  fetch?: FetchedBranch;
+  upload?: UploadedBranch;
 }
 
 export interface ChangedFile {
@@ -384,6 +391,11 @@ export interface ExplainRunnerResponse {
   queue_position: number;
   runner?: Runner;
   summary: string;
+}
+
+export interface FetchedBranch {
+  branch?: string;
+  url: string;
 }
 
 export interface FileEdit {
@@ -661,6 +673,7 @@ export interface LaunchChoices {
 }
 
 export interface LaunchRunnersRequest {
+  action?: ChangeAction;
   choices?: LaunchChoices;
   count: number;
   name: string;
@@ -878,6 +891,11 @@ export interface ModelProvider {
   url: string;
 }
 
+export interface NextAction {
+  command: string;
+  kind: string;
+}
+
 export interface Node {
   address: string;
   alarms: string[];
@@ -991,10 +1009,12 @@ export interface OverviewRow {
   reason: string;
   runner: string;
   session: boolean;
+  stage: string;
   state: string;
   title: string;
   tokens: number;
   turns: number;
+  warnings: number;
 }
 
 export interface Pool {
@@ -1122,8 +1142,10 @@ export interface ProviderAccount {
 }
 
 export interface PublishSessionRequest {
+  description?: string;
   request_id: string;
   session_id: string;
+  title?: string;
 }
 
 export interface PublishSessionResponse {
@@ -1476,6 +1498,7 @@ export interface Session {
   after: string[];
   ancestors: string[];
   attempt_of: string;
+  change?: SessionChange;
   chosen: boolean;
   cost_limit_micro_usd?: number;
   cost_micro_usd?: number;
@@ -1489,6 +1512,7 @@ export interface Session {
   left_behind: string[];
   live: boolean;
   name: string;
+  next: NextAction[];
   overlaps: Overlap[];
   parent_runner: string;
   preview?: SessionPreview;
@@ -1497,6 +1521,7 @@ export interface Session {
   result?: TaskResult;
   runner: string;
   spec?: RunnerSpec;
+  stage: string;
   state: string;
   summary?: SessionSummary;
   unsaved_on: string;
@@ -1504,6 +1529,20 @@ export interface Session {
   waiting_messages: number;
   waits_for: string[];
   withheld: string;
+}
+
+export interface SessionChange {
+  base?: string;
+  branch?: string;
+  checks: string;
+  description?: string;
+  description_is_cut: boolean;
+  has_gap: boolean;
+  is_accepted: boolean;
+  report?: CheckReport;
+  title?: string;
+  tree: string;
+  warnings: Warning[];
 }
 
 export interface SessionOrigin {
@@ -1525,6 +1564,7 @@ export interface SessionRepository {
 }
 
 export interface SessionSpec {
+  action?: ChangeAction;
   agent: string;
   approves_plan?: string;
   chat: boolean;
@@ -1568,6 +1608,7 @@ export interface SessionSummary {
   apart: boolean;
   attached: boolean;
   cache_tokens: number;
+  change?: SessionChange;
   checkpoint: string;
   checkpoint_at_ms: number;
   checkpoint_bytes: number;
@@ -1756,6 +1797,12 @@ export interface UpdateProjectResponse {
   project?: Project;
 }
 
+export interface UploadedBranch {
+  branch: string;
+  commit: string;
+  pack: string;
+}
+
 export interface Usage {
   cache_read: number;
   cache_write: number;
@@ -1784,6 +1831,7 @@ export interface WaitingMessage {
 
 export interface WaitingTask {
   has_plan: boolean;
+  next?: NextAction;
   project: string;
   reason: string;
   session: string;
@@ -1794,6 +1842,12 @@ export interface WarmProblem {
   host: string;
   problem: string;
   project: string;
+}
+
+export interface Warning {
+  id: string;
+  kind: string;
+  text: string;
 }
 
 export interface WindowSize {

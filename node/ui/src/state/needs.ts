@@ -31,7 +31,10 @@ function kindOf(row: OverviewRow): NeedKind | undefined {
   if (pull?.state === "ready") return "pull";
   // The cluster is still at work on it, or it has ended on the forge.
   if (pull && pull.state !== "resting") return undefined;
-  if (hasSucceeded(row)) return row.files_changed > 0 ? "changes" : undefined;
+  if (row.stage === "working" || row.stage === "done") return undefined;
+  // A chat has no outcome, and its person has seen its work.
+  if (row.stage === "review") return outcome ? "changes" : undefined;
+  if (hasSucceeded(row)) return row.stage === "needs_you" ? "unfinished" : undefined;
   switch (outcome) {
     case "needs_answer":
       return "answer";

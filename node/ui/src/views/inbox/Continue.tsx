@@ -1,6 +1,6 @@
 // Lets a task that has not succeeded go on, as `stratavore resume --task` and `resume -m` do.
 
-import type { OverviewRow, Session } from "../../api/types";
+import type { OverviewRow } from "../../api/types";
 import { revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Loaded, Problem, Prose } from "../../parts/small";
@@ -9,13 +9,8 @@ import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
 import { reportText } from "../../text/report";
 import { Plan } from "../session/Plan";
-import { resume } from "../session/relaunch";
+import { continuation, resume } from "../session/relaunch";
 import { Field } from "../start/Field";
-
-function continuation({ result }: Session): string {
-  const reason = result?.reason ? ` It has not succeeded (${result.reason}).` : "";
-  return `Continue the task.${reason} End with your whole report on the task.`;
-}
 
 export function Continue({ row, close }: { row: OverviewRow; close(): void }) {
   return row.has_plan ? <Plan id={row.id} name={row.name} close={close} /> : <Message row={row} close={close} />;

@@ -5,18 +5,21 @@ import { Problem, Table } from "../../parts/small";
 import type { Item } from "../../state/live";
 import { useQuery } from "../../state/query";
 import { Assessment } from "./Assessment";
+import { checksOf, isOutdated } from "./change";
 import { Tests, describeCheck } from "./Tests";
 
 export function Details({ row, session }: { row: Item; session?: Session }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
   const spec = session?.spec ?? data?.runner?.spec;
   const repository = spec?.session?.repository;
-  const checks = session?.summary?.checks?.results ?? [];
+  const checks = checksOf(session)?.results ?? [];
   const facts = {
     Command: spec && (joinCommand(spec.command) || "the host's shell"),
     Directory: session?.summary?.tree || (repository ? "" : spec?.workdir),
     Repository: repository?.url,
-    Branch: repository?.branch,
+    Branch: session?.change?.branch ?? repository?.branch,
+    Base: session?.change?.base?.slice(0, 10),
+    Warnings: session?.change?.has_gap ? "unknown for the turns that an earlier release ran" : "",
     Profile: spec?.session?.profile,
     After: session?.after?.join(", "),
     Model: session?.summary?.model,
@@ -29,7 +32,7 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
   return (
     <div class="pane stack" tabIndex={0} role="group" aria-label="Details">
       <Tests session={session} />
-      <Assessment result={session?.result} />
+      {!isOutdated(session) && <Assessment result={session?.result} />}
       <dl class="card padded facts">
         {Object.entries(facts).map(
           ([name, value]) =>

@@ -8,6 +8,7 @@ import { Dialog } from "../../parts/Dialog";
 import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
+import { advises, isOutdated } from "./change";
 import { Plan } from "./Plan";
 import { KnownFailures } from "./Tests";
 import { Mark } from "./Work";
@@ -25,17 +26,15 @@ export function Result({ session }: { session?: Session }) {
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
         <Mark of="" state={result.outcome} />
-        <KnownFailures checks={result.checks} />
-        <AssessmentMarks result={result} session={session.id} />
+        {!isOutdated(session) && <KnownFailures checks={result.checks} />}
+        {!isOutdated(session) && <AssessmentMarks result={result} session={session.id} />}
         {texts.map((text) => (
           <bdi class={text === result.reason ? undefined : "quiet"}>
             <Prose text={sentence(revealed(text))} />
           </bdi>
         ))}
         {result.plan && <button onClick={() => setShowsPlan(true)}>Review plan</button>}
-        {!result.succeeded && result.checkpoint && !session.spec?.session?.plan && (
-          <button onClick={() => setAsking(true)}>Accept</button>
-        )}
+        {advises(session, "accept") && <button onClick={() => setAsking(true)}>Accept</button>}
       </p>
       {showsPlan && <Plan id={session.id} name={session.name} close={() => setShowsPlan(false)} />}
       {asking && <Accept session={session} close={() => setAsking(false)} />}

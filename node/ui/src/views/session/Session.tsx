@@ -19,10 +19,12 @@ import { narrow } from "../../state/screen";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
 import { Order } from "./Order";
+import { Plan } from "./Plan";
 import { Preview } from "./Preview";
-import { resume } from "./relaunch";
+import { resumeAsItWas } from "./relaunch";
 import { Result } from "./Result";
 import { hasScreen } from "./send";
+import { Warnings } from "./Warnings";
 import { Work } from "./Work";
 
 const Terminal = lazy(() => import("../../terminal/Terminal").then((module) => module.Terminal));
@@ -121,6 +123,7 @@ function Known({ row }: { row: Item }) {
         ))}
       </nav>
       {!row.live && tab !== "attempts" && <Result session={session} />}
+      {tab !== "attempts" && <Warnings session={session} />}
       {tab !== "attempts" && <Preview session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
@@ -164,20 +167,22 @@ function Actions({ row }: { row: Item }) {
   const stop = () => change("KillRunners", { runners: [row.runner] });
   const again = async () =>
     row.session
-      ? resume((await call("GetSession", { session: row.id })).session!, "")
+      ? resumeAsItWas((await call("GetSession", { session: row.id })).session!)
       : change("RestartRunner", { runner: row.runner });
   const verb = (stops: boolean) => (stops ? "Stop" : row.session ? "Resume" : "Run again");
   const stops = asking === "stop";
+  const showsPlan = asking === "again" && row.has_plan;
   return (
     <>
       <button onClick={() => setAsking(row.live ? "stop" : "again")}>{verb(row.live)}</button>
-      {asking && (
+      {showsPlan && <Plan id={row.id} name={row.name} close={close} />}
+      {asking && !showsPlan && (
         <Dialog title={`${verb(stops)} ${row.name}?`} onClose={close}>
           <p>
             {stops
               ? `Its program ends now.${row.session ? " Its conversation and files are kept, and you can resume it." : ""}`
               : row.session
-                ? "It goes on with its conversation and its files."
+                ? `It goes on with its conversation and its files${row.outcome ? ", as a task that ends with its checks" : ""}.`
                 : "Its command starts from the beginning."}
           </p>
           <Problem failure={action.failure} />

@@ -5,6 +5,7 @@ import type { CheckReport, CheckResult, Session, TestResult } from "../../api/ty
 import { count, number, revealed } from "../../format";
 import { Badge, Problem, Prose } from "../../parts/small";
 import { useQuery } from "../../state/query";
+import { checksOf } from "./change";
 
 const VERDICTS: Record<string, [string, "failed" | "waiting" | "good" | "resting"]> = {
   regression: ["regression", "failed"],
@@ -100,7 +101,7 @@ function TestList({ session, skip }: { session: string; skip: number }) {
 }
 
 export function Tests({ session }: { session?: Session }) {
-  const checks = session?.summary?.checks;
+  const checks = checksOf(session);
   if (!checks?.tests?.length && !checks?.skipped?.length) return null;
   return (
     <section class="card padded assessment">

@@ -1,7 +1,7 @@
 // What has become of a session's work: its issue, pull request, checks and overlaps.
 
 import type { OverviewRow } from "../../api/types";
-import { reference, revealed } from "../../format";
+import { count, reference, revealed } from "../../format";
 import { Badge } from "../../parts/small";
 import type { Group } from "../../state/groups";
 import type { Item } from "../../state/live";
@@ -28,6 +28,7 @@ const TONES: Record<string, Group | "good"> = {
   unstored: "failed",
   needs_answer: "waiting",
   fails_on_base: "waiting",
+  outdated: "waiting",
 };
 
 export function Mark({ of, state }: { of: string; state?: string }) {
@@ -47,10 +48,10 @@ export function Link({ url, text }: { url: string; text: string }) {
 
 /** For a row of the list, where a pull's state already says that all is well. */
 export function WorkMarks({ row }: { row: OverviewRow }) {
-  const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests } = row;
+  const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests, warnings = 0 } = row;
   // The state and the checks say the others.
   const outcome = pull || ["failed", "checks_failed"].includes(row.outcome) ? "" : row.outcome;
-  if (!outcome && !pull && !checks && !attempt_of && overlaps.length + after.length === 0) return null;
+  if (!outcome && !pull && !checks && !attempt_of && overlaps.length + after.length + warnings === 0) return null;
   const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
   return (
     <span class="marks">
@@ -60,6 +61,7 @@ export function WorkMarks({ row }: { row: OverviewRow }) {
         </Badge>
       )}
       <Mark of="" state={outcome} />
+      {warnings > 0 && <Badge tone="waiting">{count(warnings, "warning")}</Badge>}
       {edited_tests && <Badge tone="waiting">edited tests</Badge>}
       {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}
       {pull && (

@@ -1,12 +1,20 @@
 // Launches that go on from a session: resuming it, and forking it.
 
 import { call, change, Failure, type Sparse } from "../../api/http";
-import type { LaunchRunnersResponse, RunnerSpec, Session } from "../../api/types";
+import type { ChangeAction, LaunchRunnersResponse, RunnerSpec, Session } from "../../api/types";
+
+const isTask = ({ spec, summary }: Session): boolean => spec?.session?.mode === "task" || !!summary?.task;
+
+/** What `stratavore resume --task` tells the agent. */
+export function continuation({ result }: Session): string {
+  const reason = result?.reason ? ` It has not succeeded (${result.reason}).` : "";
+  return `Continue the task.${reason} End with your whole report on the task.`;
+}
 
 /** As in `stratavore resume`, a finished task goes on as a chat, or with a message as a task. */
-function specOf({ spec, summary }: Session, message: string): Sparse<RunnerSpec> {
-  const isTask = spec?.session?.mode === "task" || summary?.task;
-  const chat = isTask ? !message && summary?.own_id !== "" : spec?.session?.chat;
+function specOf(session: Session, message: string): Sparse<RunnerSpec> {
+  const { spec, summary } = session;
+  const chat = isTask(session) ? !message && summary?.own_id !== "" : spec?.session?.chat;
   // Whoever goes on with it need not be an operator.
   return { ...spec, priority: Math.min(0, spec?.priority ?? 0), god: "", session: { ...spec?.session, chat, message } };
 }
@@ -15,6 +23,19 @@ export function resume(session: Session, message: string, request?: string): Pro
   const spec = specOf(session, message);
   spec.session = { ...spec.session, id: session.id, origin: undefined };
   return change("LaunchRunners", { project: session.project, spec }, request);
+}
+
+/** Resumes a session in its own mode, so a task goes on by itself and ends with its checks. */
+export function resumeAsItWas(session: Session): Promise<LaunchRunnersResponse> {
+  return resume(session, isTask(session) && session.summary?.own_id ? continuation(session) : "");
+}
+
+/** Starts a run that checks or updates the session's files, as `stratavore sessions check` and `update` do. */
+export function act(session: Session, action: Sparse<ChangeAction>, request: string): Promise<LaunchRunnersResponse> {
+  const spec = specOf(session, "");
+  const mode = spec.session?.agent === "command" ? spec.session.mode : "task";
+  spec.session = { ...spec.session, id: session.id, origin: undefined, chat: false, mode };
+  return change("LaunchRunners", { project: session.project, spec, action }, request);
 }
 
 /** Approves the plan that `session` has, or with a correction asks for a new one. */

@@ -92,7 +92,7 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
       <div class={`pane review ${hasAside ? "" : "alone"}`}>
         <aside class="stack" aria-label={BESIDE} tabIndex={0}>
           <Checks row={row} session={session} />
-          <PullRequest row={row} unsent={unsent} />
+          <PullRequest row={row} session={session} unsent={unsent} />
           {files.length > 1 && <FileList files={files} />}
         </aside>
         <div class="stack changes" key={turn}>
