@@ -23,6 +23,7 @@ macro_rules! on_each_forge {
 }
 
 mod bad_input;
+mod changes;
 mod evidence;
 mod gitlab;
 mod habits;
@@ -30,6 +31,7 @@ mod once;
 mod outcomes;
 mod plans;
 mod publishing;
+mod sequences;
 mod strangers;
 mod week;
 

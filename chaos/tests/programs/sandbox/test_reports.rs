@@ -133,6 +133,59 @@ fn a_flaky_test_costs_no_round_unless_the_task_has_edited_it() {
     }
 }
 
+#[track_caller]
+fn warning_kinds(farm: &SessionFarm, name: &str) -> Vec<String> {
+    let warnings = farm.session(name)["change"]["warnings"].as_array().unwrap().clone();
+    warnings.iter().map(|warning| warning["kind"].as_str().unwrap().to_owned()).collect()
+}
+
+#[test]
+fn g9_a_test_that_vanishes_or_is_flaky_leaves_a_warning_that_no_later_run_clears() {
+    let farm = farm("checks: npm test");
+    farm.laptop("git rm -q test/old.js; git commit -qm green");
+    farm.stub.teach("tabs", "run: rm test/tabs.js");
+    let ran = farm.cli(&["run", "--name", "deletes", "run: sh add spaces one; sh add ta''bs none"]).ok();
+    assert!(
+        ran.stdout.contains("deletes: succeeded, with 1 warning") && ran.stdout.contains("tabs"),
+        "{ran}"
+    );
+    farm.cli(&["run", "-c", "deletes", "run: echo more >>app"]).ok();
+    farm.cli(&words("fork deletes --name copy -d --task")).ok();
+    farm.cli(&words("wait copy")).ok();
+    for name in ["deletes", "copy"] {
+        assert_eq!(warning_kinds(&farm, name), ["vanished_test"], "{name}");
+    }
+    farm.cli(&["run", "-c", "deletes", "run: sh add ta''bs one"]).ok();
+    assert_eq!(warning_kinds(&farm, "deletes"), [""; 0], "it runs and passes");
+    farm.cli(&words("sessions accept copy --warnings")).ok();
+    assert_eq!(warning_kinds(&farm, "copy"), [""; 0], "it is dismissed");
+
+    farm.cli(&["run", "--name", "undoes", "run: echo four >>app; sh add four four"]).ok();
+    assert_eq!(warning_kinds(&farm, "undoes"), [""; 0]);
+    farm.cli(&["run", "-c", "undoes", "run: git checkout app; rm test/four.js; touch other"]).ok();
+    assert_eq!(warning_kinds(&farm, "undoes"), ["removed_test"]);
+}
+
+#[test]
+fn g9_new_flakiness_is_a_warning_and_a_suite_that_never_passes_fails() {
+    let farm = farm("checks: {commands: npm test, rounds: 1}");
+    farm.cli(&words("projects set web --evidence=false")).ok();
+    // The file `failing` has a command that prints the number of the test that fails in this run.
+    farm.laptop(
+        r#"git rm -q test/old.js; echo 'echo none' >failing; cat >test/many.js <<'END'
+const failing = require('child_process').execSync('sh failing').toString().trim();
+for (let n = 1; n < 40; n++) require('node:test')('number ' + n, () => require('assert').notEqual(failing, String(n)));
+END
+git add .; git commit -qm many"#,
+    );
+    let counts = "echo 'echo >>~/runs; wc -l <~/runs' >failing";
+    farm.cli(&["run", "--name", "race", &format!("run: {counts}")]).exits(10);
+    let once =
+        farm.cli(&["run", "--name", "once", "run: echo 'mkdir ~/once 2>&- && echo 7; true' >failing"]).ok();
+    assert!(once.stdout.contains("once: succeeded, with 1 warning"), "{once}");
+    assert_eq!(warning_kinds(&farm, "once"), ["flaky"]);
+}
+
 #[test]
 fn a_check_has_a_name_a_directory_paths_and_junit_files() {
     let farm = farm(

@@ -1,0 +1,196 @@
+//! A result describes the whole change, across its runs (rule G9).
+
+use serde_json::Value;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_test_forge::{Kind, TestForge};
+
+use crate::roles::words;
+
+pub(super) const GIT: &str = "git -c user.name=M -c user.email=m@example.invalid";
+
+/// The check fails while a file in `src` has the word BAD. The laptop has a clone, and the model keeps both sides of a conflict.
+pub(super) fn checked_farm() -> ForgeFarm {
+    let files = [
+        (".stratavore.yaml", "project: {name: web}\nchecks: {commands: [sh check], rounds: 1}\n"),
+        ("check", "! grep -r BAD src\n"),
+        ("src/shared", "first\n"),
+    ];
+    let farm =
+        ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
+    farm.laptop(&format!("git clone -q {} .", farm.repo.git_url_as("writer")));
+    farm.line("projects set web --isolation sandbox");
+    farm.stub.teach("conflict", r"run: sed -i '/^[<=>|]\{7\}/d' src/* ;; say: Resolved.");
+    farm
+}
+
+pub(super) fn push_to_main(farm: &ForgeFarm, script: &str) {
+    farm.laptop(&format!("{script}; git add -A; git commit -qm 'Move on'; git push -q origin main"));
+}
+
+fn change(farm: &ForgeFarm, name: &str) -> Value {
+    farm.session(name)["change"].clone()
+}
+
+fn changed_paths(farm: &ForgeFarm, name: &str) -> Vec<String> {
+    let diff = farm.line(&format!("sessions diff {name} -o json")).json();
+    diff["files"].as_array().unwrap().iter().map(|file| text(file, "path")).collect()
+}
+
+fn states(title: &str, description: &str) -> String {
+    format!(r#"echo '{{"title": "{title}", "description": "{description}"}}' >.stratavore-result.json"#)
+}
+
+#[test]
+fn g9_a_failed_check_survives_a_chat_and_keeps_the_pull_request_a_draft_until_it_is_accepted() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "bad", "run: echo BAD >src/bad"]).exits(10);
+    farm.line("resume bad --chat -d");
+    farm.await_session("bad", "idle", |session| session["state"] == "idle");
+    assert_eq!(change(&farm, "bad")["checks"], "failed");
+    farm.cli(&words("pr bad")).exits(5).says(&["checks still fail"]);
+    eventually_true("a draft", TIMEOUT, || {
+        farm.repo.pulls().first().is_some_and(|pull| pull.is_draft && pull.body.contains("exited with 1"))
+    });
+
+    // The checks run beside the chat.
+    farm.turn("bad", "run: mv src/bad src/good; echo good >src/good");
+    let pull = farm.await_ready("bad");
+    assert!(pull.body.contains("`sh check`: passed"), "{}", pull.body);
+    farm.rest("bad");
+
+    farm.cli(&["run", "-c", "bad", "run: echo BAD again >src/bad"]).exits(10);
+    eventually_true("a draft again", TIMEOUT, || farm.repo.pull(pull.number).is_draft);
+    farm.line("sessions accept bad");
+    farm.await_ready("bad");
+    let requests = farm.stub.requests().len();
+    farm.cli(&words("sessions check bad")).ok();
+    assert_eq!(farm.stub.requests().len(), requests);
+    farm.cli(&["run", "-c", "bad", "run: echo more >>src/good"]).exits(10);
+    farm.await_pull("bad", "stuck", "checks still fail");
+}
+
+#[test]
+fn g9_publishing_later_checks_edited_files_and_describes_the_whole_change() {
+    let farm = checked_farm();
+    let first = format!(
+        "run: echo 9-5 >src/hours; {} ;; say: I guessed the hours.",
+        states("Show opening hours", "Adds the hours.")
+    );
+    farm.cli(&["run", "--name", "hours", &first]).ok();
+    farm.cli(&["run", "-c", "hours", "run: echo . >>src/hours ;; say: Done, I added the full stop."]).ok();
+    farm.beside("hours", "echo more >>src/hours");
+    let shown = farm.line("run -c hours").stdout;
+    assert!(
+        shown.contains("succeeded, but its checks are outdated") && shown.contains("sessions check hours"),
+        "{shown}"
+    );
+
+    let requests = farm.stub.requests().len();
+    farm.line("pr hours");
+    let pull = farm.await_ready("hours");
+    assert_eq!(farm.stub.requests().len(), requests, "checks that pass need no model");
+    assert!(
+        pull.title == "Show opening hours"
+            && pull.body.contains("Adds the hours.")
+            && pull.body.contains("`sh check`: passed"),
+        "{pull:?}"
+    );
+    farm.await_comment(pull.number, "I guessed the hours.");
+
+    farm.cli(&["pr", "hours", "--title", "Mine", "--description", "My words."]).ok();
+    farm.cli(&[
+        "run",
+        "-c",
+        "hours",
+        &format!("run: echo ! >>src/hours; {}", states("Later", "Later words.")),
+    ])
+    .ok();
+    let is_worded = |title: &str, words: &str| {
+        let pull = farm.repo.pull(pull.number);
+        pull.title == title && pull.body.contains(words)
+    };
+    eventually_true("the person's wording", TIMEOUT, || is_worded("Mine", "My words."));
+    farm.cli(&["pr", "hours", "--title", "", "--description", ""]).ok();
+    eventually_true("the agent's wording", TIMEOUT, || is_worded("Later", "Later words."));
+}
+
+#[test]
+fn g9_an_update_moves_the_base_and_calls_the_model_only_for_a_conflict() {
+    let farm = checked_farm();
+    for (name, source, update) in
+        [("cloned", "", ""), ("uploaded", "--from .", ""), ("fetched", "--from .", "--fetch")]
+    {
+        let launch = format!("launch web -d --unattended --name {name} {source}");
+        farm.cli(
+            &[&Vec::from_iter(launch.split_whitespace())[..], &["--task", "run: echo task >src/shared"]]
+                .concat(),
+        )
+        .ok();
+        farm.line(&format!("wait {name}"));
+        for (edit, is_conflict) in [
+            (format!("mkdir -p tests; echo {name} >>tests/old_test.py"), false),
+            (format!("echo {name} >src/shared"), true),
+        ] {
+            push_to_main(&farm, &edit);
+            let requests = farm.stub.requests().len();
+            farm.line(&format!("sessions update {name} {update}"));
+            assert_eq!(farm.stub.requests().len() > requests, is_conflict, "{name}");
+            let session = farm.session(name);
+            assert_eq!(session["change"]["base"], farm.laptop("git rev-parse main").trim(), "{name}");
+            assert!(
+                session["change"]["checks"] == "passed"
+                    && session["result"]["edited_tests"] == serde_json::json!([]),
+                "{session}"
+            );
+            assert_eq!(changed_paths(&farm, name), ["src/shared"], "{name}");
+        }
+        assert_eq!(farm.beside(name, "cat src/shared"), format!("task\n{name}\n"));
+    }
+}
+
+#[test]
+fn g9_a_task_cannot_make_its_failure_the_base() {
+    let farm = checked_farm();
+    let hide = format!(
+        "run: echo BAD >src/bad; git add -A; {GIT} commit -qm hidden; git update-ref refs/remotes/origin/main HEAD; git update-ref refs/heads/main HEAD"
+    );
+    farm.cli(&["run", "--name", "hider", &hide]).exits(10);
+    farm.line("fork hider --name copy -d --task");
+    for name in ["hider", "copy"] {
+        farm.cli(&["wait", name, "--propagate-exit"]).exits(10);
+        farm.cli(&["run", "-c", name, "run: touch src/more"]).exits(10);
+        assert_eq!(changed_paths(&farm, name), ["src/bad", "src/more"]);
+        farm.cli(&["pr", name]).exits(5).says(&["checks still fail"]);
+    }
+}
+
+#[test]
+fn every_interface_advises_the_same_command() {
+    let farm = checked_farm();
+    let receiver = stratavore_chaos::receivers::Webhook::start();
+    farm.line(&format!("notify add webhook --url {}", receiver.url));
+    for (name, task, advice) in [
+        ("good", "run: touch src/new", "stratavore sessions diff good"),
+        ("broken", "run: echo BAD >src/bad", "stratavore run --continue broken 'go on'"),
+        ("asking", "say: Which colour?", "stratavore run --continue asking ANSWER"),
+    ] {
+        // The command line adds its own context to a suggested command.
+        let arguments = advice.trim_start_matches("stratavore ");
+        let first_advice = |screen: String| {
+            screen.lines().find(|line| line.starts_with("next")).is_some_and(|line| line.ends_with(arguments))
+        };
+        assert!(first_advice(farm.cli(&["run", "--name", name, task]).stdout), "{name}");
+        assert!(first_advice(farm.cli(&["wait", name]).stderr), "{name}");
+        assert!(first_advice(farm.cli(&["sessions", "show", name]).stdout), "{name}");
+        let session = farm.session(name);
+        assert!(
+            session["next"][0]["command"] == advice && session["change"]["warnings"] == serde_json::json!([]),
+            "{session}"
+        );
+        receiver.accepted(advice);
+    }
+    assert!(farm.line("inbox").stdout.contains("run --continue asking ANSWER"));
+}
