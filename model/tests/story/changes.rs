@@ -4,7 +4,8 @@ use stratavore_model::command::{AcceptTask, PublishSession};
 use stratavore_model::forge::Wording;
 use stratavore_model::session::change::{CHANGES_FEATURE, Change, ChangeAction, Warning};
 use stratavore_model::session::result::Outcome;
-use stratavore_model::{Command, HostId};
+use stratavore_model::session::{Mode, Workspace};
+use stratavore_model::{Command, HostId, SessionSpec};
 
 use super::super::lab::Lab;
 use super::super::lab::tasks::{FEATURES, task};
@@ -35,7 +36,16 @@ fn resume(lab: &mut Lab, action: ChangeAction) {
 pub(super) fn play(lab: &mut Lab) {
     let host = super::time::joined(lab, "changing");
     lab.connect_with_features(host, &[&FEATURES[..], &[CHANGES_FEATURE]].concat());
-    lab.launch_tasks(vec![task("changed", &[])]).unwrap();
+    let mut changed = task("changed", &[]);
+    let spec = SessionSpec {
+        agent: "claude".into(),
+        needs: "sessions".into(),
+        mode: Some(Mode::Task),
+        workspace: Workspace::Worktree,
+        ..SessionSpec::default()
+    };
+    changed.spec.session = Some(spec.into());
+    lab.launch_tasks(vec![changed]).unwrap();
     assert_eq!(fail(lab, host, "old"), Outcome::Failed);
     lab.accept("changed").unwrap();
     resume(lab, ChangeAction::Check);
@@ -54,8 +64,8 @@ pub(super) fn play(lab: &mut Lab) {
         assert_eq!(lab.session_named("changed").open_warnings(&lab.state).len(), open);
     }
 
-    let pull = lab.state.contributions().find(|pull| !pull.sessions.is_empty()).unwrap();
-    let session = *pull.sessions.last().unwrap();
+    super::pulls::connect(lab);
+    let session = lab.state.sessions().find(|session| session.spec.is_guarded()).unwrap().id;
     for (title, description, kept) in
         [(Some("Mine"), None, Some("Mine")), (None, Some("Why"), Some("Mine")), (Some(""), None, None)]
     {

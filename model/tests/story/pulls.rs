@@ -14,7 +14,7 @@ use super::super::lab::Lab;
 
 const ID: &str = "cloned/1";
 
-fn connect(lab: &mut Lab) {
+pub(super) fn connect(lab: &mut Lab) {
     let [kind, api_url, repository, git_url, default_branch, name, app_id] =
         ["gitea", "https://example.com/api/v1", "web", "https://example.com/web.git", "main", "bot", ""]
             .map(String::from);

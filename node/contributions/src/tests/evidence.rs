@@ -81,6 +81,7 @@ fn evidence_that_the_description_lacks_is_said_once_and_so_is_its_end() {
     }
     scene.act("writer", comment("@bot more"));
     scene.session().checks = Some(CheckReport { state: "passed".into(), ..CheckReport::default() });
+    scene.session().is_run_checked = true;
     scene.session().assessment = None;
     scene.end_turn(Outcome::Published("later".into()), turn("Done.", json!({})));
     assert_eq!(count(&scene, "has turned them off"), 1);

@@ -65,6 +65,7 @@ fn a_persons_commit_is_not_ready_until_the_checks_have_run_on_it() {
     let mut scene = Scene::with_pull_request();
     publish(&mut scene, "c2", CheckStatus::Passed, Turn::default());
     scene.row.saw_head("theirs", 0);
+    scene.thread.pull_request.iter_mut().for_each(|request| request.head = "theirs".into());
     pass_ci(&mut scene);
     assert!(scene.state() == "draft" && scene.row.notes.outbox.is_marked_ready);
     assert!(for_forge::footer(&scene.row, &scene.setting).contains("have not run on the newest commit"));
