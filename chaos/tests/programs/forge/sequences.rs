@@ -15,7 +15,7 @@ use stratavore_chaos::survival::either;
 
 use super::changes::{GIT, checked_farm, push_to_main};
 
-const STEPS: usize = 6;
+const STEPS: usize = 5;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Edit {
@@ -324,6 +324,8 @@ fn seeds() -> Range<u64> {
 fn g9_no_interface_contradicts_git_and_the_check_after_any_sequence_of_actions() {
     let mut farm = checked_farm();
     for seed in seeds() {
+        // Evidence doubles the cost of a sequence.
+        farm.line(&format!("projects set web --evidence={}", seed % 8 < 2));
         let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Sequence {
             farm: &mut farm,

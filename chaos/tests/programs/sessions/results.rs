@@ -1,7 +1,7 @@
 //! Tests of what a person does with a task's result, with the scripted agent. `habits` has how real models get to one.
 
 use serde_json::{Value, json};
-use stratavore_chaos::farm::Plan;
+use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
 
 use crate::doors::peer::Peer;
@@ -225,4 +225,21 @@ fn a_codex_task_that_its_own_sandbox_has_blocked_fails() {
     ])
     .ok();
     assert!(ends(&farm, "blocked", "failed")["reason"].to_string().contains("was denied Shell: touch a"));
+}
+
+#[test]
+fn a_claude_task_cannot_schedule_a_turn_and_a_slash_command_does_not_clear_its_failure() {
+    let farm = SessionFarm::with_real_agents(Plan::default(), 1);
+    farm.repository();
+    farm.cli(&["run", "--name", "refused", "run: touch half ;; status: 400"]).exits(1);
+    let request: Value = serde_json::from_str(&farm.request_with("touch half")).unwrap();
+    let tools = Vec::from_iter(request["tools"].as_array().unwrap().iter().map(|tool| text(tool, "name")));
+    assert!(
+        tools.iter().any(|tool| tool == "Bash")
+            && !tools.iter().any(|tool| ["ScheduleWakeup", "CronCreate"].contains(&tool.as_str())),
+        "{tools:?}"
+    );
+    farm.cli(&["run", "-c", "refused", "/clear"]).exits(1);
+    farm.cli(&["run", "-c", "refused", "run: touch whole"]).ok();
+    assert_eq!(farm.session("refused")["change"]["warnings"], serde_json::json!([]));
 }
