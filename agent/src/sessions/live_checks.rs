@@ -1,5 +1,5 @@
-//! The host agent's part in running the checks beside a chat or terminal whose work is published. The leader does not wait for
-//! them: it keeps the pull request a draft until the session's summary has their result.
+//! The host agent's part in running the checks beside a chat or terminal whose work is published. The leader learns their
+//! result from the session's summary.
 
 use std::process::Stdio;
 use std::sync::Arc;

@@ -400,6 +400,7 @@ impl Contribution {
             (_, Some(Activity::Waiting(reason))) => (Working, reason.as_str()),
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
+            _ if is_examining && session.is_some_and(Session::is_checking) => (Working, messages::CHECKS_RUN),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
             _ if notes.shown_plan.is_some() => (resting, messages::PLAN_WAITS),
             _ if self.status.pushed.is_empty() && notes.rest.is_some() => (resting, messages::ANSWERED),

@@ -45,7 +45,19 @@ impl Checked {
     }
 }
 
+impl Session {
+    /// Whether its host runs the checks beside a live program.
+    pub(crate) fn is_checking(&self) -> bool {
+        self.is_live && self.check_status == CheckStatus::Running
+    }
+}
+
 impl Contribution {
+    /// Whether the push waits for the checks beside a live program. Files that never stop changing are pushed in the end, as a draft.
+    pub(crate) fn awaits_checks(&self, session: &Session) -> bool {
+        session.is_checking() && self.notes.attempts < CHECK_RUNS_MAX
+    }
+
     /// Whether the session must run its checks before its files are published.
     pub(crate) fn needs_check_run(&self, session: &Session, turn: &Turn) -> bool {
         !session.is_live
@@ -57,6 +69,9 @@ impl Contribution {
     pub(crate) fn follow_checks(&mut self, session: &Session) {
         if !session.is_live || matches!(session.activity, Activity::Idle { .. }) {
             self.notes.report.warnings.clone_from(&session.warnings);
+        }
+        if self.notes.checked == Some(Checked::Running) && !session.is_live {
+            self.notes.checked = Some(Checked::NotRun);
         }
         let is_open = matches!(self.notes.checked, Some(Checked::Running | Checked::NotRun));
         if !is_open || !session.is_live || self.notes.examined != session.stage() {
@@ -102,8 +117,7 @@ impl Contribution {
 
     /// Whether the cluster must take back its word that the pull request is ready. It leaves a person's own commit to them.
     pub(crate) fn must_be_draft(&self) -> bool {
-        let is_unfit =
-            matches!(self.notes.checked, Some(Checked::Failed | Checked::NotRun | Checked::NoHost));
+        let is_unfit = self.notes.checked.is_some_and(|checked| checked != Checked::Done);
         is_unfit && self.is_open() && self.notes.outbox.is_marked_ready && !self.has_unchecked_head()
     }
 }

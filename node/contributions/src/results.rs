@@ -30,6 +30,8 @@ pub(crate) enum Outcome {
     Unfit,
     /// Its checks have yet to run on its files.
     Unchecked,
+    /// They are running beside a live program.
+    Checking,
     /// Somebody else has a branch of that name.
     Taken,
     /// The merge in a live session has left these conflicts.
@@ -163,6 +165,7 @@ impl Contribution {
             Outcome::Unfit | Outcome::RewriteRefused(_) => {
                 (self.notes.needs_run, self.notes.attempts) = (true, attempts)
             }
+            Outcome::Checking => return self.notes.attempts = attempts,
             Outcome::Unchecked => {
                 self.notes.needs_run = true;
                 self.notes.only_checks = true;

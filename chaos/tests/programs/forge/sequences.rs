@@ -138,10 +138,20 @@ impl Sequence<'_> {
         })
     }
 
-    fn act(&mut self, action: Action) {
+    fn is_possible(&self, action: Action, session: &Value) -> bool {
+        match action {
+            // The files of a resting session are only on its host.
+            Action::Exec(_) | Action::Rewind => {
+                self.farm.agents.last().is_some_and(|host| session["host"] == host.name.as_str())
+            }
+            Action::Accept => session["result"]["succeeded"] == false,
+            _ => true,
+        }
+    }
+
+    fn act(&mut self, action: Action, before: &Value) {
         const ENDS: &[i32] = &[0, 10, 11];
         let name = self.name.clone();
-        let before = self.settle();
         match action {
             Action::FollowUp(edit) => {
                 _ = self.run_at_rest(&["run", "-c", &name, &format!("run: {}", self.script(edit))], ENDS)
@@ -152,9 +162,6 @@ impl Sequence<'_> {
                 self.farm.turn(&name, &format!("run: {}", self.script(edit)));
                 self.farm.rest(&name);
             }
-            // The files of a resting session are only on its host.
-            Action::Exec(_) | Action::Rewind
-                if !self.farm.agents.last().is_some_and(|host| before["host"] == host.name.as_str()) => {}
             Action::Exec(edit) => {
                 _ = self.run_at_rest(&["exec", &name, "--", "sh", "-ec", &self.script(edit)], &[0])
             }
@@ -163,16 +170,15 @@ impl Sequence<'_> {
                 self.run_at_rest(&["rewind", &name, "--to", &turn.to_string()], &[0]);
             }
             Action::Fork => {
-                self.close_pull_request(&before);
+                self.close_pull_request(before);
                 let fork = format!("{name}-f");
                 self.run_at_rest(&["fork", &name, "--name", &fork, "-d", "-m", "say: Forked."], &[0]);
                 self.name = fork;
             }
-            Action::Accept if before["result"]["succeeded"] == false => {
+            Action::Accept => {
                 self.farm.cli(&["sessions", "accept", &name]).ok();
                 self.accepted.insert(self.pull().tree);
             }
-            Action::Accept => {}
             Action::MoveBase { conflicts } => {
                 let mark = format!("{}-{}", self.seed, self.done.len());
                 push_to_main(
@@ -298,13 +304,16 @@ impl Sequence<'_> {
         ];
         let source: &[&str] = if self.seed.is_multiple_of(2) { &["--from", "."] } else { &[] };
         self.farm.cli(&[&launch[..], source].concat()).ok();
-        for _ in 0..STEPS {
-            eventually("a verdict", TIMEOUT, || self.judge());
-            let action = self.draw_action();
-            self.done.push(action);
-            self.act(action);
-        }
         eventually("a verdict", TIMEOUT, || self.judge());
+        for _ in 0..STEPS {
+            let action = self.draw_action();
+            let before = self.settle();
+            if self.is_possible(action, &before) {
+                self.done.push(action);
+                self.act(action, &before);
+                eventually("a verdict", TIMEOUT, || self.judge());
+            }
+        }
         self.close_pull_request(&self.settle());
         eprintln!("seed {} holds: {edit:?} {:?}", self.seed, self.done);
     }

@@ -32,7 +32,7 @@ impl GitLoop {
             // The pushes before this one have taken their time.
             let Some(contribution) = cluster.contribution(&listed.id) else { continue };
             let result = match cluster.facts(&contribution).session {
-                Some(session) if contribution.needs_examination(&session) => {
+                Some(session) if contribution.needs_examination(&session) && !session.is_checking() => {
                     Box::pin(publish(project, &contribution, session)).await
                 }
                 None if contribution.session.is_some() => cluster.find_session(&contribution).await,
@@ -161,6 +161,9 @@ async fn attempt(
     {
         session.checks = now.checks;
         session.check_status = now.check_status;
+    }
+    if contribution.awaits_checks(session) {
+        return Ok(Outcome::Checking);
     }
     *turn = cluster.last_turn(contribution).await?;
     if turn.report.is_held_back && contribution.status.pushed.is_empty() && !contribution.is_requested() {

@@ -88,3 +88,24 @@ fn warnings_and_earlier_answers_reach_the_pull_request() {
         assert_eq!(texts.filter(|text| text.contains("I guessed them.")).count(), 1);
     }
 }
+
+#[test]
+fn files_that_are_pushed_while_their_checks_run_stay_a_draft_if_the_session_is_stopped() {
+    let mut scene = Scene::with_pull_request();
+    publish(&mut scene, "c2", CheckStatus::Passed, Turn::default());
+    scene.session().is_live = true;
+    scene.session().activity = Activity::Idle { takes_messages: true };
+    scene.session().check_status = CheckStatus::Running;
+    let session = scene.session().clone();
+    for outcome in [Outcome::Checking, Outcome::Checking, Outcome::Published("c3".into())] {
+        assert_eq!(scene.row.awaits_checks(&session), outcome == Outcome::Checking);
+        assert!(scene.row.notes.outbox.is_marked_ready);
+        scene.row.examined((&session, 0), outcome, &Turn::default(), 0);
+        scene.step();
+        assert_eq!(scene.state(), "working");
+    }
+    scene.end_run(Activity::Failed("it was stopped".into()));
+    pass_ci(&mut scene);
+    assert!(scene.state() == "stuck" && !scene.row.notes.outbox.is_marked_ready);
+    assert!(for_forge::footer(&scene.row, &scene.setting).contains("have not run on these files"));
+}
