@@ -160,9 +160,16 @@ fn describe_commit(session: &Session, content: &Content, uncommitted: &[String])
     let requests = content.messages.iter().filter(|said| said.role == "person" && !is_feedback(&said.text));
     let changed =
         content.checkpoints.last().map_or(0, |(_, record)| record.checkpoint.files_changed as usize);
-    let is_whole_task = requests.count() <= 1 && (uncommitted.is_empty() || uncommitted.len() >= changed);
+    let is_whole_change = uncommitted.is_empty() || uncommitted.len() >= changed;
+    let is_whole_task = requests.count() <= 1 && is_whole_change;
+    let stated_title = session
+        .change
+        .as_ref()
+        .and_then(|change| change.title.as_deref())
+        .filter(|_| is_whole_change && session.pull.is_none());
     let title = filter::one_line(&session::latest_report(session).title);
     let subject = commit_message::for_strays(uncommitted, &strays)
+        .or_else(|| stated_title.map(filter::one_line))
         .or_else(|| commit_message::for_title(&title).filter(|_| is_whole_task))
         .unwrap_or_else(|| commit_message::for_files("Update", uncommitted));
     if !uncommitted.is_empty()

@@ -276,7 +276,7 @@ impl History {
         let is_command_stopped =
             code.is_none() && self.change.run.as_ref().is_some_and(|run| run.runs_command);
         let is_cut = run.stopped_within_turn == Some(true) || is_command_stopped;
-        let error = self.reader.task_facts().error.filter(|_| self.change.has_worked());
+        let error = self.reader.task_facts().error.filter(|_| self.change.has_worked() || failure.is_some());
         error
             .or_else(|| is_cut.then(|| "it was stopped before it had finished".into()))
             .or_else(|| failure.map(|code| format!("it exited with {code}")))

@@ -36,6 +36,8 @@ pub struct History {
     /// Of the last report, like the message for a commit that is still due.
     pub report_id: Option<String>,
     pub commit_message: Option<String>,
+    /// The newest title, unless the work has been published since.
+    pub unpublished_title: Option<String>,
     pub newest_checkpoint: Option<CheckpointRecord>,
     /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
     pub permanent_checkpoint: Option<CheckpointRecord>,
@@ -134,6 +136,7 @@ impl History {
             reviews_sent: 0,
             report_id: None,
             commit_message: None,
+            unpublished_title: None,
             newest_checkpoint: None,
             permanent_checkpoint: None,
             previous_run: None,
@@ -216,6 +219,8 @@ impl History {
             }
             Record::Tests(_) => self.has_test_list = true,
             Record::Report(report) => {
+                let title = report.statement.title.or_else(|| self.unpublished_title.take());
+                self.unpublished_title = title.filter(|_| report.contribution.is_empty());
                 self.report_id = Some(report.id);
                 self.commit_message = report.statement.commit_message;
             }

@@ -39,6 +39,8 @@ pub struct Work {
     pub publishing: Option<Publishing>,
     /// What the model has stated in an earlier run that has not come to its commit.
     pub commit_message: Option<String>,
+    /// The title that the model has stated for work that has never been published.
+    pub title: Option<String>,
     pub action: Option<Action>,
     /// Set once the tree is in place, like the next.
     pub target: Option<Target>,

@@ -231,13 +231,14 @@ impl Steward<'_> {
     pub(super) fn commit_message(&self) -> String {
         let Some(branch) = self.branch() else { return String::new() };
         let Statement { commit_message, title, .. } = &self.report.statement;
+        let title = title.as_ref().or(self.work.title.as_ref());
         if commit_message.is_none()
             && let Some(subject) = self.subject_for_strays()
         {
             return harmless_subject(&redact(&self.secrets, subject));
         }
         let is_first = branch.publishing.pushed.is_empty();
-        if let Some(stated) = commit_message.as_ref().or_else(|| title.as_ref().filter(|_| is_first)) {
+        if let Some(stated) = commit_message.as_ref().or_else(|| title.filter(|_| is_first)) {
             return redact(&self.secrets, stated.replace('\0', ""));
         }
         if !branch.publishing.subject.trim().is_empty() {

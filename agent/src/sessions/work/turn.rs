@@ -95,8 +95,11 @@ impl Steward<'_> {
         task: &mut Task,
         message: Option<String>,
     ) -> io::Result<(u8, Vec<String>)> {
-        let earlier = self.suspend_message();
+        let is_resolving = self.work.is_update() && !self.update_conflicts().is_empty();
+        let mut earlier = self.suspend_message();
         let outcome = self.run_and_find_strays(task, message)?;
+        // Resolving the conflicts of an update leaves the change what it was.
+        earlier.iter_mut().filter(|_| is_resolving).for_each(|earlier| earlier.files = self.fingerprint());
         self.restore_message(earlier);
         Ok(outcome)
     }

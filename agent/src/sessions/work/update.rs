@@ -99,7 +99,7 @@ impl Steward<'_> {
         let is_due = work.publishing.is_none() && (work.is_update() || self.is_updating());
         let Some(target) = work.target.as_ref().filter(|_| is_due) else { return Ok(None) };
         let statement = &self.report.statement;
-        let stated = statement.commit_message.as_ref().or(statement.title.as_ref());
+        let stated = statement.commit_message.as_ref().or(statement.title.as_ref()).or(work.title.as_ref());
         let message = stated.map_or_else(
             || harmless_subject(&format!("Work of session {}", self.start.name)),
             |text| redact(&self.secrets, text.replace('\0', "")),

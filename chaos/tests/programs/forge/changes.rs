@@ -9,6 +9,7 @@ use stratavore_test_forge::{Kind, TestForge};
 
 use crate::roles::words;
 
+const STATEMENT: &str = ".stratavore-result.json";
 pub(super) const GIT: &str = "git -c user.name=M -c user.email=m@example.invalid";
 
 /// The check fails while a file in `src` has the word BAD. The laptop has a clone, and the model keeps both sides of a conflict.
@@ -40,7 +41,7 @@ fn changed_paths(farm: &ForgeFarm, name: &str) -> Vec<String> {
 }
 
 fn states(title: &str, description: &str) -> String {
-    format!(r#"echo '{{"title": "{title}", "description": "{description}"}}' >.stratavore-result.json"#)
+    format!(r#"echo '{{"title": "{title}", "description": "{description}"}}' >{STATEMENT}"#)
 }
 
 #[test]
@@ -120,15 +121,12 @@ fn g9_publishing_later_checks_edited_files_and_describes_the_whole_change() {
 #[test]
 fn g9_an_update_moves_the_base_and_calls_the_model_only_for_a_conflict() {
     let farm = checked_farm();
+    let task = format!(r#"run: echo task >src/shared; echo '{{"commit_message": "Share it"}}' >{STATEMENT}"#);
     for (name, source, update) in
         [("cloned", "", ""), ("uploaded", "--from .", ""), ("fetched", "--from .", "--fetch")]
     {
         let launch = format!("launch web -d --unattended --name {name} {source}");
-        farm.cli(
-            &[&Vec::from_iter(launch.split_whitespace())[..], &["--task", "run: echo task >src/shared"]]
-                .concat(),
-        )
-        .ok();
+        farm.cli(&[&Vec::from_iter(launch.split_whitespace())[..], &["--task", &task]].concat()).ok();
         farm.line(&format!("wait {name}"));
         for (edit, is_conflict) in [
             (format!("mkdir -p tests; echo {name} >>tests/old_test.py"), false),
@@ -147,6 +145,8 @@ fn g9_an_update_moves_the_base_and_calls_the_model_only_for_a_conflict() {
             );
             assert_eq!(changed_paths(&farm, name), ["src/shared"], "{name}");
         }
+        farm.line(&format!("pull {name}"));
+        assert_eq!(farm.laptop(&format!("git log --format=%s main..stratavore/{name}")), "Share it\n");
         assert_eq!(farm.beside(name, "cat src/shared"), format!("task\n{name}\n"));
     }
 }
