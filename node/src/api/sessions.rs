@@ -31,6 +31,8 @@ use crate::error::ApiError;
 use crate::persons::session_for;
 
 const PAGE_SESSIONS_MAX: usize = 500;
+/// By default, a gRPC client refuses a response of more than 4 MiB.
+const PAGE_BYTES_MAX: usize = 3 << 20;
 /// The most found sessions in one page, since each found session costs three reads of the store.
 const PAGE_FOUND_MAX: usize = 50;
 /// How long an unfiltered listing waits for the store. After that the listing leaves out the found sessions.
@@ -118,8 +120,12 @@ impl Api {
         response.more_found = u32::try_from(omitted_found_count).unwrap_or(u32::MAX);
         let mut found_count = 0;
         let mut row_count = 0;
+        let mut bytes = 0;
         for (id, excerpt) in candidates.split_off(&first) {
-            if row_count + found_count == PAGE_SESSIONS_MAX || found_count == PAGE_FOUND_MAX {
+            if row_count + found_count == PAGE_SESSIONS_MAX
+                || found_count == PAGE_FOUND_MAX
+                || bytes > PAGE_BYTES_MAX
+            {
                 response.next_page_token = id.to_string();
                 break;
             }
@@ -135,6 +141,7 @@ impl Api {
                 Session { excerpt, ..self.raft.read(|state| session_for(caller.actor(), &row, state)) };
             if is_selected(&request, &session) {
                 self.add_preview_links(&mut session);
+                bytes += prost::Message::encoded_len(&session);
                 response.sessions.push(session);
             }
         }
