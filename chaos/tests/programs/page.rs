@@ -47,6 +47,19 @@ fn a_plan_is_corrected_and_approved_and_the_report_has_later_replies() {
 }
 
 #[test]
+fn a_change_is_checked_updated_continued_and_published_with_its_warning() {
+    // The check fails the first time that it runs in a session.
+    let files = [(".stratavore.yaml", "checks: '! mkdir ~/once'\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    farm.line("projects set web --evidence=false");
+    let task = r#"run: touch hours; echo '{"title": "Show hours", "description": "Adds them."}' >.stratavore-result.json"#;
+    farm.cli(&["run", "--project", "web", "--name", "hours", task]).ok();
+    farm.beside("hours", "echo 9-5 >hours");
+    farm.repo.commit("writer", "main", "Move on", &[("other", "")]);
+    drive(&farm, &farm.endpoints(), "change", &[]);
+}
+
+#[test]
 fn uncommitted_work_is_named_before_the_page_publishes_it() {
     let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &[("a", "")]);
     farm.laptop("git init -q; git commit -q --allow-empty -m first; echo key >.env");

@@ -107,7 +107,7 @@ async function settle(page) {
 async function madeUp(page) {
   await rewrite(page, "GetOverview", (answer) => {
     const real = answer.rows.find(({ name }) => name === "docs");
-    const row = (name, more) => ({ ...real, id: name, name, pull: undefined, ...more });
+    const row = (name, more) => ({ ...real, id: name, name, pull: undefined, stage: "review", ...more });
     const pull = (state) => row(state, { pull: { ...real.pull, state, detail: MARKUP }, active_at_unix_ms: 1 });
     const many = Array.from({ length: 5000 }, (_, at) => row(`many-${at}`));
     const lost = row("lost", { state: "lost", live: true, outcome: "" });
