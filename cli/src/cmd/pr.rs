@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
 
 use super::launch::uncommitted;
@@ -86,9 +87,14 @@ async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
     while pull.state == "working" && !args.detach {
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = Box::pin(session::get(app, &session.id)).await?;
-        pull = now.pull.unwrap_or_default();
+        pull = now.pull.clone().unwrap_or_default();
         let is_in_turn = session.live && now.state == "working" && pull.detail.is_empty();
-        let reason = if is_in_turn { "the session's turn has not ended yet" } else { &pull.detail };
+        let reason = match view::change::check_status(&now) {
+            CheckStatus::Running => "its checks are running",
+            CheckStatus::Fixing => "a check has failed, and the agent is trying to fix it",
+            _ if is_in_turn => "the session's turn has not ended yet",
+            _ => &pull.detail,
+        };
         if pull.state == "working" && !reason.is_empty() && reason != said {
             view::print_message(&one_line(&format!("waiting: {reason}; it goes on after Ctrl-C too")));
             reason.clone_into(&mut said);

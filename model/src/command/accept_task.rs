@@ -3,11 +3,13 @@
 use serde::Serialize;
 use uuid::Uuid;
 
+use crate::VERSION_10;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::forge::{ContributionRecord, ContributionState};
 use crate::session::require_session;
 use crate::session::result::{Acceptance, Outcome, TaskResult};
 use crate::state::canonical::Format;
@@ -80,6 +82,15 @@ impl CommandHandler for AcceptTask {
         session.result =
             Some(Box::new(TaskResult { outcome: Outcome::Accepted, acceptance: Some(acceptance), ..result }));
         tx.emit_session_event(EventKind::TaskAccepted, &session);
+        // Until the leader has looked at the acceptance, nobody must take the failure for the pull request's state.
+        let is_stuck = |pull: &&ContributionRecord| {
+            pull.status.state == ContributionState::Stuck && tx.state().is_version_at_least(VERSION_10)
+        };
+        if let Some(mut pull) = tx.state().contribution_of(&session).filter(is_stuck).cloned() {
+            pull.status.state = ContributionState::Working;
+            pull.status.detail.clear();
+            pull.store(tx);
+        }
         tx.put(session.into());
         Ok(Success::done(Reply::Done))
     }

@@ -99,7 +99,7 @@ impl Action {
             Self::Answer => format!("run --continue {name} ANSWER"),
             Self::Message => format!("run --continue {name} TASK"),
             Self::Continue => format!("run --continue {name} 'go on'"),
-            Self::Allow => format!("resume {name} --task -- COMMAND"),
+            Self::Allow => format!("resume {name} --task -- COMMAND  # one that allows more"),
             Self::Rerun => format!("resume {name}"),
             Self::Logs => format!("logs {name} --tail 40"),
             Self::Accept => format!("sessions accept {name}"),
@@ -127,7 +127,9 @@ impl SessionRecord {
             _ if pull.is_some_and(|pull| pull.status.state == ContributionState::Merged) => {
                 (Stage::Done, Vec::new())
             }
-            Some(result) if !result.outcome.is_success() => (Stage::NeedsYou, self.after_failure(&result)),
+            Some(result) if !result.outcome.is_success() => {
+                (Stage::NeedsYou, self.after_failure(state, &result))
+            }
             None if self.shown_state(state) == SessionState::Failed => {
                 (Stage::NeedsYou, vec![Action::Logs, self.retry()])
             }
@@ -162,16 +164,21 @@ impl SessionRecord {
         if self.spec.has_coding_agent() { Action::Continue } else { Action::Rerun }
     }
 
-    fn after_failure(&self, result: &TaskResult) -> Vec<Action> {
+    fn after_failure(&self, state: &State, result: &TaskResult) -> Vec<Action> {
         let was_blocked = self.summary.report.as_ref().is_some_and(|report| report.was_blocked);
         let has_problem = self.summary.report.as_ref().is_some_and(|report| report.problem.is_some());
         let action = self.spec.session.as_ref().and_then(|spec| spec.action.as_deref());
+        let is_chat = self.spec.session.as_ref().is_some_and(|spec| spec.chat);
         let is_update = action.is_some_and(|action| *action != ChangeAction::Check);
         let mut actions = match result.outcome {
             Outcome::Skipped => return Vec::new(),
             Outcome::Unstored if result.checkpoint.is_none() => return vec![Action::Logs],
             Outcome::NeedsAnswer => vec![Action::Answer],
             Outcome::Failed if is_update && !has_problem => vec![Action::Update, Action::Check, Action::Logs],
+            // Stopping is how a chat ends, so its work may well be finished.
+            Outcome::Stopped if is_chat && self.checks(state).0 != CheckStatus::NotNeeded => {
+                vec![Action::Check, Action::Message]
+            }
             Outcome::Failed if was_blocked => vec![Action::Allow, Action::Logs],
             _ => vec![self.retry(), Action::Logs],
         };
@@ -195,6 +202,8 @@ impl SessionRecord {
                     Vec::from_iter(self.spec.has_coding_agent().then_some(Action::Message)),
                 );
             }
+            // The agent has answered, or was stopped, and its files are not published.
+            Some(ContributionState::Resting) => {}
             Some(_) if status.is_due() && is_resting => return (Stage::PullRequest, vec![Action::Publish]),
             Some(_) => return (Stage::PullRequest, vec![Action::PullRequest]),
             None => {}
