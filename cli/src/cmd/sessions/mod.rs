@@ -83,7 +83,7 @@ enum Action {
     /// List the allowed and blocked network destinations of a session's sandbox.
     #[command(after_help = "Example:\n  stratavore sessions network web-1")]
     Network(network::NetworkArgs),
-    /// List the live sessions whose changes conflict with each other, or with their project's base branch.
+    /// List the live sessions whose changes conflict with each other or with the base branch.
     #[command(after_help = "Example:\n  stratavore sessions overlaps web")]
     Overlaps(overlaps::OverlapsArgs),
     /// Compare the attempts at one task: their checks, the size of their changes and their cost.
@@ -108,7 +108,7 @@ enum Action {
     /// Run a session's checks on its newest files. The model is not called.
     #[command(after_help = "Example:\n  stratavore sessions check web-1")]
     Check(update::CheckArgs),
-    /// Merge a task's target branch into its work, and run the checks. The model is called only for conflicts and failures.
+    /// Merge new commits of a task's target branch into its work, and run the checks.
     #[command(after_help = "Example:\n  stratavore sessions update web-1")]
     Update(update::UpdateArgs),
     /// Show a session's changes as a diff.
@@ -116,7 +116,7 @@ enum Action {
         stratavore sessions diff web-1 --stat\n  \
         stratavore sessions diff web-1 2   # only turn 2")]
     Diff(diff::DiffArgs),
-    /// Print a session's transcript as the coding agent wrote it, or write the whole session to a directory.
+    /// Print a session's original transcript, or write the whole session to a directory.
     #[command(after_help = "Example:\n  stratavore sessions export web-1 exported")]
     Export(export::ExportArgs),
     /// Create a session from a coding-agent conversation on this machine.
