@@ -21,8 +21,9 @@ const ANSWERS_OMITTED: &str = "*Some replies are omitted. See the session's tran
 
 #[derive(Debug, Default)]
 pub(crate) struct TurnLog {
-    /// To the earlier requests that have changed files.
+    /// To the requests that have changed files before the contribution began. Later ones are posted in their turn.
     earlier_answers: Vec<String>,
+    has_contribution: bool,
     /// The newest files, and those at the last request.
     tree: String,
     requested_tree: String,
@@ -76,7 +77,9 @@ impl TurnLog {
     fn begin_request(&mut self, earlier: &Answer) {
         self.report = TurnReport::default();
         let has_changed_files = std::mem::replace(&mut self.requested_tree, self.tree.clone()) != self.tree;
-        let Some(text) = earlier.text().filter(|_| has_changed_files) else { return };
+        let Some(text) = earlier.text().filter(|_| has_changed_files && !self.has_contribution) else {
+            return;
+        };
         let parts =
             Vec::from_iter([text].into_iter().chain(earlier.later_replies().iter().map(String::as_str)));
         self.earlier_answers.push(parts.join("\n\n"));
@@ -86,6 +89,7 @@ impl TurnLog {
     }
 
     fn add(&mut self, later: TurnReport) {
+        self.has_contribution = true;
         let report = &mut self.report;
         let Statement { title, description, closes_issue, .. } = later.statement.clone();
         if later.statement.kind != Some(TurnKind::Review) {
