@@ -29,10 +29,9 @@ pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
     // function then reads the session's checkpoints. The transcript files, which hold the conversation, are not needed here.
     let with_transcript_files = false;
     // If the requested turn has no checkpoint of its own, `turn` is the next turn that has one.
-    let turn = content::checkpoint_and_read(app, &session, with_transcript_files)
-        .await?
-        .checkpoint_of_turn(&session, Some(args.to))?
-        .turn;
+    let content = content::checkpoint_and_read(app, &session, with_transcript_files).await?;
+    let target = content.checkpoint_of_turn(&session, Some(args.to))?;
+    let turn = target.turn;
     // The files are on the session's host, so that host restores them. The request reaches it through a tunnel.
     tunnel::run_on_host(app, &session, Purpose::Rewind(turn)).await?;
     view::session::print(app.output(), &[session::get(app, &session.id).await?])?;
@@ -40,5 +39,12 @@ pub(crate) async fn run(app: &App, args: RewindArgs) -> Result<ExitCode> {
         "the files are back at turn {turn}; to find the versions that were replaced, run `stratavore salvage list {}`",
         session.name
     ));
+    let newest = &content.checkpoint_of_turn(&session, None)?.checkpoint;
+    if newest.moved_base().is_some_and(|base| Some(base) != target.checkpoint.moved_base()) {
+        view::print_message(&format!(
+            "warning: the base may have moved since that turn, and the change now undoes any commits that were merged; read `stratavore sessions diff {0}`, or use `stratavore fork {0} --at {turn}` instead",
+            session.name
+        ));
+    }
     OK
 }

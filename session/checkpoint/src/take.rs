@@ -293,8 +293,9 @@ fn count_changed_files(
         changes.retain(|change| linked::worktree_of(states, change.path.as_bytes()) == work);
     }
     checkpoint.files_changed = checkpoint.line.changed_before.saturating_add(changes.len() as u32);
-    // A session that has done nothing has no change, whatever it began with.
-    if checkpoint.files_changed > 0
+    // A session that has done nothing has no change, whatever it began with. One that is back at its first files can differ from its base.
+    let had_change = request.last.or(request.base).is_some_and(|earlier| earlier.files_changed > 0);
+    if (checkpoint.files_changed > 0 || had_change)
         && let Ok(Some([base, work])) = checkpoint.trees_since_base(store)
         && let Ok(changes) = changed_files(store, &base, &work)
     {
