@@ -263,7 +263,7 @@ impl Run {
         };
         let mut change = self.journal.summary.change.clone();
         if let Some(change) =
-            change.as_mut().filter(|change| self.is_checking && change.check_status().is_due())
+            change.as_mut().filter(|change| self.is_checking && !has_ended && change.check_status().is_due())
         {
             change.checks = stratavore_proto::CheckStatus::Running.as_str().into();
             change.report = None;
