@@ -260,6 +260,17 @@ impl SessionRecord {
             .collect()
     }
 
+    /// Whether its last run was a chat, and its host has reported that every request had been carried out when that ended.
+    #[must_use]
+    pub fn has_chat_ended_between_turns(&self) -> bool {
+        let is_chat = self.spec.session.as_ref().is_some_and(|spec| spec.chat);
+        let is_finished = |change: &Change| change.warnings.iter().all(|warning| warning.kind != UNFINISHED);
+        is_chat
+            && self.summary.closed
+            && self.summary.turns > 0
+            && self.current_change().is_some_and(is_finished)
+    }
+
     pub(crate) fn dismiss_warnings(&mut self, ids: &[String]) -> Result<(), Rejected> {
         let all = self.summary.change.as_ref().map_or(&[][..], |change| &change.warnings);
         if let Some(id) = ids.iter().find(|id| all.iter().all(|warning| warning.id != **id)) {

@@ -274,7 +274,12 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
     let cause = runner.reason.replace('_', " ");
     let code = runner.exit.as_ref().filter(|exit| exit.reason == "exited").and_then(|exit| exit.code);
     if runner.want != Want::Run {
-        return (Outcome::Stopped, format!("it was stopped before it had finished ({cause})"));
+        let what = if session.has_chat_ended_between_turns() {
+            "its chat was stopped between turns"
+        } else {
+            "it was stopped before it had finished"
+        };
+        return (Outcome::Stopped, format!("{what} ({cause})"));
     }
     let is_for_checks =
         code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::CheckState::Failed;

@@ -127,9 +127,11 @@ impl SessionRecord {
             _ if pull.is_some_and(|pull| pull.status.state == ContributionState::Merged) => {
                 (Stage::Done, Vec::new())
             }
-            Some(result) if !result.outcome.is_success() => {
-                (Stage::NeedsYou, self.after_failure(state, &result))
+            // Stopping is one way to end a chat, and leaves nothing to continue.
+            Some(result) if result.outcome == Outcome::Stopped && self.has_chat_ended_between_turns() => {
+                self.after_success(state, pull)
             }
+            Some(result) if !result.outcome.is_success() => (Stage::NeedsYou, self.after_failure(&result)),
             None if self.shown_state(state) == SessionState::Failed => {
                 (Stage::NeedsYou, vec![Action::Logs, self.retry()])
             }
@@ -164,21 +166,18 @@ impl SessionRecord {
         if self.spec.has_coding_agent() { Action::Continue } else { Action::Rerun }
     }
 
-    fn after_failure(&self, state: &State, result: &TaskResult) -> Vec<Action> {
+    fn after_failure(&self, result: &TaskResult) -> Vec<Action> {
         let was_blocked = self.summary.report.as_ref().is_some_and(|report| report.was_blocked);
         let has_problem = self.summary.report.as_ref().is_some_and(|report| report.problem.is_some());
         let action = self.spec.session.as_ref().and_then(|spec| spec.action.as_deref());
-        let is_chat = self.spec.session.as_ref().is_some_and(|spec| spec.chat);
+
         let is_update = action.is_some_and(|action| *action != ChangeAction::Check);
         let mut actions = match result.outcome {
             Outcome::Skipped => return Vec::new(),
             Outcome::Unstored if result.checkpoint.is_none() => return vec![Action::Logs],
             Outcome::NeedsAnswer => vec![Action::Answer],
             Outcome::Failed if is_update && !has_problem => vec![Action::Update, Action::Check, Action::Logs],
-            // Stopping is how a chat ends, so its work may well be finished.
-            Outcome::Stopped if is_chat && self.checks(state).0 != CheckStatus::NotNeeded => {
-                vec![Action::Check, Action::Message]
-            }
+
             Outcome::Failed if was_blocked => vec![Action::Allow, Action::Logs],
             _ => vec![self.retry(), Action::Logs],
         };

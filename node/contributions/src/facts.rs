@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 use stratavore_forge::Kind;
 use stratavore_forge::text::Dialect;
 use stratavore_journal::publishing::TurnReport;
-use stratavore_model::RunnerId;
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ForgeRecord;
 use stratavore_model::session::assessment::Assessment;
 use stratavore_model::session::change::CheckStatus;
 use stratavore_model::session::checks::CheckReport;
 use stratavore_model::spending::Unit;
+use stratavore_model::{RunnerId, SessionRecord, State};
 
 /// What holds for all contributions of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -214,6 +214,20 @@ pub struct Question {
 }
 
 impl Session {
+    /// Fills in what decides whether its files are ready (rule G9).
+    #[must_use]
+    pub fn with_checks_of(self, record: &SessionRecord, state: &State) -> Self {
+        let (check_status, checks) = record.checks(state);
+        Self {
+            checks: checks.filter(|_| !check_status.is_due()).cloned(),
+            check_status,
+            is_run_checked: record.summary.checks.is_some(),
+            can_be_checked: record.can_be_checked(state),
+            is_accepted: record.are_files_accepted(state),
+            ..self
+        }
+    }
+
     /// Changes whenever the session may have new work to publish.
     pub(crate) fn stage(&self) -> String {
         let runner = self.runner.as_ref().map_or("", RunnerId::as_str);

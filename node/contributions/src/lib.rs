@@ -9,6 +9,9 @@ mod ci;
 mod contribution;
 mod events;
 mod facts;
+#[cfg(test)]
+#[path = "../../../model/tests/lab/mod.rs"]
+mod lab;
 pub mod loops;
 mod marker;
 pub mod materials;

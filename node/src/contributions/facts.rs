@@ -65,7 +65,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         let began = owner
             .and_then(|owner| owner.started_at)
             .filter(|_| activity == Activity::Working && session.is_woken());
-        let (check_status, checks) = session.checks(state);
+
         let warnings = session
             .open_warnings(state)
             .into_iter()
@@ -96,18 +96,17 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
-            checks: checks.filter(|_| !check_status.is_due()).cloned(),
-            check_status,
-            is_run_checked: session.summary.checks.is_some(),
-            can_be_checked: session.can_be_checked(state),
+
             warnings: warnings.collect(),
             edited_tests: session.edited_tests().into(),
             assessment: session.assessment().cloned().map(Box::new),
-            is_accepted: session.are_files_accepted(state),
+
             is_planning: session.is_planning(),
             plan: session.waiting_plan(state),
             cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd, is_unpriced },
+            ..Session::default()
         }
+        .with_checks_of(session, state)
     });
     Facts { session, answer, is_at_cap: false }
 }
@@ -209,7 +208,7 @@ fn failure(state: &State, session: &SessionRecord) -> Option<String> {
         Outcome::Stopped | Outcome::Unstored if session.is_planning() => {
             Some("the session has ended before its plan was stored".into())
         }
-        Outcome::Stopped if counts => {
+        Outcome::Stopped if counts && !session.has_chat_ended_between_turns() => {
             Some(format!("the session was stopped; `stratavore pr {name}` publishes what it has"))
         }
         Outcome::Failed | Outcome::Skipped if counts => Some(format!(

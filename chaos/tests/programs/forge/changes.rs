@@ -194,3 +194,24 @@ fn every_interface_advises_the_same_command() {
     }
     assert!(farm.line("inbox").stdout.contains("run --continue asking ANSWER"));
 }
+
+#[test]
+fn killing_an_idle_chat_leaves_its_pull_request_ready_and_killing_a_turn_does_not() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "done", "run: touch src/new"]).ok();
+    farm.line("pr done");
+    farm.await_ready("done");
+    farm.line("resume done --chat -d");
+    farm.await_session("done", "idle", |session| session["state"] == "idle");
+    farm.rest("done");
+    let session = farm.await_session("done", "published", |session| session["pull"]["state"] == "ready");
+    assert_eq!(session["result"]["reason"], "its chat was stopped between turns (killed)");
+    assert_eq!(session["stage"], "pull_request");
+
+    farm.line("resume done --chat -d");
+    farm.say("done", "run: touch src/half; sleep 600");
+    eventually_true("the turn", TIMEOUT, || farm.beside("done", "ls src").contains("half"));
+    farm.rest("done");
+    farm.await_pull("done", "stuck", "the session was stopped");
+    assert_eq!(farm.session("done")["result"]["reason"], "it was stopped before it had finished (killed)");
+}
