@@ -164,7 +164,7 @@ async fn announce_result(app: &App, runner: &Runner) {
     match runner.outcome.as_str() {
         "" | STORING => {}
         "unknown" => view::print_message(&format!(
-            "{0} has no result, because its host has not stored its files; next: bring the host back, or stratavore resume {0} --task",
+            "{0} has no result, because its host has not stored its files; next: bring the host back, or stratavore run --continue {0} 'go on'",
             runner.name
         )),
         outcome => match session::get(app, &runner.id).await {

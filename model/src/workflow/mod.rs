@@ -23,6 +23,7 @@ use crate::apply::tx::Tx;
 use crate::command::Launch;
 use crate::id::{Epoch, ProjectName, RunnerId, RunnerName};
 use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::session::change::CheckStatus;
 use crate::session::result::Outcome;
 use crate::session::{self, SessionRecord};
 use crate::state::State;
@@ -241,18 +242,30 @@ impl SessionRecord {
             " (its host has yet to store its files)"
         });
         let name = &self.name;
-        let flag = if is_version_8 && self.spec.has_coding_agent() { " --task" } else { "" };
-        let failed = |what: &str| {
-            Progress::Failed(format!("{name} {what}; `stratavore resume {name}{flag}` continues the rest"))
-        };
         let Some(result) = self.result(state) else {
             return if self.owning_runner(state).is_some() { Progress::Open("") } else { storing };
+        };
+        let only_lacks_checks = result.outcome == Outcome::Stopped
+            && self.has_chat_ended_between_turns()
+            && self.checks(state).0 != CheckStatus::NotNeeded;
+        let is_version_10 = state.is_version_at_least(crate::VERSION_10);
+        let continuation = || match self.spec.has_coding_agent() {
+            true if only_lacks_checks => format!("sessions check {name}"),
+            true if is_version_10 => format!("run --continue {name} 'go on'"),
+            true if is_version_8 => format!("resume {name} --task"),
+            _ => format!("resume {name}"),
+        };
+        let failed = |what: &str| {
+            Progress::Failed(format!("{name} {what}; `stratavore {}` continues the rest", continuation()))
         };
         match result.outcome {
             Outcome::Skipped => Progress::Failed(result.reason.unwrap_or_default()),
             Outcome::Stopped => failed("was stopped"),
             Outcome::Failed | Outcome::ChecksFailed => failed("has failed"),
             Outcome::NeedsAnswer if self.is_planning() => Progress::Open(" (its plan needs approval)"),
+            Outcome::NeedsAnswer if is_version_10 => Progress::Failed(format!(
+                "{name} needs an answer; `stratavore run --continue {name} ANSWER` continues the rest"
+            )),
             Outcome::NeedsAnswer => Progress::Failed(format!(
                 "{name} needs an answer; `stratavore resume {name} -m ANSWER` continues the rest"
             )),

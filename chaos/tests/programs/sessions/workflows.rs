@@ -118,7 +118,7 @@ fn a_failure_skips_what_follows_and_its_resume_continues_that() {
     let skipped = farm.await_session("third", "skipped", |session| session["state"] == "failed");
     assert_eq!(
         skipped["detail"],
-        "skipped: first has failed; `stratavore resume first --task` continues the rest"
+        "skipped: first has failed; `stratavore run --continue first 'go on'` continues the rest"
     );
     assert_eq!(farm.cli(&["wait", "third", "--propagate-exit"]).code, Some(1));
     farm.await_session("first", "closed", |session| session["closed"] == true);

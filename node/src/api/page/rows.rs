@@ -2,6 +2,7 @@
 //! at most one live runner at a time.
 
 use stratavore_model::forge::ContributionState;
+use stratavore_model::session::stage::Action;
 
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
@@ -68,6 +69,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         &withheld,
         summary.last_sentence.as_str(),
     ];
+    let advice = record.advice(state);
     let command = command_line(&record.spec);
     let row = OverviewRow {
         id: record.id.to_string(),
@@ -88,7 +90,8 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         tokens: summary.tokens(),
         pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
         checks: crate::convert::change::checks_word(record, state).into(),
-        stage: record.advice(state).stage.as_str().into(),
+        stage: advice.stage.as_str().into(),
+        next: advice.actions.first().map(Action::kind).unwrap_or_default().into(),
         warnings: u32::try_from(record.open_warnings(state).len()).unwrap_or(u32::MAX),
         overlaps: forge::overlaps_to_proto(record, state),
         after: record.waits_for(state),

@@ -1000,6 +1000,7 @@ export interface OverviewRow {
   id: string;
   live: boolean;
   name: string;
+  next: string;
   outcome: string;
   overlaps: Overlap[];
   parent: string;

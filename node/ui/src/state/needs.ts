@@ -5,7 +5,7 @@ import type { OverviewRow } from "../api/types";
 const REVIEWS = ["changes", "pull", "choice"] as const;
 
 export type NeedKind =
-  (typeof REVIEWS)[number] | "stuck" | "answer" | "unfinished" | "unstored" | "attempts" | "budget" | "lost" | "failed";
+  (typeof REVIEWS)[number] | "stuck" | "answer" | "unfinished" | "update" | "attempts" | "budget" | "lost" | "failed";
 
 export interface Need {
   kind: NeedKind;
@@ -32,25 +32,28 @@ function kindOf(row: OverviewRow): NeedKind | undefined {
   // The cluster is still at work on it, or it has ended on the forge.
   if (pull && pull.state !== "resting") return undefined;
   if (row.stage === "working" || row.stage === "done") return undefined;
-  // A chat has no outcome, and its person has seen its work.
-  if (row.stage === "review") return outcome ? "changes" : undefined;
-  if (hasSucceeded(row)) return row.stage === "needs_you" ? "unfinished" : undefined;
-  switch (outcome) {
-    case "needs_answer":
-      return "answer";
-    case "unstored":
-      return "unstored";
-    case "failed":
-    case "checks_failed":
-      return "unfinished";
-    // Whoever has killed a task knows of it, unlike of a time limit.
-    case "stopped":
-      return /\((killed|closed while lost)\)$/.test(row.reason) ? undefined : "unfinished";
-    // Its predecessor is listed.
-    case "skipped":
+  // The person who has ended a chat has seen its work.
+  if (row.stage === "review") return hasSucceeded(row) ? "changes" : undefined;
+  if (row.stage === "pull_request") return undefined;
+  // A plain runner has no stage.
+  if (!row.stage) return state === "failed" ? "failed" : undefined;
+  // Whoever has killed a task knows of it, unlike of a time limit.
+  if (outcome === "stopped" && /\((killed|closed while lost)\)$/.test(row.reason)) return undefined;
+  switch (row.next) {
+    // The node lists questions itself, and the predecessor of a skipped task is listed.
+    case "inbox":
+    case "":
       return undefined;
+    case "answer":
+    case "read_plan":
+      return "answer";
+    case "update":
+      return "update";
+    case "logs":
+    case "allow":
+      return "failed";
     default:
-      return state === "failed" ? "failed" : undefined;
+      return "unfinished";
   }
 }
 

@@ -41,8 +41,8 @@ function adviceFor({ kind, row, attempts = [] }: Need): Advice {
       return { what: row.pull!.detail, step: "Reply", href: tab("conversation") };
     case "answer":
       return { what: plain(what), step: row.has_plan ? "Review plan" : "Answer" };
-    case "unstored":
-      return { what, step: "See changes", href: tab("changes") };
+    case "update":
+      return { what, step: "Update", href: tab("changes") };
     case "budget":
       return { what, step: "See budgets", href: "#/budgets" };
     case "lost": {
@@ -52,10 +52,7 @@ function adviceFor({ kind, row, attempts = [] }: Need): Advice {
     case "unfinished":
       return { what, step: "Continue" };
     case "failed":
-      // Without a turn, the cause is in what the program has printed.
-      return row.turns > 0
-        ? { what, step: "Continue", href: tab("conversation") }
-        : { what, step: "See output", href: tab("terminal") };
+      return { what, step: "See output", href: tab("terminal") };
   }
 }
 
