@@ -147,6 +147,7 @@ agent:
   finished_tasks_bytes: 10737418240 # the oldest finished tasks' files are removed beyond this, once they are stored
   retry_seconds: 21600      # how long a task retries while the model provider or a registry fails; 0: not at all
   checkpoint_seconds: 30    # how often a session's files are saved while its coding agent works
+  step_checkpoints: true    # also save them after each tool call that can change files
   model_proxy: on           # off: runners have the API keys themselves, and usage is estimated
   programs: claude, codex, opencode   # asked for their --version, for `launch --require program:NAME>=VERSION`
   memory_reserve_percent: 10  # below this much free memory the host takes no new runners; below half of it, it parks sessions

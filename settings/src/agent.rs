@@ -38,6 +38,8 @@ pub struct AgentSection {
     pub retain_bytes: u64,
     /// Seconds between two checkpoints (snapshots of a session's files) while its coding agent is working.
     pub checkpoint_seconds: u32,
+    /// Also take a checkpoint after each tool call that can change files.
+    pub step_checkpoints: bool,
     pub model_proxy: ModelProxy,
     /// Comma-separated programs that are run with `--version`, for launches that require a version.
     pub programs: String,
@@ -87,6 +89,7 @@ impl Default for AgentSection {
             retain_runners: 10_000,
             retain_bytes: 10 * 1024 * 1024 * 1024,
             checkpoint_seconds: 30,
+            step_checkpoints: true,
             model_proxy: ModelProxy::On,
             programs: "claude, codex, opencode".into(),
             memory_reserve_percent: 10,

@@ -193,7 +193,7 @@ async fn build_event_loop_parts(
     // `containment` describes how this host can limit and kill the processes of runners, for example with cgroups.
     let containment = launcher.host_capabilities();
     // Features are names for what this host supports, such as the coding agents that are installed.
-    let session_features = sessions::basic_features(dir.root());
+    let session_features = sessions::basic_features(dir.root(), config.agent.step_checkpoints);
     let pacing = vec![format!("busy-tasks:{}", sessions::pacing::busy_tasks_max(&config.agent))];
     // The gauge measures the memory use of the machine, of the agent's cgroup and of the runners' cgroup.
     let gauge = MemoryGauge::new(

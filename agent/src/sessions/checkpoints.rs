@@ -13,8 +13,10 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-use stratavore_checkpoint::{Base, Checkpoint, Pack, Vault};
+use futures::StreamExt;
+use stratavore_checkpoint::{Base, BaseRule, Checkpoint, Pack, Vault};
 use stratavore_journal::conversation::{self, covers_turn};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
@@ -22,13 +24,15 @@ use stratavore_proto::v1::LendStream;
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_settings::remove::force_remove_dir;
 
-use super::core::{Entry, Event};
+use super::core::{Entry, Event, History};
 use super::owner::{Access, CheckpointSource};
 use super::session_run::outcome_of;
 use super::start_log::{Phase, Progress};
 use super::{
     Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, journal, now_ms, run_blocking,
 };
+
+const DISCARDS_AT_ONCE: usize = 16;
 
 /// An *isolated* session runs under a separate Unix account, and has a second vault, which that account owns. Only the host
 /// agent's vault exchanges packs with the store, so packs are copied between the two vaults. `self.owner` accesses files as that
@@ -83,12 +87,14 @@ impl Sessions {
     }
 
     /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `location` says where the store keeps
-    /// the packs: shared packs under the project, and all others under the session's id (`scope`).
+    /// the packs: shared packs under the project, and all others under the session's id (`scope`). `on_read` is told how long it took to
+    /// read the files.
     async fn take_and_upload(
         &self,
         gateway: &GatewayClient,
         (session_dir, location): (&SessionDir, Trees<'_>),
         checkpoint_source: CheckpointSource,
+        on_read: impl FnOnce(Duration),
     ) -> Result<Option<Checkpoint>, Error> {
         self.check_excludes_credentials(&checkpoint_source.tree)?;
         // A session's first checkpoint (one without a `base`) includes the commit history, unless the store already has it.
@@ -102,14 +108,16 @@ impl Sessions {
         // and limits how many such jobs run at once.
         let (session_dir, status_writer) =
             (session_dir.clone(), gateway.status_writer.clone_for_file_operation());
-        let (vault, new_checkpoint) = self
+        let (vault, new_checkpoint, duration) = self
             .run_tree_job(move || {
+                let began = Instant::now();
                 let new_checkpoint = session_dir.owner.take(checkpoint_source, histories, status_writer)?;
                 let vault =
                     session_dir.export_packs(new_checkpoint.as_ref().map_or(&[], |new| &new.new_packs))?;
-                Ok((vault, new_checkpoint))
+                Ok((vault, new_checkpoint, began.elapsed()))
             })
             .await?;
+        on_read(duration);
         let Some(mut new_checkpoint) = new_checkpoint else { return Ok(None) };
         // A work tree that returns to an earlier state produces a pack with the same name as before. If the earlier pack was
         // discarded, the store rejects that name. To make the name unique, set its suffix (`copy`) to the current time.
@@ -166,7 +174,7 @@ impl Sessions {
             ..CheckpointSource::default()
         };
         let location = Trees { scope: &request.session, project: &request.project };
-        let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source).await;
+        let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source, drop).await;
         run_blocking(move || {
             let removed = session_dir.owner.remove(session_dir.writable_dir());
             force_remove_dir(&session_dir.root)?;
@@ -244,6 +252,41 @@ impl Sessions {
     }
 }
 
+/// What a new checkpoint needs to know of the journal.
+struct Earlier {
+    turn: u32,
+    steps: u64,
+    has_permanent: bool,
+    newest_record: Option<CheckpointRecord>,
+    /// The checkpoint to build on.
+    base: Option<Checkpoint>,
+    /// The checkpoint that is used again if nothing differs from it.
+    last: Option<Checkpoint>,
+    base_rule: Option<BaseRule>,
+}
+
+impl Earlier {
+    fn of(history: &History, reason: CheckpointReason) -> Self {
+        let permanent = history.permanent_checkpoint.as_ref().map(|record| &record.checkpoint);
+        let newest = history.newest_checkpoint.as_ref().map(|record| &record.checkpoint);
+        let (base, last) = match permanent {
+            Some(_) if reason == CheckpointReason::Work => (history.chain.next_base().or(permanent), newest),
+            // A permanent checkpoint must not keep the packs of a whole chain.
+            Some(_) if history.chain.links().len() > 1 => (permanent, permanent),
+            _ => (permanent, newest),
+        };
+        Self {
+            turn: history.turns,
+            steps: history.reader.steps().count(),
+            has_permanent: permanent.is_some(),
+            newest_record: history.newest_checkpoint.clone(),
+            base: base.cloned(),
+            last: last.cloned(),
+            base_rule: history.base_rule(),
+        }
+    }
+}
+
 impl SessionRun {
     fn store_location(&self) -> Trees<'_> {
         Trees { scope: &self.session_dir.session, project: &self.plan.project }
@@ -305,8 +348,8 @@ impl SessionRun {
 
     /// Takes a checkpoint and records it in the journal. The caller holds `checkpoint_lock`.
     ///
-    /// A checkpoint with the reason `Work` is taken within a turn and is temporary: the next checkpoint replaces it. All others
-    /// are permanent. A new checkpoint builds on the newest permanent checkpoint.
+    /// A checkpoint with the reason `Work` is taken within a turn and is temporary: a later checkpoint replaces it. All others
+    /// are permanent, and build on the permanent one before them.
     ///
     /// After a rewind, `rewound_to` brings back its base, which otherwise only moves forward.
     async fn save_checkpoint_locked(
@@ -314,16 +357,8 @@ impl SessionRun {
         reason: CheckpointReason,
         rewound_to: Option<&Checkpoint>,
     ) -> Result<Checkpoint, Error> {
-        let (turn, permanent_record, newest_record, mut base_rule) = self
-            .with_journal(|_, journal| {
-                Ok((
-                    journal.turns,
-                    journal.permanent_checkpoint.clone(),
-                    journal.newest_checkpoint.clone(),
-                    journal.base_rule(),
-                ))
-            })
-            .await?;
+        let Earlier { turn, steps, has_permanent, newest_record, base, last, mut base_rule } =
+            self.with_journal(move |_, journal| Ok(Earlier::of(journal, reason))).await?;
         // The application's data is not kept.
         if let Some(record) = newest_record.as_ref().filter(|_| self.plan.preview.is_some()) {
             return Ok(record.checkpoint.clone());
@@ -334,22 +369,29 @@ impl SessionRun {
             rule.current = base;
         }
         let at_ms = now_ms();
-        let [permanent, newest] = [&permanent_record, &newest_record]
-            .map(|record| record.as_ref().map(|record| record.checkpoint.clone()));
+
         let checkpoint_source = CheckpointSource {
             vault: self.session_dir.vault_dir(),
             tree: self.work_tree().into(),
             // The kind of coding agent, and the directory with its own files.
             agent: Some((self.plan.start.kind, self.session_dir.coding_agent_home())),
-            base: permanent.clone(),
-            last: newest.clone(),
+            base,
+            last: last.clone(),
             baseline: self.plan.work.terms.baseline.clone(),
             base_rule,
             secrets: self.secrets(),
         };
+        let on_read = |duration: Duration| {
+            self.observe(Event::FilesRead(duration.as_millis().try_into().unwrap_or(u64::MAX)))
+        };
         let new_checkpoint = self
             .sessions
-            .take_and_upload(&self.gateway, (&self.session_dir, self.store_location()), checkpoint_source)
+            .take_and_upload(
+                &self.gateway,
+                (&self.session_dir, self.store_location()),
+                checkpoint_source,
+                on_read,
+            )
             .await?;
         // A changed work tree always needs a new journal record. An unchanged work tree needs one only to make the checkpoint
         // permanent for this turn, or to mark a rewind.
@@ -366,24 +408,38 @@ impl SessionRun {
         let needs_record = new_checkpoint.is_some()
             || withholds_again
             || !newest_record.as_ref().is_some_and(is_already_recorded);
-        let mut checkpoint = new_checkpoint
-            .or_else(|| newest.clone())
-            .ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
+        let mut checkpoint =
+            new_checkpoint.or(last).ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
         // A checkpoint without a base would forget it.
         checkpoint.line.start_in.clone_from(&self.plan.start.subdirectory);
-        if needs_record {
-            // The first checkpoint must be permanent, because later ones build on it. It therefore gets the reason `Asked`,
-            // although no user asked for it.
-            let reason = if permanent_record.is_none() && reason == CheckpointReason::Work {
-                CheckpointReason::Asked
-            } else {
-                reason
-            };
-            let checkpoint_record =
-                Box::new(CheckpointRecord { turn, why: reason, at_ms, checkpoint: checkpoint.clone() });
-            self.with_journal(|_, journal| journal.append([Record::Checkpoint(checkpoint_record)])).await?;
+        // The first checkpoint must be permanent, because later ones build on it. It therefore gets the reason `Asked`, although no
+        // user asked for it.
+        let why =
+            if !has_permanent && reason == CheckpointReason::Work { CheckpointReason::Asked } else { reason };
+        let record =
+            needs_record.then(|| CheckpointRecord { turn, why, at_ms, checkpoint: checkpoint.clone() });
+        Box::pin(self.record_checkpoint(reason, record, steps)).await?;
+        Ok(checkpoint)
+    }
+
+    /// Stores the record of a checkpoint that began after `steps`. Without a record, the newest checkpoint has those steps' files.
+    async fn record_checkpoint(
+        self: &Arc<Self>,
+        reason: CheckpointReason,
+        record: Option<CheckpointRecord>,
+        steps: u64,
+    ) -> Result<(), Error> {
+        if reason == CheckpointReason::Work && record.is_some() && self.plan.ended_ms == 0 {
+            // The files can have the changes of a call that began meanwhile. A model whose conversation lacks that call would repeat it.
+            self.look().await.ok();
         }
         self.with_journal(move |_, journal| {
+            let is_new = record.is_some();
+            journal.queue(record.map(|record| Record::Checkpoint(record.into())));
+            journal.queue((journal.saved_steps != Some(steps)).then_some(Record::SavedSteps(steps)));
+            if is_new {
+                journal.append([])?;
+            }
             if reason == CheckpointReason::End {
                 journal.queue(journal.conclusions());
             }
@@ -392,33 +448,32 @@ impl SessionRun {
         })
         .await?;
         self.upload_journal().await?;
-        // The previous checkpoint is obsolete if it was temporary and differs from the new one.
-        if let Some((permanent, replaced)) = permanent
-            .zip(newest)
-            .filter(|(permanent, old)| ![&permanent.commit, &checkpoint.commit].contains(&&old.commit))
-        {
-            self.discard_replaced(&replaced, [permanent, checkpoint.clone()]).await;
-        }
-        Ok(checkpoint)
+        self.discard_obsolete().await
     }
 
-    /// Deletes those packs of the temporary checkpoint `replaced` that the checkpoints in `keep` do not need. Otherwise a file
-    /// that changes throughout a long turn would fill the store. Errors are ignored, because a leftover pack only takes space.
-    async fn discard_replaced(&self, replaced: &Checkpoint, keep: [Checkpoint; 2]) {
-        for pack in &replaced.packs {
-            if !pack.shared && !keep.iter().any(|kept| kept.packs.contains(pack)) {
-                remote::call_store(
-                    &self.gateway,
-                    &names::pack(&self.session_dir.session, "", pack),
-                    0,
-                    Verb::Discard(true),
-                )
-                .await
-                .ok();
-            }
+    /// Deletes the packs of temporary checkpoints that later ones have replaced. Otherwise a file that changes throughout a long turn
+    /// would fill the store. Errors of the store are ignored, because a leftover pack only takes space.
+    async fn discard_obsolete(self: &Arc<Self>) -> Result<(), Error> {
+        let (packs, keep) = self
+            .with_journal(|_, journal| {
+                let packs = journal.chain.take_obsolete();
+                let permanent = journal.permanent_checkpoint.iter().map(|record| &record.checkpoint);
+                let keep =
+                    permanent.chain(journal.chain.links()).filter(|_| !packs.is_empty()).cloned().collect();
+                Ok((packs, keep))
+            })
+            .await?;
+        if packs.is_empty() {
+            return Ok(());
         }
+        let discard = |pack: Pack| async move {
+            let key = names::pack(&self.session_dir.session, "", &pack);
+            remote::call_store(&self.gateway, &key, 0, Verb::Discard(true)).await.ok();
+        };
+        futures::stream::iter(packs).for_each_concurrent(DISCARDS_AT_ONCE, discard).await;
         let session_dir = self.session_dir.clone();
         self.sessions.run_tree_job(move || session_dir.owner.prune(session_dir.vault_dir(), keep)).await.ok();
+        Ok(())
     }
 
     /// The store can lack data, for example after the cluster was restored from a backup (rule S6). This method uploads the

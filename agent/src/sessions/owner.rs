@@ -135,7 +135,7 @@ jobs! {
     LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: Destination, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();
-    LONG_TIMEOUT prune(vault: PathBuf, keep: [Checkpoint; 2]) -> ();
+    LONG_TIMEOUT prune(vault: PathBuf, keep: Vec<Checkpoint>) -> ();
 }
 
 impl Owner {
@@ -448,7 +448,7 @@ fn rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) ->
     Ok(Vault::open(&vault)?.rewind(&to, &current, &tree)?)
 }
 
-/// Drops the locally created objects that neither checkpoint in `keep` needs.
-fn prune(vault: PathBuf, keep: [Checkpoint; 2]) -> Result<(), Error> {
-    Ok(Vault::open(&vault)?.prune(&keep.each_ref())?)
+/// Drops the locally created objects that no checkpoint in `keep` needs.
+fn prune(vault: PathBuf, keep: Vec<Checkpoint>) -> Result<(), Error> {
+    Ok(Vault::open(&vault)?.prune(&Vec::from_iter(&keep))?)
 }

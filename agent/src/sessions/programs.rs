@@ -12,9 +12,11 @@ use stratavore_adapter::{CODING_AGENTS, CodingAgent};
 use stratavore_proto::model_api::PROVIDERS_FEATURE;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
+
 use tracing::warn;
 
 use super::run_blocking;
+use crate::config::AgentSection;
 use crate::runner::{base_environment, search_path};
 
 const VERSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -40,7 +42,7 @@ fn find_executable(program: &str) -> Option<Executable> {
 /// Returns the features that can be determined without running a program. Some are always present. For example, `sessions` says that the host
 /// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
 /// name the installed coding agents, without their versions, and the logins that they lack.
-pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
+pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec<String> {
     let installed =
         Vec::from_iter(CODING_AGENTS.iter().filter(|agent| find_executable(agent.program).is_some()));
     [
@@ -57,6 +59,7 @@ pub(crate) fn basic_features(data_dir: &Path) -> Vec<String> {
     ]
     .map(str::to_owned)
     .into_iter()
+    .chain(has_step_checkpoints.then(|| "step-checkpoints".to_owned()))
     .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
     .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
     .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
@@ -83,14 +86,15 @@ pub(super) struct VersionCache {
 }
 
 impl VersionCache {
-    /// Returns [`basic_features`], plus the name and version of each installed program in `configured`. That string holds program
+    /// Returns [`basic_features`], plus the name and version of each installed program in `agent.programs`. That setting holds program
     /// names, separated by commas or spaces.
-    pub(super) async fn all_features(&mut self, configured: &str, data_dir: PathBuf) -> Vec<String> {
+    pub(super) async fn all_features(&mut self, config: &AgentSection, data_dir: PathBuf) -> Vec<String> {
+        let has_step_checkpoints = config.step_checkpoints;
         let configured: Vec<_> =
-            configured.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
+            config.programs.split([',', ' ']).filter(|name| !name.is_empty()).map(str::to_owned).collect();
         let search = move || {
             let installed = configured.into_iter().filter_map(|name| Some((find_executable(&name)?, name)));
-            Ok((basic_features(&data_dir), installed.collect::<Vec<_>>()))
+            Ok((basic_features(&data_dir, has_step_checkpoints), installed.collect::<Vec<_>>()))
         };
         let (mut features, installed) = run_blocking(search).await.unwrap_or_default();
         for (executable, name) in installed {

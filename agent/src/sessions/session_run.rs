@@ -119,6 +119,7 @@ impl SessionRun {
                 name: start.name.clone(),
                 mode: start.mode,
                 checkpoint_ms: u64::from(sessions.config.checkpoint_seconds.max(1)) * 1000,
+                checkpoints_steps: sessions.config.step_checkpoints,
                 takes_messages: start.mail.is_on,
                 has_verdict: plan.work.follows(start),
                 task: plan.work.is_task.then(|| Expectations {

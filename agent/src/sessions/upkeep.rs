@@ -65,9 +65,8 @@ pub(super) async fn run(sessions: Arc<Sessions>, initial_features: Vec<String>) 
         let Ok((session_dirs, is_disk_full)) = scanned else { continue };
         // `config.programs` names the coding agents to look for. `Call::Programs` reports the features to the cluster, and
         // `Words` is a protobuf list of strings.
-        let mut features = program_versions
-            .all_features(&sessions.config.programs, sessions.registry.data_dir().root().into())
-            .await;
+        let mut features =
+            program_versions.all_features(&sessions.config, sessions.registry.data_dir().root().into()).await;
         features.extend(sessions.environment_features().await);
         features.extend(finished.feature(sessions.config.finished_tasks_bytes));
         if features != reported_features

@@ -20,6 +20,7 @@ const WARNINGS_MAX: usize = 16;
 const ARGUMENT_BYTES_MAX: usize = 2048;
 /// The kinds of warning on which decisions depend.
 const UNFINISHED: &str = "unfinished";
+
 pub(super) const DETACHED_BASE: &str = "detached_base";
 
 /// The API's message `SessionChange` describes the fields.

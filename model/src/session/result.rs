@@ -184,7 +184,11 @@ impl SessionRecord {
             remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));
         }
         remarks.extend(summary.describe_withheld().filter(|text| result.reason.as_ref() != Some(text)));
-        remarks.extend(Some(&summary.missing).filter(|text| !text.is_empty()).cloned());
+        // A warning about lost work quotes the same notice.
+        let warnings = || summary.change.iter().flat_map(|change| &change.warnings);
+        let is_news =
+            |text: &&String| !text.is_empty() && warnings().all(|warning| !warning.text.ends_with(*text));
+        remarks.extend(Some(&summary.missing).filter(is_news).cloned());
         remarks
     }
 

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::failure::Symptom;
 use crate::mail::NOTICE_MARK;
+use crate::steps::{CallEvent, Steps};
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 use crate::{Activity, Kind, Status, TaskFacts, status};
 
@@ -73,6 +74,8 @@ pub(crate) struct Thread {
     /// The last tool call of the current turn.
     pub(crate) last_tool_call: String,
     pub(crate) task: TaskFacts,
+    /// What the line that is being read says about tool calls.
+    pub(crate) call_events: Vec<CallEvent>,
     /// The time of the newest line, in milliseconds since 1970.
     last_line_ms: u64,
     /// When the newest turn began.
@@ -156,6 +159,7 @@ pub struct Reader {
     threads: BTreeMap<String, Thread>,
     turns: u32,
     tokens: Tokens,
+    steps: Steps,
 }
 
 impl Reader {
@@ -182,6 +186,7 @@ impl Reader {
                 status::parse_timestamp_ms(line["timestamp"].text()).unwrap_or(thread.last_line_ms);
         }
         let mut entries = self.kind.adapter().apply_transcript_line(thread, &line);
+        thread.call_events.drain(..).for_each(|event| self.steps.see(event));
         entries.retain(|entry| !entry.text.is_empty());
         entries.iter().for_each(|entry| thread.apply_entry(entry));
         self.turns = self.turns.saturating_add(thread.turns - turns_before);
@@ -231,6 +236,10 @@ impl Reader {
         }
     }
 
+    pub const fn steps(&self) -> &Steps {
+        &self.steps
+    }
+
     pub fn task_facts(&self) -> TaskFacts {
         let Some(thread) = self.newest_main_thread(|_| true) else { return TaskFacts::default() };
         let mut facts = thread.task.clone();
@@ -260,8 +269,9 @@ impl Reader {
             .map_or(Symptom::Other, |thread| thread.symptom)
     }
 
-    /// Background commands end with the run that has started them.
+    /// Tool calls and background commands end with the run that has started them.
     pub fn forget_background(&mut self) {
+        self.steps.forget_running();
         self.threads.values_mut().for_each(|thread| thread.task.background.clear());
     }
 

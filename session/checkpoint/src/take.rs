@@ -207,7 +207,7 @@ fn take_without(
             &shared_packs,
         )?;
         // A work tree that alternates between two states produces the same pack again.
-        if !checkpoint.packs.contains(&session_pack) {
+        if checkpoint.packs.iter().all(|pack| pack.name != session_pack.name) {
             checkpoint.packs.push(session_pack.clone());
             new_packs.push(session_pack);
         }

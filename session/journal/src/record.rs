@@ -35,6 +35,9 @@ pub enum Record {
     /// The number of turns that have ended so far.
     Turn(u32),
     Checkpoint(Box<CheckpointRecord>),
+    /// How many steps had finished when the newest checkpoint's files were last read. A step is a tool call that can change files. After
+    /// a loss, it also counts the steps that were reported as lost. A later `Checkpoint` makes it unknown.
+    SavedSteps(u64),
     Totals(Totals),
     /// The program has ended, and all its lines precede this record. `cut` is true if it was stopped within a turn, and `by_itself` if it
     /// exited on its own.
@@ -391,7 +394,7 @@ pub struct CheckpointRecord {
 #[serde(rename_all = "snake_case")]
 pub enum CheckpointReason {
     Start,
-    /// Within a turn. Only the newest of these is kept.
+    /// Within a turn. Only the newest of these is certain to have its packs.
     Work,
     Turn,
     /// Requested by a user, or taken within a turn without an earlier checkpoint to build on.

@@ -14,6 +14,8 @@ pub struct Settings {
     pub name: String,
     pub mode: Mode,
     pub checkpoint_ms: u64,
+    /// Whether a checkpoint also follows each tool call that can change files.
+    pub checkpoints_steps: bool,
     /// Whether the program has a driver that asks for messages.
     pub takes_messages: bool,
     /// Whether checks or a commit follow the program.
@@ -101,6 +103,8 @@ pub enum Event {
     Uploaded(Result<u64, String>),
     /// The outcome of a checkpoint, whoever has asked for it.
     Checkpointed(Result<(), String>),
+    /// A checkpoint took this many milliseconds to read the files.
+    FilesRead(u64),
     Collected(Collected),
     /// An action has ended, after the events that it caused. The error is the host's own, such as a full disk.
     Done(Job, Result<(), String>),

@@ -4,12 +4,14 @@ use stratavore_adapter::answer::{Answer, REVIEW_MARK, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
+use stratavore_journal::change::Event;
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Strays, Terms,
     Totals, Verdict,
 };
 use stratavore_proto::v1::{SessionSummary, TaskReport};
 
+use super::chain::Chain;
 use super::{ChangeLog, Messages};
 
 #[derive(Debug, Clone)]
@@ -41,6 +43,10 @@ pub struct History {
     pub newest_checkpoint: Option<CheckpointRecord>,
     /// The newest checkpoint that the next one does not replace. Only those taken automatically within a turn are replaced.
     pub permanent_checkpoint: Option<CheckpointRecord>,
+    /// The temporary checkpoints since then.
+    pub chain: Chain,
+    /// See [`Record::SavedSteps`].
+    pub saved_steps: Option<u64>,
     /// The most recent earlier run that was prepared completely.
     pub previous_run: Option<PreviousRun>,
     pub messages: Messages,
@@ -62,8 +68,8 @@ pub struct History {
     is_run_prepared: bool,
     /// As in the summary.
     steps: u64,
-    /// Changes to files may have been lost, and the model has not finished a turn since it was told.
-    lacks_changes: bool,
+    /// The newest loss that affects the change, unless a user has resumed the session since.
+    lost_work: Option<String>,
 }
 
 /// How a run ended, as far as its journal says.
@@ -104,11 +110,14 @@ pub struct JournalFacts {
     pub summary: SessionSummary,
     pub(super) verdict: Verdict,
     pub(super) task: TaskReport,
-    /// What a task shows as `missing`. Unlike a chat, it has repeated the work that it lost.
+    /// What a task shows as `missing`. Unlike a chat, it has no user whose own edits could be lost.
     pub(super) missing_in_task: String,
     /// See [`ChangeLog::earlier_failure`].
     pub(super) earlier_failure: Option<String>,
     pub(super) checkpointed_turn: u32,
+    /// How many tool calls that can change files have finished, and how many of them the newest checkpoint has.
+    pub(super) finished_steps: u64,
+    pub(super) saved_steps: u64,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
     pub(super) has_end: bool,
@@ -139,6 +148,8 @@ impl History {
             unpublished_title: None,
             newest_checkpoint: None,
             permanent_checkpoint: None,
+            chain: Chain::default(),
+            saved_steps: None,
             previous_run: None,
             messages: Messages::default(),
             pinned: None,
@@ -152,7 +163,7 @@ impl History {
             run: PreviousRun::default(),
             is_run_prepared: false,
             steps: 0,
-            lacks_changes: false,
+            lost_work: None,
         }
     }
 
@@ -164,6 +175,7 @@ impl History {
         }
         // A run starts from the newest checkpoint, so it must not replace that one.
         (self.permanent_checkpoint, self.turns_before) = (self.newest_checkpoint.clone(), self.turns);
+        self.chain.end();
     }
 
     pub fn apply(&mut self, record: Record) {
@@ -175,11 +187,16 @@ impl History {
                 if self.previous_run.as_ref().is_none_or(|run| run.runner != begin.runner) {
                     (self.verdict, self.rounds_used) = Default::default();
                 }
+                self.lost_work.take_if(|_| self.messages.missing.is_empty());
                 self.run.runner = begin.runner;
             }
             Record::Line { file, text, .. } => drop(self.read_line(&file, &text)),
-            Record::Turn(turns) => self.end_turn(turns),
+            Record::Turn(turns) => self.turns = turns,
+            Record::SavedSteps(count) => self.saved_steps = Some(count),
             Record::Checkpoint(checkpoint) => {
+                self.saved_steps = None;
+                self.chain
+                    .add(&checkpoint, self.permanent_checkpoint.as_ref().map(|record| &record.checkpoint));
                 if checkpoint.why != CheckpointReason::Work {
                     self.first_checkpoint.get_or_insert_with(|| checkpoint.checkpoint.clone());
                     self.permanent_checkpoint = Some((*checkpoint).clone());
@@ -194,9 +211,12 @@ impl History {
             Record::Message(message) => {
                 if message.id.starts_with(super::messages::FILE_LOSS_PREFIX) {
                     self.change.see_loss_of_files();
+                    // A host of an earlier release writes no `Event::Lost`.
+                    if !self.change.is_recording() && !self.is_last_turn_stored() {
+                        self.lost_work = Some(message.about.clone());
+                    }
                 }
                 self.messages.add(message);
-                self.lacks_changes |= self.is_loss_untold() && !self.is_last_turn_stored();
             }
             Record::Delivered(id) => self.messages.mark_delivered(id),
             Record::Ending(ending) => self.run.ending = Some(ending),
@@ -234,7 +254,12 @@ impl History {
                 self.assessment = Some(*assessment);
             }
             Record::TestChanges(changes) => self.test_changes = *changes,
-            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) | Record::Change(_) => {}
+            Record::Change(event) => {
+                if let Event::Lost(what) = *event {
+                    self.lost_work = Some(what);
+                }
+            }
+            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
         }
     }
 
@@ -249,10 +274,6 @@ impl History {
         &self.run
     }
 
-    fn is_loss_untold(&self) -> bool {
-        self.messages.pending().any(|record| record.source == MessageSource::Loss)
-    }
-
     /// Whether the newest checkpoint was taken after all of the model's work.
     pub(super) fn is_last_turn_stored(&self) -> bool {
         self.turns > 0
@@ -262,12 +283,6 @@ impl History {
                 .permanent_checkpoint
                 .as_ref()
                 .is_some_and(|record| record.why != CheckpointReason::Work && record.turn >= self.turns)
-    }
-
-    fn end_turn(&mut self, turns: u32) {
-        self.turns = turns;
-        self.lacks_changes =
-            self.lacks_changes && (self.is_loss_untold() || self.reader.task_facts().is_turn_unfinished);
     }
 
     fn read_line(&mut self, file: &str, text: &str) -> Vec<TranscriptEntry> {
@@ -298,7 +313,7 @@ impl History {
             [Record::Line { file: file.into(), end, text }].into_iter().chain(said).collect();
         let turns = self.reader.summary().turns;
         if turns > self.turns {
-            self.end_turn(turns);
+            self.turns = turns;
             records.push(Record::Turn(turns));
         }
         records
@@ -374,12 +389,9 @@ impl History {
             verdict: super::task_report::verdict_with_evidence(self),
             task: super::task_report::of_history(self),
             earlier_failure: self.change.earlier_failure().cloned(),
-            missing_in_task: if self.lacks_changes {
-                &self.messages.missing
-            } else {
-                &self.messages.missing_for_good
-            }
-            .clone(),
+            missing_in_task: self.lost_work.as_ref().unwrap_or(&self.messages.missing_for_good).clone(),
+            finished_steps: self.reader.steps().count(),
+            saved_steps: self.saved_steps.unwrap_or(0),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,
             has_ended_turn: self.turns > self.turns_before,

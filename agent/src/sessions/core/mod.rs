@@ -10,12 +10,14 @@
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
 pub mod briefing;
+mod chain;
 mod change;
 pub mod check_runs;
 mod events;
 pub mod evidence;
 mod feedback;
 mod history;
+mod lost_steps;
 mod message_fetcher;
 mod messages;
 pub mod opening;
@@ -23,6 +25,9 @@ pub mod opinion;
 mod run;
 #[cfg(test)]
 mod sequences;
+mod step_pace;
+#[cfg(test)]
+mod step_tests;
 pub mod task_report;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use stratavore_journal::{CheckpointReason, MessageRecord, MessageSource, Record}
 use stratavore_proto::v1::MailCall;
 use stratavore_proto::v1::mail_call::Take;
 
+use super::lost_steps::{LostSteps, general_advice};
 use super::messages::FILE_LOSS_PREFIX;
 use super::verdict::CHECKS_FAILED;
 use super::{History, PreviousRun};
@@ -26,7 +27,6 @@ const REPEATED_TEXT: &str = "The user's next message might have reached you befo
 const BACKGROUND_TEXT: &str = "The commands that you ran in the background were stopped with the session. Run again what you still need.";
 const RETRY_TEXT: &str = "Continue the task. It has failed, and has been started again with the files as you left them. End with your \
     whole report on the task.";
-const CHECK_FILES_TEXT: &str = "Your last changes to files may be missing: check them.";
 
 /// What the host has found while it prepared the run.
 #[derive(Debug, Clone, Default)]
@@ -78,7 +78,7 @@ struct Loss {
     /// For the person and the model.
     about: String,
     /// For the model.
-    advice: &'static str,
+    advice: String,
     /// It is known that work is missing, so the model is told even if nobody has a message for it.
     is_certain: bool,
     /// The change may lack work for which the conversation or the user gives it credit.
@@ -135,19 +135,26 @@ impl Circumstances {
         let run = history.previous_run.as_ref().filter(|_| !self.is_same_tree)?;
         let id = format!("{FILE_LOSS_PREFIX}{}", self.epoch);
         let has_model = history.reader.summary().own_id.is_some();
-        let affects_change = if has_model { !history.is_last_turn_stored() } else { run.exited_by_itself };
+        let steps = LostSteps::of(history).filter(|_| has_model);
+        let affects_change = match &steps {
+            Some(steps) => steps.count > 0,
+            None if has_model => !history.is_last_turn_stored(),
+            None => run.exited_by_itself,
+        };
         let Some(newest) = &history.newest_checkpoint else {
             let about = "no checkpoint was stored: what the session has done to files is missing here".into();
-            return Some(Loss { id, about, advice: CHECK_FILES_TEXT, is_certain: true, affects_change });
+            return Some(Loss { id, about, advice: general_advice(), is_certain: true, affects_change });
         };
-        let is_certain =
-            !run.are_files_stored && (newest.why == CheckpointReason::Work || newest.turn < history.turns);
+        let has_lost_steps = steps.as_ref().is_some_and(|steps| steps.count > 0);
+        let is_certain = !run.are_files_stored
+            && (has_lost_steps || newest.why == CheckpointReason::Work || newest.turn < history.turns);
         let is_possible =
             run.stopped_within_turn.is_none() || (run.ending.is_some() && !run.are_files_stored);
         let when = humantime::format_rfc3339_seconds(
             UNIX_EPOCH + Duration::from_millis(newest.at_ms.min(self.now_ms)),
         );
-        let any = if is_certain { "" } else { "any " };
+        let any = if is_certain && (has_lost_steps || steps.is_none()) { "" } else { "any " };
+        let calls = steps.as_ref().map(LostSteps::describe).unwrap_or_default();
         // The host may have had turns of which the store knows nothing, so "1 of 1" would promise too much.
         let place = match history.turns {
             turns if newest.turn < turns => format!(", after {} of {turns} turns", newest.turn),
@@ -156,12 +163,12 @@ impl Circumstances {
             turns => format!(", after turn {turns}, the last one that was stored"),
         };
         let about = format!(
-            "the previous host did not store the session's final state: the files date from {when}{place}; {any}later changes are missing"
+            "the previous host did not store the session's final state: the files date from {when}{place}; {any}later changes are missing{calls}"
         );
         (is_certain || is_possible).then_some(Loss {
             id,
             about,
-            advice: CHECK_FILES_TEXT,
+            advice: steps.as_ref().map_or_else(general_advice, LostSteps::advice),
             is_certain,
             affects_change,
         })
@@ -173,14 +180,14 @@ impl Circumstances {
             about:
                 "the end of the previous run is not part of the conversation, but the files have its changes"
                     .into(),
-            advice: "Check the files before you repeat anything.",
+            advice: "Check the files before you repeat anything.".into(),
             is_certain: false,
             affects_change: false,
         });
         let gap = self.gaps.last().map(|line| Loss {
             id: format!("gap-{line}"),
             about: "a part of the conversation was never written down, probably because the disk was full; what came before and after it is there".into(),
-            advice: "The files can have changes that you do not remember.",
+            advice: "The files can have changes that you do not remember.".into(),
             is_certain: false, affects_change: false,
         });
         let restored = (!self.unconfirmed_hosts.is_empty()).then(|| Loss {
@@ -190,7 +197,7 @@ impl Circumstances {
                 if self.unconfirmed_hosts.len() == 1 { "host" } else { "hosts" },
                 self.unconfirmed_hosts.join(", ")
             ),
-            advice: "The user might refer to turns that you do not have.",
+            advice: "The user might refer to turns that you do not have.".into(),
             is_certain: false, affects_change: true,
         });
         // The row shows the last of them.
@@ -260,6 +267,9 @@ impl Circumstances {
             opening.write(history, [note(about), Record::Message(notice)]);
             opening.write(history, (!has_model).then_some(Record::Delivered(id)));
         }
+        // The tree now equals the newest checkpoint, and a later loss must not name the same steps again.
+        let steps = Record::SavedSteps(history.reader.steps().count());
+        opening.write(history, (!self.is_same_tree).then_some(steps));
         if let Some(code) = opening.finished_with {
             let text =
                 format!("the program has already ended with exit code {code}, so it is not started again");

@@ -13,10 +13,12 @@ use stratavore_proto::v1::mail_call::Take;
 use stratavore_proto::v1::{Exit, SessionSummary};
 
 use super::message_fetcher::MessageFetcher;
+use super::step_pace::StepPace;
 use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings, verdict};
 
 const LOOK_INTERVAL_MS: u64 = 200;
-/// Each report costs an entry in the Raft log. So while the program works, token counts and its last sentence wait this long.
+/// Each report costs an entry in the Raft log. So while the program works, token counts, its last sentence and
+/// the checkpoints within its turn wait this long. Whoever needs the newest files reads the journal.
 const PROGRESS_INTERVAL_MS: u64 = 15_000;
 const RETRY_DELAY_MS: u64 = 5000;
 /// While the program is idle, only background processes change the tree, so checkpoints are this much rarer.
@@ -72,6 +74,7 @@ pub struct Run {
     reported_at_ms: u64,
     /// When, and after which turn, a checkpoint was last tried.
     attempted: (u64, u32),
+    pace: StepPace,
     must_resend: bool,
     is_checking: bool,
     parks: Option<bool>,
@@ -156,6 +159,7 @@ impl Run {
                 self.upload_problem = format!("the transcript is not stored: {error}")
             }
             Event::Checkpointed(outcome) => self.files_problem = problem_of(outcome),
+            Event::FilesRead(duration_ms) => self.pace.record(duration_ms),
             Event::Collected(collected) => self.fetcher.finish_call(Some(collected)),
             Event::Done(job, outcome) => self.finish(job, outcome, now_ms),
             Event::Reconnected => {
@@ -311,17 +315,6 @@ impl Run {
     }
 
     fn is_report_due(&self, now_ms: u64) -> bool {
-        let without_progress = |summary: &SessionSummary| match SessionState::parse(&summary.activity) {
-            SessionState::Working => SessionSummary {
-                input_tokens: 0,
-                output_tokens: 0,
-                cache_tokens: 0,
-                steps: 0,
-                last_sentence: String::new(),
-                ..summary.clone()
-            },
-            _ => summary.clone(),
-        };
         self.reportable(now_ms).is_some_and(|summary| {
             self.reported.as_ref().is_none_or(|reported| {
                 without_progress(&summary) != without_progress(reported)
@@ -433,6 +426,12 @@ impl Run {
         let is_idle = matches!(self.undisturbed, SessionState::Idle | SessionState::Failed)
             && self.files_problem.is_empty();
         let period_ms = self.settings.checkpoint_ms * if is_idle { IDLE_FACTOR } else { 1 };
+        let has_new_step =
+            self.settings.checkpoints_steps && self.journal.finished_steps > self.journal.saved_steps;
+        let period_ms = match has_new_step {
+            true => period_ms.min(self.pace.period_ms(!self.files_problem.is_empty())),
+            false => period_ms,
+        };
         if !(has_turn_ended && turns > turn) && now_ms < at_ms + period_ms {
             return None;
         }
@@ -507,6 +506,28 @@ impl Run {
         let ending =
             Ending { code: own_exit.flatten(), was_asking: cut && self.undisturbed == SessionState::Waiting };
         Entry::End { handled: self.fetcher.unrecorded(None), cut, by_itself, ending }
+    }
+}
+
+/// The part of a summary whose changes are reported at once.
+fn without_progress(summary: &SessionSummary) -> SessionSummary {
+    let mut summary = summary.clone();
+    if SessionState::parse(&summary.activity) != SessionState::Working {
+        return summary;
+    }
+    // The first checkpoint and the first changed file are news.
+    summary.checkpoint = if summary.checkpoint.is_empty() { String::new() } else { "any".into() };
+    summary.files_changed = summary.files_changed.min(1);
+    summary.change.iter_mut().for_each(|change| change.tree.clear());
+    SessionSummary {
+        input_tokens: 0,
+        output_tokens: 0,
+        cache_tokens: 0,
+        steps: 0,
+        last_sentence: String::new(),
+        checkpoint_bytes: 0,
+        checkpoint_at_ms: 0,
+        ..summary
     }
 }
 

@@ -69,6 +69,15 @@ pub(super) fn record_and_show(role: &str, text: &str) -> Vec<Effect> {
     }
 }
 
+/// Records a tool call or its result with the fields of `line`. Even an empty result is recorded, since it ends a step.
+fn record_call(role: &str, text: &str, mut line: Value) -> Vec<Effect> {
+    let entry = TranscriptEntry::new(role, text);
+    line["type"] = role.into();
+    line["text"] = entry.text.as_str().into();
+    let shown = (!entry.text.is_empty()).then_some(Effect::Show(entry));
+    [record(line)].into_iter().chain(shown).collect()
+}
+
 /// The model in the response that opens a conversation.
 pub(super) fn model_of(result: &Value) -> &Value {
     let option = result["configOptions"].list().iter().find(|option| option["category"] == "model");
@@ -208,11 +217,16 @@ impl Client {
             if matches!(status, "" | "pending") {
                 self.announced_calls.insert(id.to_owned(), description);
             } else {
-                effects.extend(record_and_show("tool", &description));
+                let is_read_only = matches!(update["kind"].text(), "read" | "search" | "think" | "fetch");
+                effects.extend(record_call(
+                    "tool",
+                    &description,
+                    json!({"id": id, "read_only": is_read_only}),
+                ));
             }
         }
         if matches!(status, "completed" | "failed") {
-            effects.extend(record_and_show("result", &update["content"].content_text()));
+            effects.extend(record_call("result", &update["content"].content_text(), json!({"id": id})));
         }
         effects
     }

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use crate::adapter::{Adapter, Host, Launch, Properties};
 use crate::reader::Thread;
+use crate::steps::CallEvent;
 use crate::transcript_text::{LenientJson, TranscriptEntry};
 use crate::{Mode, Result, Start, command, files};
 use client::Client;
@@ -114,6 +115,11 @@ impl Adapter for Acp {
                     thread.task.begin_request();
                 } else if role == "tool" {
                     thread.task.call("", line["text"].text());
+                    if line["read_only"] != true {
+                        thread.call_events.push(CallEvent::began(line["id"].text(), line["text"].text()));
+                    }
+                } else if role == "result" {
+                    thread.call_events.push(CallEvent::ended(line["id"].text()));
                 }
                 return vec![TranscriptEntry::new(role, line["text"].text())];
             }

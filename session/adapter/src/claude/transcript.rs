@@ -8,12 +8,27 @@ use serde_json::Value;
 
 use crate::failure::Symptom;
 use crate::reader::{Thread, add_increase};
+use crate::steps::CallEvent;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
 /// The model name in messages that Claude Code generates itself.
 const SYNTHETIC_MODEL: &str = "<synthetic>";
 /// The start of the message that Claude Code writes when the user interrupts a turn.
 pub(super) const INTERRUPTED_PREFIX: &str = "[Request interrupted";
+
+/// These tools change no file. Any other can, including those of MCP servers.
+const READ_ONLY_TOOLS: [&str; 10] = [
+    "AskUserQuestion",
+    "Glob",
+    "Grep",
+    "LS",
+    "NotebookRead",
+    "Read",
+    "TodoWrite",
+    "ToolSearch",
+    "WebFetch",
+    "WebSearch",
+];
 
 /// Applies one line to `thread`, and returns the entries to show for that line. Claude Code marks the lines of sub-agents with
 /// `isSidechain`.
@@ -37,6 +52,9 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
                 usage("cache_creation_input_tokens"),
             ],
         );
+    if matches!(kind, "user" | "assistant") {
+        thread.call_events.extend(call_events(&message["content"]));
+    }
     if !is_main_thread {
         return message_entries(line).into_iter().map(TranscriptEntry::into_sub_agent_entry).collect();
     }
@@ -77,6 +95,23 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         _ => {}
     }
     message_entries(line)
+}
+
+fn call_events(content: &Value) -> Vec<CallEvent> {
+    // A user can run a command with `!`.
+    let typed = content.as_str().and_then(|text| match text.strip_prefix('<')?.split('>').next()? {
+        "bash-input" => Some(CallEvent::began("!", &user_entry(text).text)),
+        "bash-stdout" | "bash-stderr" => Some(CallEvent::ended("!")),
+        _ => None,
+    });
+    let of_block = |block: &Value| match (block["type"].text(), block["name"].text()) {
+        ("tool_use", name) if !READ_ONLY_TOOLS.contains(&name) => {
+            Some(CallEvent::began(block["id"].text(), &transcript_text::describe_call(name, &block["input"])))
+        }
+        ("tool_result", _) => Some(CallEvent::ended(block["tool_use_id"].text())),
+        _ => None,
+    };
+    content.list().iter().filter_map(of_block).chain(typed).collect()
 }
 
 fn apply_user_line(thread: &mut Thread, line: &Value) {

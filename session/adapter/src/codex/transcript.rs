@@ -5,10 +5,13 @@ use serde_json::Value;
 
 use crate::failure::Symptom;
 use crate::reader::Thread;
+use crate::steps::CallEvent;
 use crate::transcript_text::{self, LenientJson, TranscriptEntry};
 
 /// A longer working directory is truncated.
 const CWD_BYTES_MAX: usize = 4096;
+/// These tools change no file.
+const READ_ONLY_TOOLS: [&str; 3] = ["request_user_input", "update_plan", "view_image"];
 
 /// Updates `thread`, the state of a conversation, with one line of its transcript. Returns the entries to show to the user for
 /// that line.
@@ -49,7 +52,13 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
         // Codex writes the item for a tool call only after the call has finished, but it writes this line beforehand. Remembering
         // the call now lets the session's status name it while Codex waits for the user's permission to run it.
         ("response_item", "function_call" | "custom_tool_call") => {
-            thread.last_tool_call = transcript_text::one_line(&describe_tool_call(payload))
+            thread.last_tool_call = transcript_text::one_line(&describe_tool_call(payload));
+            if !READ_ONLY_TOOLS.contains(&payload["name"].text()) {
+                thread.call_events.push(CallEvent::began(payload["call_id"].text(), &thread.last_tool_call));
+            }
+        }
+        ("response_item", "function_call_output" | "custom_tool_call_output") => {
+            thread.call_events.push(CallEvent::ended(payload["call_id"].text()))
         }
         // A task is Codex's term for a turn.
         ("event_msg", "task_started") => thread.begin_turn(),

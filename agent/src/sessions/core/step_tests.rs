@@ -1,0 +1,188 @@
+//! Checkpoints after steps, and what is said about the steps that they lack (rule S13).
+
+use serde_json::json;
+use stratavore_adapter::mail::Asking;
+use stratavore_adapter::{Kind, Mode};
+use stratavore_checkpoint::Checkpoint;
+use stratavore_journal::change::{self, WarningKind};
+use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Record, Totals};
+use stratavore_proto::SessionState;
+use stratavore_proto::v1::SessionSummary;
+
+use super::opening::Circumstances;
+use super::{Action, Event, History, Job, Look, Process, Run, Settings};
+
+fn write(history: &mut History, role: &str, block: serde_json::Value) {
+    let message =
+        json!({"role": role, "id": block.to_string(), "stop_reason": "end_turn", "content": [block]});
+    history.add_line(
+        "projects/p/c.jsonl",
+        0,
+        json!({"type": role, "sessionId": "c", "message": message}).to_string(),
+    );
+}
+
+fn call(history: &mut History, step: u64) {
+    let input = json!({"command": format!("echo {step}")});
+    write(
+        history,
+        "assistant",
+        json!({"type": "tool_use", "id": step.to_string(), "name": "Bash", "input": input}),
+    );
+}
+
+fn take_step(history: &mut History, step: u64) {
+    call(history, step);
+    write(history, "user", json!({"type": "tool_result", "tool_use_id": step.to_string(), "content": ""}));
+}
+
+fn checkpoint(history: &mut History, why: CheckpointReason) {
+    let steps = history.reader.steps().count();
+    let checkpoint =
+        Checkpoint { commit: format!("c{steps}"), tree: format!("t{steps}"), ..Checkpoint::default() };
+    history.apply(Record::Checkpoint(
+        CheckpointRecord { turn: history.turns, why, at_ms: steps, checkpoint }.into(),
+    ));
+    history.apply(Record::SavedSteps(steps));
+}
+
+/// Returns what the model is told.
+fn start_elsewhere(history: &mut History, epoch: u64) -> String {
+    history.begin_journal(epoch);
+    history.apply(Record::Begin(Begin { runner: "r".into(), ..Begin::default() }.into()));
+    history.apply(change::Event::Run(change::Run { is_task: true, ..Default::default() }).into());
+    let circumstances = Circumstances {
+        runner: "r".into(),
+        epoch,
+        mode: Mode::Task,
+        takes_messages: true,
+        ..Default::default()
+    };
+    let opening = circumstances.open(history, Vec::new(), &[]);
+    history.apply(Record::Totals(Totals::default()));
+    let text = format!("{}\n\n{}", opening.mail.notice, opening.message.unwrap_or_else(|| "work".into()));
+    write(history, "user", json!({"type": "text", "text": text}));
+    text
+}
+
+fn new_task() -> History {
+    let mut history = History::new(Kind::Claude);
+    start_elsewhere(&mut history, 1);
+    checkpoint(&mut history, CheckpointReason::Start);
+    history
+}
+
+fn lost_work(history: &History) -> Option<String> {
+    let mut warnings = history.change_summary().unwrap().warnings.into_iter();
+    warnings.find(|warning| warning.kind == WarningKind::LostWork).map(|warning| warning.text)
+}
+
+#[test]
+fn s13_the_model_is_told_each_unsaved_step_and_the_warning_outlasts_its_turn() {
+    for (saved, finished, is_running, words) in [
+        (5, 5, false, None),
+        (5, 5, true, None),
+        (4, 5, false, Some("1 tool call: `Bash: echo 5`")),
+        (3, 5, true, Some("2 tool calls: `Bash: echo 4`, `Bash: echo 5`")),
+        (0, 5, false, Some("5 tool calls, ending with")),
+    ] {
+        let mut history = new_task();
+        for step in 1..=finished {
+            take_step(&mut history, step);
+            if step == saved {
+                checkpoint(&mut history, CheckpointReason::Work);
+            }
+        }
+        if is_running {
+            call(&mut history, 6);
+        }
+        let told = start_elsewhere(&mut history, 2);
+        let listed = Vec::from_iter((1..=6).filter(|step| told.contains(&format!("- Bash: echo {step}"))));
+        assert_eq!(listed, Vec::from_iter(saved + 1..=finished + u64::from(is_running)), "{told}");
+        assert!(
+            told.contains("may remain")
+                && told.contains("Background processes")
+                && told.contains("Continue.")
+        );
+
+        // A second failover loses nothing more.
+        assert!(!start_elsewhere(&mut history, 3).contains("echo"));
+        write(&mut history, "assistant", json!({"type": "text", "text": "Done."}));
+        checkpoint(&mut history, CheckpointReason::Turn);
+        let warning = lost_work(&history);
+        assert_eq!(warning.is_some(), words.is_some(), "{warning:?}");
+        assert!(
+            warning.zip(words).is_none_or(|(text, words)| text.contains(words) && !text.contains("times"))
+        );
+        assert_eq!(history.facts(1).missing_in_task.is_empty(), words.is_none());
+    }
+}
+
+#[test]
+fn s13_a_checkpoint_of_an_earlier_release_leaves_the_loss_unknown_and_warns() {
+    let mut history = new_task();
+    take_step(&mut history, 1);
+    let files =
+        CheckpointRecord { turn: 0, why: CheckpointReason::Work, at_ms: 0, checkpoint: Default::default() };
+    history.apply(Record::Checkpoint(files.into()));
+    assert!(start_elsewhere(&mut history, 2).contains("may be missing: check them"));
+    assert!(lost_work(&history).is_some());
+}
+
+/// Plays a minute with a step every two seconds. Returns how many checkpoints and reports it took.
+fn play_minute(checkpoints_steps: bool, read_ms: u64, outcome: &Result<(), String>) -> (usize, usize) {
+    let mut history = new_task();
+    let summary = SessionSummary { task: true, ..SessionSummary::default() };
+    let mut run =
+        Run::new(Settings { checkpoint_ms: 30_000, checkpoints_steps, summary, ..Settings::default() }, 0);
+    let mut checkpoints = 0;
+    let mut reports = 0;
+    for now_ms in (200..=61_000).step_by(200) {
+        if now_ms % 2000 == 0 {
+            take_step(&mut history, now_ms / 2000);
+        }
+        let look = Look {
+            process: Process::Running,
+            state: SessionState::Working,
+            asking: Some(Asking::default()),
+            ..Look::default()
+        };
+        for event in
+            [Event::Journal(history.facts(1).into()), Event::Uploaded(Ok(1)), Event::Looked(look.into())]
+        {
+            run.observe(event, now_ms);
+        }
+        for action in run.next_actions(now_ms) {
+            match &action {
+                Action::Checkpoint { reason: Some(reason), .. } => {
+                    checkpoints += 1;
+                    outcome.iter().for_each(|()| checkpoint(&mut history, *reason));
+                    run.observe(Event::FilesRead(read_ms), now_ms);
+                    run.observe(Event::Checkpointed(outcome.clone()), now_ms);
+                }
+                Action::Report => reports += usize::from(run.take_report(now_ms).is_some()),
+                _ => {}
+            }
+            if let Some(job) = action.job().filter(|job| *job != Job::AwaitMail) {
+                run.observe(Event::Done(job, Ok(())), now_ms);
+            }
+        }
+    }
+    (checkpoints, reports)
+}
+
+#[test]
+fn s13_each_step_gets_a_checkpoint_unless_that_is_costly_and_none_costs_a_report() {
+    for (checkpoints_steps, read_ms, outcome, expected) in [
+        (true, 100, Ok(()), 30..=30),
+        (true, 1500, Ok(()), 6..=9),
+        (true, 100, Err("the store is full".to_owned()), 11..=13),
+        (false, 100, Ok(()), 2..=2),
+    ] {
+        let (checkpoints, reports) = play_minute(checkpoints_steps, read_ms, &outcome);
+        assert!(
+            expected.contains(&checkpoints) && reports <= 6,
+            "{read_ms} {outcome:?}: {checkpoints} {reports}"
+        );
+    }
+}

@@ -1,0 +1,136 @@
+//! Counts a session's *steps*: the finished tool calls that can change files. A checkpoint records this count, so that a later host knows
+//! which calls its files may lack.
+
+use std::collections::VecDeque;
+
+use crate::transcript_text::one_line;
+
+/// How many finished calls, and how many running ones, are remembered by name.
+const CALLS_MAX: usize = 64;
+
+/// What a line of a transcript says about a tool call that can change files.
+#[derive(Debug, Clone)]
+pub(crate) enum CallEvent {
+    Began { id: String, description: String },
+    Ended { id: String },
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Steps {
+    count: u64,
+    /// The descriptions of the last steps, the newest last.
+    recent: VecDeque<String>,
+    /// The ids and descriptions of the calls without a result, the newest last.
+    running: VecDeque<(String, String)>,
+}
+
+impl CallEvent {
+    pub(crate) fn began(id: &str, description: &str) -> Self {
+        Self::Began { id: one_line(id), description: one_line(description) }
+    }
+
+    pub(crate) fn ended(id: &str) -> Self {
+        Self::Ended { id: one_line(id) }
+    }
+}
+
+impl Steps {
+    pub const fn count(&self) -> u64 {
+        self.count
+    }
+
+    /// Describes the steps that follow the first `count`, the oldest first. Of many, only the last ones are known.
+    pub fn after(&self, count: u64) -> impl Iterator<Item = &str> {
+        let later = usize::try_from(self.count.saturating_sub(count)).unwrap_or(usize::MAX);
+        self.recent.iter().skip(self.recent.len().saturating_sub(later)).map(String::as_str)
+    }
+
+    /// Describes the calls that have begun and have no result.
+    pub fn running(&self) -> impl Iterator<Item = &str> {
+        self.running.iter().map(|(_, description)| description.as_str())
+    }
+
+    pub(crate) fn forget_running(&mut self) {
+        self.running.clear();
+    }
+
+    pub(crate) fn see(&mut self, event: CallEvent) {
+        match event {
+            CallEvent::Began { id, description } => {
+                if self.running.len() == CALLS_MAX {
+                    // Its result would not be recognised, so it must count now.
+                    self.finish(0);
+                }
+                self.running.push_back((id, description));
+            }
+            CallEvent::Ended { id } => {
+                if let Some(index) = self.running.iter().position(|(known, _)| *known == id) {
+                    self.finish(index);
+                }
+            }
+        }
+    }
+
+    fn finish(&mut self, index: usize) {
+        if self.recent.len() == CALLS_MAX {
+            self.recent.pop_front();
+        }
+        self.recent.extend(self.running.remove(index).map(|(_, description)| description));
+        self.count += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use crate::{Kind, Reader};
+
+    fn call(kind: Kind, id: &str, is_read_only: bool) -> Value {
+        match kind {
+            Kind::Claude => {
+                let name = if is_read_only { "Read" } else { "Bash" };
+                let block = json!({"type": "tool_use", "id": id, "name": name, "input": {"command": id}});
+                json!({"type": "assistant", "message": {"content": [block]}})
+            }
+            Kind::Codex => {
+                let name = if is_read_only { "update_plan" } else { "exec_command" };
+                let arguments = json!({"cmd": id}).to_string();
+                let payload =
+                    json!({"type": "function_call", "call_id": id, "name": name, "arguments": arguments});
+                json!({"type": "response_item", "payload": payload})
+            }
+            _ => json!({"type": "tool", "id": id, "text": id, "read_only": is_read_only}),
+        }
+    }
+
+    fn empty_result(kind: Kind, id: &str) -> Value {
+        match kind {
+            Kind::Claude => {
+                json!({"type": "user", "message": {"content": [{"type": "tool_result", "tool_use_id": id, "content": ""}]}})
+            }
+            Kind::Codex => {
+                json!({"type": "response_item", "payload": {"type": "function_call_output", "call_id": id, "output": ""}})
+            }
+            _ => json!({"type": "result", "id": id, "text": ""}),
+        }
+    }
+
+    #[test]
+    fn a_step_is_a_finished_call_that_can_change_files_in_the_order_of_the_results() {
+        for kind in [Kind::Claude, Kind::Codex, Kind::Acp] {
+            let mut reader = Reader::new(kind);
+            let calls = ["slow", "look", "quick", "open"].map(|id| call(kind, id, id == "look"));
+            let results = ["look", "quick", "slow", "slow"].map(|id| empty_result(kind, id));
+            for line in calls.iter().chain(&results) {
+                reader.read("transcript", line.to_string().as_bytes());
+            }
+            let steps = reader.steps();
+            let last_word = |text: &str| text.rsplit(' ').next().unwrap().to_owned();
+            assert_eq!(steps.count(), 2, "{kind:?}");
+            assert_eq!(Vec::from_iter(steps.after(0).map(last_word)), ["quick", "slow"]);
+            assert_eq!(Vec::from_iter(steps.after(1).map(last_word)), ["slow"]);
+            assert_eq!(Vec::from_iter(steps.running().map(last_word)), ["open"]);
+        }
+    }
+}
