@@ -139,6 +139,9 @@ pub struct ClusterRecord {
     /// existed.
     #[serde(skip_serializing_if = "is_false")]
     pub began_with_roles: bool,
+    /// Whether tasks get a short hold without an operator asking for it (rule P9). An upgrade never sets this.
+    #[serde(skip_serializing_if = "is_false")]
+    pub began_with_task_hold: bool,
     /// Countable resources, such as licences, that belong to the whole cluster rather than to one host.
     #[serde(skip_serializing_if = "Amounts::is_empty")]
     pub resources: Amounts,

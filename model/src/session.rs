@@ -9,6 +9,7 @@ pub mod change;
 pub mod checks;
 pub(crate) mod failed_start;
 mod lookup;
+pub mod losses;
 pub mod mailbox; // Messages that wait for a chat or task.
 pub mod outage;
 pub mod overlap;
@@ -42,6 +43,8 @@ use crate::time::Millis;
 
 /// The feature that says that a host can run sessions.
 pub const SESSIONS_FEATURE: &str = "sessions";
+/// The feature of a host that takes a checkpoint after each tool call that can change files.
+pub const STEP_CHECKPOINTS_FEATURE: &str = "step-checkpoints";
 /// The prefix of the features that name an installed coding agent, such as `program:claude`.
 pub const PROGRAM_FEATURE_PREFIX: &str = "program:";
 /// The feature of a host without git. It names the lack, because the agents of earlier releases say nothing of git.
@@ -141,6 +144,9 @@ pub struct SessionSpec {
     /// Holds for one runner only. Its host must have [`change::CHANGES_FEATURE`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<Box<change::ChangeAction>>,
+    /// The launch named no hold, so a task can get the shorter one of [`crate::command::Assign`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub has_default_hold: bool,
 }
 
 impl SessionSpec {
@@ -369,6 +375,9 @@ pub struct SessionRecord {
     /// The ids of the warnings that a person has dismissed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dismissed_warnings: Vec<String>,
+    /// Those of `losses` whose host may only have been disconnected.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fences: Vec<losses::Fence>,
 }
 
 impl SessionRecord {

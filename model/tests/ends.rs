@@ -263,7 +263,8 @@ fn a_host_with_thousands_of_runners_can_reconnect() {
     }
     let placements = runners.iter().map(|&runner| stratavore_model::command::Placement { runner, host: a });
     for placements in placements.collect::<Vec<_>>().chunks(1000) {
-        let assign = stratavore_model::command::Assign { placements: placements.to_vec() };
+        let assign =
+            stratavore_model::command::Assign { placements: placements.to_vec(), task_hold_ms: None };
         lab.apply_as_system(Command::Assign(assign)).unwrap();
     }
     let epoch = |lab: &Lab, runner| lab.state.runner(runner).unwrap().epoch.unwrap();

@@ -44,7 +44,8 @@ impl Preview {
             made_progress = false;
             for entry in plan_entries(&View::of(&self.state), self.now, ENTRIES_MAX).entries() {
                 let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-                let reply = self.apply(&Actor::System, Command::Assign(Assign { placements }));
+                let reply =
+                    self.apply(&Actor::System, Command::Assign(Assign { placements, task_hold_ms: None }));
                 made_progress |= matches!(reply, Reply::Assigned { placed, .. } if !placed.is_empty());
             }
         }

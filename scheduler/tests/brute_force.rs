@@ -382,7 +382,8 @@ impl Comparison {
                 self.farm.running.push((*runner, best, request));
             }
             let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-            let reply = self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+            let reply =
+                self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
             assert!(matches!(&reply, Reply::Assigned { refused, .. } if refused.is_empty()), "{reply:?}");
         }
     }

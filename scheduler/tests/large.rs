@@ -66,7 +66,7 @@ impl Farm {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         self.running.extend(&assign);
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+        self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
         assign.into_iter().map(|(runner, _)| runner).collect()
     }
 
@@ -194,7 +194,7 @@ fn a_batch_starts_all_at_once_and_is_not_starved_by_single_runners() {
     let hosts: Vec<_> = farm.lab.state.hosts().map(|host| host.id).collect();
     let placements =
         batch.iter().zip(hosts.iter().cycle()).map(|(&runner, &host)| Placement { runner, host }).collect();
-    farm.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+    farm.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
     assert!(!farm.is_placed(batch[0]));
     let (minutes, _) = run_until_placed(&mut farm, "small", batch[0]);
     assert!(minutes <= 12 && batch.iter().all(|runner| farm.is_placed(*runner)), "{minutes} minutes");

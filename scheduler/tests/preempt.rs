@@ -65,7 +65,7 @@ impl Farm {
     fn place(&mut self) -> Vec<RunnerId> {
         let assign = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+        self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
         for (id, host) in assign.iter().copied() {
             let epoch = self.runner(id).epoch.unwrap();
             self.lab

@@ -118,7 +118,7 @@ fn planned(lab: &Lab, policy: Policy) -> Plan {
 
 fn commit(lab: &mut Lab, plan: &Plan) -> (usize, usize) {
     let placements = plan.assign.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-    match lab.apply_as_system(Command::Assign(Assign { placements })) {
+    match lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })) {
         Ok(Reply::Assigned { placed, refused }) => (placed.len(), refused.len()),
         other => panic!("{other:?}"),
     }

@@ -43,7 +43,8 @@ impl Farm {
     fn place(&mut self) -> Vec<RunnerId> {
         let planned = plan(&View::of(&self.lab.state), self.lab.now).assign;
         let placements = planned.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        let reply = self.lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+        let reply =
+            self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
         assert!(matches!(&reply, Reply::Assigned { refused, .. } if refused.is_empty()), "{reply:?}");
         self.running.extend(&planned);
         planned.into_iter().map(|(runner, _)| runner).collect()

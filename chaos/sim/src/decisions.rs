@@ -81,7 +81,8 @@ fn timed(state: &State) -> (Plan, Duration) {
 
 fn commit(lab: &mut Lab, plan: &Plan) {
     let placements = plan.assign.iter().map(|(runner, host)| Placement { runner: *runner, host: *host });
-    lab.apply_as_system(Command::Assign(Assign { placements: placements.collect() })).expect("placements");
+    lab.apply_as_system(Command::Assign(Assign { placements: placements.collect(), task_hold_ms: None }))
+        .expect("placements");
 }
 
 /// Times planning while every slot is taken and a long queue waits.

@@ -73,6 +73,7 @@ impl World {
         let max_version =
             if self.plan.version < VERSION_7 { self.plan.version } else { NEWEST_CLUSTER_VERSION };
         let founder = InitCluster {
+            wants_task_hold: false,
             cluster: "0123456789abcdef".parse().unwrap_or_else(|_| unreachable!("a valid id")),
             nonce: [5; 16],
             lease: self.plan.lease,

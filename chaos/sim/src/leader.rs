@@ -297,7 +297,12 @@ impl World {
         let Some(entry) = plan.entries().next() else { return };
         lead.assigning = true;
         let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-        self.propose_as_leader(node, Command::Assign(Assign { placements }), Some(at), Done::Assign);
+        self.propose_as_leader(
+            node,
+            Command::Assign(Assign { placements, task_hold_ms: None }),
+            Some(at),
+            Done::Assign,
+        );
     }
 
     pub(super) fn assign_done(&mut self, node: usize, entry: &Entry) {

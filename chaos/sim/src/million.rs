@@ -35,7 +35,8 @@ pub fn run(group_per_launch: bool) {
         placed += plan.assign.len();
         for entry in plan.entries() {
             let placements = entry.iter().map(|&(runner, host)| Placement { runner, host }).collect();
-            lab.apply_as_system(Command::Assign(Assign { placements })).expect("placements");
+            lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None }))
+                .expect("placements");
             forget(&mut lab);
         }
     }

@@ -16,7 +16,7 @@ impl World {
         if let Some(lead) = self.nodes[node].lead.as_mut().filter(|_| !placements.is_empty()) {
             lead.guessing = true;
             let at = self.stamp(node);
-            let assign = Command::Assign(Assign { placements });
+            let assign = Command::Assign(Assign { placements, task_hold_ms: None });
             self.propose_as_leader(node, assign, Some(at), Done::Guess);
         }
     }

@@ -254,7 +254,7 @@ impl Steady {
             return Err(format!("a launch in {project} waits beside free room"));
         };
         self.ask(Command::Launch(launch))?;
-        match self.lab.apply_as_system(Command::Assign(Assign { placements })) {
+        match self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })) {
             Ok(Reply::Assigned { placed, .. }) if placed.len() == 1 => {
                 self.placed.push(Start { runner, epoch: placed[0].1, host });
                 Ok(())

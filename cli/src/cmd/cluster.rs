@@ -294,7 +294,11 @@ async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> 
     Ok(ClusterOutcome::Version { version: answer.version })
 }
 
-async fn set_maintenance(app: &App, length: Duration, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
+pub(crate) async fn set_maintenance(
+    app: &App,
+    length: Duration,
+    request_id: Option<Uuid>,
+) -> Result<ClusterOutcome> {
     let for_ms = u64::try_from(length.as_millis()).unwrap_or(u64::MAX);
     let operation = if for_ms == 0 { "end maintenance" } else { "begin maintenance" };
     let answer = app

@@ -5,7 +5,7 @@ mod acp;
 mod attach;
 mod audit;
 mod budget;
-mod cluster;
+pub(crate) mod cluster;
 mod completion;
 mod constraints;
 mod context;

@@ -24,6 +24,7 @@ pub(crate) mod uninstall;
 mod units;
 pub(crate) mod upgrade;
 pub(crate) mod upgrade_backup;
+mod upgrade_maintenance;
 
 use clap::{Args, ValueEnum};
 

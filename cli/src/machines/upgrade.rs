@@ -16,6 +16,7 @@ use super::plan::{self, Plan};
 use super::release::Release;
 use super::report::{self, Outcome};
 use super::upgrade_backup::{Backup, Moment};
+use super::upgrade_maintenance::UpgradeMaintenance;
 use super::{PARALLEL, ReleaseArg, Role, tools};
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
@@ -165,6 +166,7 @@ impl Upgrade {
         let (nodes, hosts) = (std::mem::take(&mut self.nodes), std::mem::take(&mut self.hosts));
         // One host tries the release before several do.
         let (trial, others) = hosts.split_at(hosts.len().min(1));
+        let mut maintenance = UpgradeMaintenance::default();
         for steps in nodes.chunks(1).chain(trial.chunks(1)).chain(others.chunks(PARALLEL)) {
             if self.is_stopped {
                 self.outcomes.extend(steps.iter().map(|step| {
@@ -172,6 +174,7 @@ impl Upgrade {
                 }));
                 continue;
             }
+            Box::pin(maintenance.prolong(app)).await;
             let version = self.release.version();
             let taken = join_all(steps.iter().map(|step| step.take(app, version))).await;
             for (step, outcome) in steps.iter().zip(taken) {
@@ -181,6 +184,7 @@ impl Upgrade {
                 self.outcomes.push(outcome);
             }
         }
+        Box::pin(maintenance.end(app)).await;
         let is_complete = report::exit_of(&self.outcomes) == Exit::Ok;
         view::print_message(&if is_complete && self.left_out > 0 {
             format!(

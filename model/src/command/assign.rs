@@ -15,7 +15,7 @@ use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_9};
 use crate::event::EventKind;
 use crate::host::fit::{Need, first_misfit_reason, fits_nowhere};
-use crate::host::lease::{hold_at_placement, policy_at_placement};
+use crate::host::lease::{hold_at_placement, policy_at_placement, task_hold_at_placement};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
 use crate::identity::Actor;
 use crate::project::ProjectRecord;
@@ -41,6 +41,8 @@ pub struct Placement {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assign {
     pub placements: Vec<Placement>,
+    /// The hold of tasks that lose little by moving (rule P9). The leader takes it from its configuration and the number of voters.
+    pub task_hold_ms: Option<u64>,
 }
 
 impl CommandHandler for Assign {
@@ -69,7 +71,7 @@ impl CommandHandler for Assign {
                 })
             });
             let result = if batch_ok {
-                place(tx, placement)
+                place(tx, placement, self.task_hold_ms)
             } else {
                 Err("the runners of its batch cannot all start together".into())
             };
@@ -133,7 +135,7 @@ fn suspension_of_owner(state: &State, runner: &RunnerRecord) -> Option<String> {
 
 /// Places one runner and returns its new epoch, or the reason for refusing. The scheduler chose the host from an older state,
 /// so everything is checked again.
-fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
+fn place(tx: &mut Tx<'_>, placement: &Placement, task_hold_ms: Option<u64>) -> Result<Epoch, String> {
     let state = tx.state();
     let runner = state.runner(placement.runner).ok_or("there is no such runner")?;
     let host = state.host(placement.host).ok_or("there is no such host")?;
@@ -191,7 +193,8 @@ fn place(tx: &mut Tx<'_>, placement: &Placement) -> Result<Epoch, String> {
         epoch: Some(epoch),
         host: Some(placement.host),
         on_disconnect: policy_at_placement(tx.state(), runner, host),
-        hold_ms: hold_at_placement(state, &runner.spec),
+        hold_ms: task_hold_at_placement(state, &runner.spec, host, task_hold_ms)
+            .unwrap_or_else(|| hold_at_placement(state, &runner.spec)),
         reason: String::new(),
         retry: runner.retry.clone().map(|retry| retry.after_placement(tx.now())),
         // If the cluster's incarnation later differs from this field, there has been a recovery since this placement (rule P30).
@@ -331,7 +334,8 @@ mod tests {
         let ended =
             lab.report_command(host, vec![lab.build_observation(runner, epoch, 2, RunnerState::Terminated)]);
         let ended = entry(&lab, Actor::Host(host), Command::Report(ended));
-        let assign = Command::Assign(Assign { placements: vec![Placement { runner, host }] });
+        let assign =
+            Command::Assign(Assign { placements: vec![Placement { runner, host }], task_hold_ms: None });
         let assign = entry(&lab, Actor::System, assign);
         // `Command::Batch` puts several commands into one log entry. It is unrelated to a batch of runners.
         let both = entry(&lab, Actor::System, Command::Batch(vec![ended, assign]));
@@ -387,7 +391,7 @@ mod tests {
         lab.create_project("web", 5).unwrap();
         let runners = lab.launch("web", 2);
         let placements = runners.iter().map(|&runner| Placement { runner, host }).collect();
-        let reply = lab.apply_as_system(Command::Assign(Assign { placements })).unwrap();
+        let reply = lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None })).unwrap();
         let Reply::Assigned { placed, refused } = reply else { panic!("{reply:?}") };
         assert_eq!((placed.len(), refused.len()), (1, 1));
         assert_eq!(refused[0].reason, "slots");

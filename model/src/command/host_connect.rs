@@ -101,6 +101,9 @@ impl CommandHandler for HostConnect {
         } else {
             self.reconcile_list_version_5(tx, rebooted)
         }
+        if same_boot && old_record.host_epoch.is_none() {
+            crate::session::losses::withdraw_fences_of(tx, &old_record);
+        }
         clear_reboot_if_resolved(tx, self.host);
         Ok(Success::done(Reply::Connected { host_epoch, acknowledged }))
     }

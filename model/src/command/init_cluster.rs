@@ -37,6 +37,8 @@ pub struct InitCluster {
     pub node_max_version: u32,
     pub admin: UserName,
     pub admin_spki: SpkiHash,
+    /// See [`ClusterRecord::began_with_task_hold`].
+    pub wants_task_hold: bool,
 }
 
 impl CommandHandler for InitCluster {
@@ -79,6 +81,7 @@ impl CommandHandler for InitCluster {
             resources: Default::default(),
             // User roles were introduced in cluster version 6.
             began_with_roles: self.version >= crate::VERSION_6,
+            began_with_task_hold: self.wants_task_hold && self.version >= crate::VERSION_10,
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));

@@ -21,6 +21,7 @@ use crate::command::{VERSION_6, VERSION_7, VERSION_8};
 use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
+use crate::session::STEP_CHECKPOINTS_FEATURE;
 use crate::state::State;
 
 /// The leader waits one percent longer than a lease or hold lasts, because its clock might be up to one percent fast. Likewise
@@ -68,6 +69,22 @@ pub(crate) fn hold_at_placement(state: &State, spec: &RunnerSpec) -> u64 {
     let Some(lease) = state.cluster().map(|cluster| cluster.lease) else { return 0 };
     let wanted = if spec.hold_ms == 0 { lease.hold_ms } else { spec.hold_ms };
     wanted.min(lease.hold_max_ms).max(lease.ttl_ms)
+}
+
+/// The hold of an unattended task in a sandbox, if the leader offers one and the task would lose at most a step on this host (rule P9).
+pub(crate) fn task_hold_at_placement(
+    state: &State,
+    spec: &RunnerSpec,
+    host: &HostRecord,
+    offered_ms: Option<u64>,
+) -> Option<u64> {
+    let lease = state.cluster()?.lease;
+    let applies = spec.is_agent_task()
+        && spec.unattended
+        && spec.isolation.is_sandboxed()
+        && spec.session.as_ref().is_some_and(|session| session.has_default_hold)
+        && host.features.iter().any(|feature| feature == STEP_CHECKPOINTS_FEATURE);
+    offered_ms.filter(|_| applies).map(|hold_ms| hold_ms.min(lease.hold_max_ms).max(lease.ttl_ms))
 }
 
 /// The disconnect policy that decides whether a fence is allowed to cover the runner now. It is `keep` in these cases:

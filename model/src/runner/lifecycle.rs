@@ -59,7 +59,8 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
     let mut decision = end::decide(tx.state(), &runner, &ending);
     // A session does not resume automatically once too many hosts have died while running it.
     if !owner::record_end_and_may_resume(tx, &runner, &ending) {
-        (decision, ending.reason) = (EndDecision::StaysEnded, owner::LOST_THREE_HOSTS.into());
+        (decision, ending.reason) =
+            (EndDecision::StaysEnded, crate::session::losses::LOST_THREE_HOSTS.into());
     }
     if decision == EndDecision::GaveUp {
         (ending.state, ending.reason) = (RunnerState::Failed, RESTART_LIMIT.into());

@@ -14,19 +14,12 @@ use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::host::fit::{Need, first_misfit_reason};
 use crate::id::ProjectName;
-use crate::runner::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED};
+use crate::runner::lifecycle::EpochEnd;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::mailbox;
 use crate::state::State;
 use crate::state::canonical;
 use crate::state::query::resolve_host;
-
-/// If this many hosts die within [`HOST_LOSS_WINDOW_MS`] while running the same session, the session might be what kills them, so
-/// it is not resumed automatically.
-const HOST_LOSSES_LIMIT: usize = 3;
-const HOST_LOSS_WINDOW_MS: u64 = 60 * 60 * 1000;
-/// The reason that is recorded for a runner's end when its session has reached [`HOST_LOSSES_LIMIT`].
-pub(crate) const LOST_THREE_HOSTS: &str = "lost_three_hosts";
 
 const NAME_BYTES_MAX: usize = 128;
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
@@ -96,6 +89,13 @@ pub(crate) fn validate_and_complete_session_spec(
         spec.parent.clone_from(&session.spec.parent);
         session_spec.has_predecessors = !session.predecessors().is_empty();
     }
+    // A resume or fork sends back the hold that its source was given.
+    let inherits_default = session_spec.source(state).is_some_and(|source| {
+        source.spec.hold_ms == spec.hold_ms
+            && source.spec.session.as_ref().is_some_and(|own| own.has_default_hold)
+    });
+    session_spec.has_default_hold =
+        (session_spec.has_default_hold || inherits_default) && state.is_version_at_least(crate::VERSION_10);
     session_spec.complete_plan(state)?;
     session_spec.check_action(state)?;
     if session_spec.workspace == Workspace::Auto
@@ -228,6 +228,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         result: None,
         kept_acceptance,
         dismissed_warnings,
+        fences: Vec::new(),
     };
     tx.emit_session_event(kind, &session);
     tx.put(session.into());
@@ -253,17 +254,10 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
 /// not if too many hosts have died while running it.
 pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, end: &EpochEnd) -> bool {
     let Some(mut session) = session_of_runner(tx.state(), runner).cloned() else { return true };
-    let now = tx.now();
-    let host_died = [HOST_FENCED, HOST_REBOOTED].contains(&end.reason.as_str());
     session.has_succeeded = tx.state().is_version_at_least(crate::VERSION_7)
         && super::result::is_good_exit(end.state, end.exit.as_ref());
-    session.losses.retain(|at| now.since(*at) < HOST_LOSS_WINDOW_MS);
-    session.losses.extend(host_died.then_some(now));
-    session.active_at = now;
-    let may_resume = session.losses.len() < HOST_LOSSES_LIMIT;
-    if !may_resume {
-        session.losses.clear();
-    }
+    session.active_at = tx.now();
+    let may_resume = session.count_loss(tx.state(), runner, end, tx.now());
     tx.put(session.into());
     may_resume
 }

@@ -361,3 +361,20 @@ fn a_preview_runs_until_it_is_idle_outdated_or_lost() {
         assert_eq!(it.status(id), preview::Status::Unwanted(runner), "{case:?}");
     }
 }
+
+#[test]
+fn s14_a_fence_stops_counting_when_its_host_returns_without_a_reboot() {
+    for (boot, state) in [("boot-a", "pending"), ("another", "failed")] {
+        let (mut lab, a, b) = two_host_cluster();
+        let (runner, session) = launch(&mut lab, None).unwrap();
+        for host in [a, b, host(&mut lab, "c")] {
+            lab.advance_clock(60_000);
+            lab.assign(runner, host).unwrap();
+            fail_host(&mut lab, host, runner);
+            if host == a {
+                lab.connect(a, boot, 2, Vec::new());
+            }
+        }
+        assert_eq!(lab.state.session(session).unwrap().shown_state(&lab.state).as_str(), state);
+    }
+}

@@ -43,6 +43,7 @@ pub(crate) struct Lab {
 
 pub(crate) fn init() -> Command {
     Command::InitCluster(Box::new(InitCluster {
+        wants_task_hold: false,
         cluster: "0123456789abcdef".parse().unwrap(),
         nonce: [5; 16],
         lease: LeaseSettings::default(),
@@ -240,7 +241,8 @@ impl Lab {
     }
 
     pub(crate) fn assign(&mut self, runner: RunnerId, host: HostId) -> Result<Epoch, String> {
-        let assign = Command::Assign(Assign { placements: vec![Placement { runner, host }] });
+        let assign =
+            Command::Assign(Assign { placements: vec![Placement { runner, host }], task_hold_ms: None });
         match self.apply_as_system(assign) {
             Ok(Reply::Assigned { placed, .. }) if !placed.is_empty() => Ok(placed[0].1),
             Ok(Reply::Assigned { refused, .. }) => Err(refused[0].reason.clone()),

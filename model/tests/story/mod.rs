@@ -7,6 +7,7 @@
 mod changes;
 mod channels;
 mod ends;
+mod holds;
 mod inbox;
 mod messages;
 mod placement;
@@ -102,6 +103,7 @@ pub(crate) fn version_10() -> Lab {
     let mut lab = version_9();
     upgrade(&mut lab, 10);
     changes::play(&mut lab);
+    holds::play(&mut lab);
     lab
 }
 

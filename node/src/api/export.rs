@@ -270,6 +270,7 @@ mod tests {
             has_store: false,
             resources: Default::default(),
             began_with_roles: false,
+            began_with_task_hold: false,
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));

@@ -126,8 +126,8 @@ impl Api {
         Box::pin(self.prepare_action(caller, request)).await?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
-        if let Some(spec) = request.spec.as_mut().filter(|spec| spec.session.is_some() && spec.hold_ms == 0) {
-            spec.hold_ms = self.raft.read(|state| self.sessions.config.hold_within(state));
+        if let Some(spec) = request.spec.as_mut() {
+            self.raft.read(|state| self.sessions.config.fill_in_hold(state, spec));
         }
         // A new session can be a copy of stored data, such as another session. That data is its *origin*, and the caller needs
         // permission to read it. A request that has a session id resumes that session instead, so any origin in the request is

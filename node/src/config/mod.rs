@@ -37,6 +37,7 @@ pub use notifications::Notifications;
 pub use quotas::Quotas;
 pub use raft::Raft;
 pub use sessions::Sessions;
+pub(crate) use sessions::TaskHold;
 pub use sign_on::SignOn;
 pub use web::Web;
 
@@ -112,8 +113,10 @@ impl Config {
     /// Fails with [`Code::Usage`]. The error lists every invalid value or, if a file cannot be parsed, gives the file, line and
     /// column.
     pub fn load(sources: Sources) -> Result<Loaded<Self>, Failure> {
-        let loaded: Loaded<Self> = stratavore_settings::load(sources)
+        let mut loaded: Loaded<Self> = stratavore_settings::load(sources)
             .map_err(|error| invalid_config_error(&format_error_chain(&error)))?;
+        loaded.value.sessions.is_hold_configured =
+            *loaded.origin("sessions.hold") != stratavore_settings::Origin::Default;
         let problems = loaded.value.validate();
         if problems.is_empty() {
             return Ok(loaded);

@@ -83,6 +83,7 @@ fn first(
     let mut spec =
         spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
     crate::convert::session::fit_mode_to_version(state, &mut spec);
+    config.fill_in_hold(state, &mut spec);
     let spec = runner::spec_from_proto(spec)?;
     let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };
     let token_limits = [spec.token_limit, token_limit(forge)].into_iter().filter(|limit| *limit > 0);
@@ -93,7 +94,7 @@ fn first(
             .max(Isolation::Sandbox),
         unattended: true,
         token_limit: token_limits.min().unwrap_or_default(),
-        hold_ms: config.hold_within(state),
+
         ..spec
     })
 }

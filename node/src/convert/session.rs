@@ -221,6 +221,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         // Clients and runners send a spec back to resume it, which must approve nothing.
         approves_plan: None,
         action: spec.action.as_deref().cloned().map(change::action_to_proto).map(Box::new),
+        has_default_hold: spec.has_default_hold,
     }
 }
 
@@ -277,6 +278,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         plan: spec.plan.then_some(Plan::Unapproved),
         // A spec that is sent back must not repeat it. A launch request has a field of its own.
         action: None,
+        has_default_hold: spec.has_default_hold,
     });
     if let Some(plan) = spec.approves_plan {
         if plan.len() > PLAN_ID_BYTES_MAX {

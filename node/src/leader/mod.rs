@@ -121,7 +121,11 @@ impl Leader {
         let tasks = self.tasks.child_group();
         let stop = tasks.cancellation_token().clone();
         let term = Term { raft: self.raft.clone(), number: term_number };
-        let placement = PlacementLoop::new(term.clone(), self.placement_counters.clone());
+        let placement = PlacementLoop::new(
+            term.clone(),
+            self.placement_counters.clone(),
+            self.sessions.config.task_hold(),
+        );
         tasks.spawn_infallible(TaskKind::LeaderLoop, placement.run(stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, maintenance::run(term.clone(), stop.clone()));
         tasks.spawn_infallible(TaskKind::LeaderLoop, ca::run(term.clone(), stop.clone()));

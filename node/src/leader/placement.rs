@@ -15,6 +15,7 @@ use stratavore_scheduler::Plan;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::TaskHold;
 use crate::leader::planning_input::{ClusterClock, QueuePlan, plan_queue};
 use crate::term::Term;
 
@@ -50,6 +51,12 @@ enum NextRound {
 impl NextRound {
     /// Plan as soon as any Raft entry has been applied, without a delay.
     const ON_NEXT_CHANGE: Self = Self::OnChange { delay: Duration::ZERO };
+}
+
+/// See [`Assign::task_hold_ms`].
+pub(super) fn offered_task_hold(raft: &stratavore_raft::Handle, setting: TaskHold) -> Option<u64> {
+    let voters = raft.membership().voters().count();
+    raft.read(|state| setting.offer(state, voters))
 }
 
 /// A plan with its timing.
@@ -130,11 +137,12 @@ pub(crate) struct PlacementLoop {
     /// Estimates the cluster time between Raft entries.
     clock: ClusterClock,
     term_start: Instant,
+    task_hold: TaskHold,
 }
 
 impl PlacementLoop {
-    pub(crate) fn new(term: Term, counters: PlacementCounters) -> Self {
-        Self { term, counters, clock: ClusterClock::default(), term_start: Instant::now() }
+    pub(crate) fn new(term: Term, counters: PlacementCounters, task_hold: TaskHold) -> Self {
+        Self { term, counters, task_hold, clock: ClusterClock::default(), term_start: Instant::now() }
     }
 
     /// Runs until the term ends.
@@ -192,9 +200,10 @@ impl PlacementLoop {
     /// Proposes the placements of one Raft entry. `has_more` says whether more runners might be placeable afterwards.
     async fn propose(&self, entry: &[(RunnerId, HostId)], cluster_time: Millis, has_more: bool) -> NextRound {
         let placements = entry.iter().map(|&(runner, host)| RunnerPlacement { runner, host }).collect();
+        let task_hold_ms = offered_task_hold(&self.term.raft, self.task_hold);
         match self
             .term
-            .propose_at(cluster_time, Command::Assign(Assign { placements }))
+            .propose_at(cluster_time, Command::Assign(Assign { placements, task_hold_ms }))
             .await
             .map(|applied| applied.reply)
         {

@@ -14,7 +14,8 @@ use stratavore_raft::{Applied, Handle, ProposeError};
 use stratavore_scheduler::View;
 use tokio::sync::Semaphore;
 
-use crate::leader::placement::PlacementCounters;
+use crate::config::TaskHold;
+use crate::leader::placement::{PlacementCounters, offered_task_hold};
 use crate::propose::{is_transient, propose_until_committed};
 
 /// Only one speculative proposal is allowed at a time, because a second would not know which hosts the first has chosen. Launches
@@ -27,11 +28,12 @@ pub(crate) struct SpeculativePlacer {
     raft: Handle,
     counters: PlacementCounters,
     permits: Arc<Semaphore>,
+    task_hold: TaskHold,
 }
 
 impl SpeculativePlacer {
-    pub(crate) fn new(raft: Handle, counters: PlacementCounters) -> Self {
-        Self { raft, counters, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
+    pub(crate) fn new(raft: Handle, counters: PlacementCounters, task_hold: TaskHold) -> Self {
+        Self { raft, counters, task_hold, permits: Arc::new(Semaphore::new(IN_FLIGHT_MAX)) }
     }
 
     /// Proposes the entry, and retries until its outcome is known. If the entry is a launch and its placements can be predicted,
@@ -78,7 +80,8 @@ impl SpeculativePlacer {
         if placements.is_empty() {
             return None;
         }
-        let command = Command::Assign(Assign { placements });
+        let task_hold_ms = offered_task_hold(&self.raft, self.task_hold);
+        let command = Command::Assign(Assign { placements, task_hold_ms });
         let term = Some(leadership.term);
         Some(Entry { actor: Actor::System, request_id: None, at: entry.at, term, command })
     }

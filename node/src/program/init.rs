@@ -127,6 +127,7 @@ impl KeyMaterial {
             // A new cluster gets the newest cluster version that this node supports.
             version: stratavore_model::NEWEST_CLUSTER_VERSION,
             node_max_version: stratavore_model::NEWEST_CLUSTER_VERSION,
+            wants_task_hold: config.sessions.wants_task_hold(),
         })
     }
 

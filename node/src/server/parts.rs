@@ -379,7 +379,11 @@ impl NodeParts {
             raft: self.raft.clone(),
             // Chooses a host for a new command early, so that the request to run it and the choice of host are written to the
             // Raft log together. That saves one disk sync.
-            placer: SpeculativePlacer::new(self.raft.clone(), self.placement_counters.clone()),
+            placer: SpeculativePlacer::new(
+                self.raft.clone(),
+                self.placement_counters.clone(),
+                config.sessions.task_hold(),
+            ),
             hub: self.hub.clone(),
             renewals: self.renewals.clone(),
             tasks: groups.api.clone(),

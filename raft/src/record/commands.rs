@@ -30,7 +30,7 @@ macro_rules! commands {
 commands! {
     InitCluster {
         cluster: cluster_id, nonce, lease, ca_cert_der, ca_key_der, node: node_id, node_addresses, node_spki,
-        node_version, admin, admin_spki, version, node_max_version
+        node_version, admin, admin_spki, version, node_max_version, wants_task_hold
     }
     // `n` is the new incarnation.
     RaiseIncarnation { n, nonce, reason }
@@ -65,7 +65,7 @@ commands! {
     ChooseAttempt { session }
     AcceptTask { session, reason, warnings }
     SetProfile { project, is_for_cluster, name, description, options }
-    Assign { placements }
+    Assign { placements, task_hold_ms }
     Report { host, host_epoch, connection, observations }
     HostConnect { host, boot_id, facts, agent_version, gateway, connection, seen, observations }
     HostUnreachable { host, host_epoch }

@@ -124,6 +124,7 @@ fn cluster_commands() -> Vec<Command> {
     let revoked_keys = vec![([4; 32], Actor::Host(host_id())), ([5; 32], Actor::Node(NodeId(7)))];
     vec![
         Command::InitCluster(Box::new(InitCluster {
+            wants_task_hold: true,
             cluster: "0123456789abcdef".parse().unwrap(),
             nonce: [9; 16],
             lease,
@@ -204,7 +205,10 @@ fn runner_commands() -> Vec<Command> {
         Command::SetQuota(SetQuota { project: "p".parse().unwrap(), max_runners: 9 }),
         launch(None),
         launch(Some("n")),
-        Command::Assign(Assign { placements: vec![Placement { runner: runner_id(), host: host_id() }] }),
+        Command::Assign(Assign {
+            placements: vec![Placement { runner: runner_id(), host: host_id() }],
+            task_hold_ms: Some(45_000),
+        }),
         Command::Report(report),
         kill(Selector::Runners(vec!["a".into(), "b".into()])),
         kill(Selector::Project("p".parse().unwrap())),
@@ -366,6 +370,7 @@ fn miscellaneous_rows() -> Vec<Row> {
             has_store: false,
             resources: [("licence".into(), 5)].into(),
             began_with_roles: true,
+            began_with_task_hold: true,
             quotas: quotas::project_file().quotas,
             configured_quotas: "q".into(),
         })),

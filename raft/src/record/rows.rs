@@ -45,7 +45,7 @@ impl Stored for Row {
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
     ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_exposed_at_index: ca_lost_at_index,
-    has_store, began_with_roles, resources, configured_quotas,
+    has_store, began_with_roles, began_with_task_hold, resources, configured_quotas,
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes }
 });
 message!(model::Maintenance as Maintenance { until: until_ms, extension_ms: hold_ms, begun_at_index: at_index, automatic });
@@ -104,9 +104,10 @@ message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms, left_behind, former_variables,
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
-    step, has_succeeded, result, kept_acceptance, dismissed_warnings
+    step, has_succeeded, result, kept_acceptance, dismissed_warnings, fences
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
+message!(model::session::losses::Fence as SessionFence { host, at: at_ms });
 message!(model::session::variables::FormerVariables as FormerVariables { person, env });
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::profile::ProfileRecord as ProfileRow { holder, name, description, options, set_by, set_at: set_at_ms });

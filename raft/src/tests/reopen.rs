@@ -300,6 +300,7 @@ fn entry(index: u64, actor: model::Actor, command: model::Command) -> LogEntry {
 
 fn init() -> model::Command {
     model::Command::InitCluster(Box::new(model::command::InitCluster {
+        wants_task_hold: false,
         cluster: identity().cluster_id,
         nonce: [1; 16],
         lease: model::LeaseSettings::default(),

@@ -156,6 +156,7 @@ pub(crate) fn entry(actor: model::Actor, command: model::Command) -> model::Entr
 
 fn init_cluster() -> model::Command {
     model::Command::InitCluster(Box::new(model::command::InitCluster {
+        wants_task_hold: false,
         cluster: identity().cluster_id,
         nonce: [1; 16],
         lease: model::LeaseSettings::default(),

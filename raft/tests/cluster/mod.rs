@@ -32,6 +32,7 @@ pub(crate) fn init_cluster() -> Entry {
     entry(
         Actor::System,
         Command::InitCluster(Box::new(InitCluster {
+            wants_task_hold: false,
             cluster: cluster_id(),
             nonce: [7; 16],
             lease: LeaseSettings::default(),

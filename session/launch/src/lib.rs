@@ -179,6 +179,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         plan,
         approves_plan: None,
         action: None,
+        has_default_hold: false,
     }
 }
 

@@ -45,7 +45,7 @@ impl World {
             let placements: Vec<_> =
                 planned.into_iter().map(|(runner, host)| Placement { runner, host }).collect();
             if !placements.is_empty() {
-                self.lab.apply_as_system(Command::Assign(Assign { placements }))?;
+                self.lab.apply_as_system(Command::Assign(Assign { placements, task_hold_ms: None }))?;
             }
         }
         self.judge.none_is_late(self.now, self.elected_at.max(self.lossy_until + DELAY_MAX))

@@ -1572,6 +1572,7 @@ export interface SessionSpec {
   checks?: Checks;
   cost_limit?: CostLimit;
   guarded: boolean;
+  has_default_hold: boolean;
   home: string;
   id: string;
   inputs: string;

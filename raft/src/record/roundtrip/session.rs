@@ -68,6 +68,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         waits_for_busy_host: true,
         needs_test_reports: true,
         plan: Some(model::session::plan::Plan::Approved("1".into())),
+        has_default_hold: true,
         action: Some(
             ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
         ),
@@ -138,6 +139,7 @@ fn session_record() -> SessionRecord {
         has_succeeded: true,
         kept_acceptance: Some(kept_acceptance()),
         dismissed_warnings: vec!["1".into()],
+        fences: vec![model::session::losses::Fence { host: host_id(), at: Millis(4) }],
         result: Some(Box::new(TaskResult {
             outcome: Outcome::Accepted,
             reason: Some("r".into()),
