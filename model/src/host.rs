@@ -227,6 +227,9 @@ pub struct HostRecord {
     /// A session that has moved on while this host had work of it that was not stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unsaved_session: Option<String>,
+    /// From cluster version 10 on, such runs are listed here while there is room, so that each can be cleared.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unsaved_runs: Vec<crate::pool::UnsavedRun>,
 }
 
 impl HostRecord {
@@ -277,6 +280,7 @@ impl HostRecord {
             memory_pressure: false,
             quiet_tasks: Vec::new(),
             unsaved_session: None,
+            unsaved_runs: Vec::new(),
         }
     }
 }

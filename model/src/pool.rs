@@ -301,12 +301,46 @@ fn is_stored(session: &SessionRecord) -> bool {
         || session.loss_accepted_for == session.resume_point.map(|point| point.epoch)
 }
 
+/// A run whose session has moved on while the run's host had work of it that was not stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct UnsavedRun {
+    pub session: uuid::Uuid,
+    pub epoch: crate::Epoch,
+    pub name: String,
+}
+
+/// Beyond this number, a host stays marked for good.
+const UNSAVED_RUNS_MAX: usize = 64;
+
+/// Call this when the work of such runs is stored or deleted.
+pub(crate) fn forget_unsaved_runs(tx: &mut Tx<'_>, host: HostId, is_settled: impl Fn(&UnsavedRun) -> bool) {
+    if let Some(mut host) =
+        tx.state().host(host).filter(|host| host.unsaved_runs.iter().any(&is_settled)).cloned()
+    {
+        host.unsaved_runs.retain(|run| !is_settled(run));
+        tx.put_host(host);
+    }
+}
+
 /// Call this when a session's row stops naming its last host.
 pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
     let state = tx.state();
     let Some(point) = session.resume_point else { return };
     if state.is_version_at_least(VERSION_8) && !session.deleted && !is_stored(session) {
         let order = state.orders().find(|order| order.host == Some(point.host)).cloned();
+        let has_room = |host: &&HostRecord| {
+            state.is_version_at_least(crate::VERSION_10)
+                && (order.is_some() || state.is_in_fleet(host.id))
+                && host.unsaved_runs.len() < UNSAVED_RUNS_MAX
+        };
+        if let Some(mut host) = state.host(point.host).filter(has_room).cloned() {
+            host.unsaved_runs.push(UnsavedRun {
+                session: session.id,
+                epoch: point.epoch,
+                name: session.name.to_string(),
+            });
+            return tx.put_host(host);
+        }
         let is_recorded_in_host =
             order.is_none() && state.is_version_at_least(crate::VERSION_9) && state.is_in_fleet(point.host);
         if let Some(host) = state.host(point.host).filter(|_| is_recorded_in_host).cloned() {
@@ -330,7 +364,11 @@ pub fn host_uses<'a>(
     // A time from before a reset of the clock would keep an idle machine for as long as the clock was wrong.
     let unless_future = |at: Millis| if at > state.now() { Millis(0) } else { at };
     let first_look = |host: &HostRecord| match state.runners_on(host.id).count() {
-        0 if is_silent(state, host) => match unsaved.get(&host.id).copied().or(host.unsaved_session.as_ref())
+        0 if is_silent(state, host) => match unsaved
+            .get(&host.id)
+            .copied()
+            .or(host.unsaved_session.as_ref())
+            .or_else(|| host.unsaved_runs.first().map(|run| &run.name))
         {
             Some(name) => HostUse::Stuck(format!(
                 "it does not answer, and might have work of {name} that is not stored"

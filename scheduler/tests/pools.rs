@@ -321,6 +321,46 @@ fn a_host_that_has_shut_down_goes_only_if_it_had_stored_its_session() {
 }
 
 #[test]
+fn a_silent_host_is_kept_until_the_work_of_every_session_that_left_it_is_stored_or_deleted() {
+    let mut cloud = Cloud::new(2, 2);
+    let orders = cloud.settle();
+    let [host, other] = [0, 1].map(|at| cloud.arrive(orders[at]));
+    let left = [(); 2].map(|()| {
+        let runner = cloud.launch(1, session("sessions"))[0];
+        let lab = &mut cloud.0;
+        let session = lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().id;
+        let [epoch, _] = [(host, "host_shutdown"), (other, "exited")].map(|(host, reason)| {
+            let epoch = lab.assign(runner, host).unwrap();
+            lab.as_node(Command::JoinSession(JoinSession { session, epoch, after: None })).unwrap();
+            let mut ended = lab.build_observation(runner, epoch, 2, RunnerState::Terminated);
+            ended.exit = Some(stratavore_model::Exit { reason: reason.into(), ..Default::default() });
+            lab.report(host, vec![ended]).unwrap();
+            epoch
+        });
+        (session, epoch)
+    });
+    let is_kept = |lab: &Lab| {
+        let mut lab = lab.clone();
+        lab.mark_unreachable(host).unwrap();
+        let uses = stratavore_model::pool::host_uses(&lab.state, lab.state.host(host), lab.now);
+        matches!(uses[&host], stratavore_model::pool::HostUse::Stuck(_))
+    };
+    let (session, epoch) = left[1];
+    for problem in ["the store is full", ""] {
+        let summary = Summary { closed: true, problem: problem.into(), ..Summary::default() };
+        let notes = vec![SessionNote { session, epoch, summary }];
+        cloud
+            .0
+            .as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes }))
+            .unwrap();
+        assert!(is_kept(&cloud.0));
+    }
+    let deletion = stratavore_model::command::DeleteSession { session: left[0].0 };
+    cloud.0.apply_as_admin(Command::DeleteSession(deletion)).unwrap();
+    assert!(!is_kept(&cloud.0));
+}
+
+#[test]
 fn a_machine_without_the_coding_agent_is_replaced_twice_and_then_every_six_hours() {
     let mut cloud = Cloud::new(0, 5);
     let runner = cloud.launch(1, session("program:claude"))[0];

@@ -65,6 +65,11 @@ impl CommandHandler for DeleteSession {
             return Err(Rejected::new(Code::SessionOwned, message, next));
         }
         crate::session::mailbox::change(tx, session.id, |mailbox| mailbox.messages.clear());
+        for host in Vec::from_iter(
+            tx.state().hosts().filter(|host| !host.unsaved_runs.is_empty()).map(|host| host.id),
+        ) {
+            crate::pool::forget_unsaved_runs(tx, host, |run| run.session == session.id);
+        }
         tx.emit_session_event(EventKind::SessionDeleted, &session);
         // The record stays for now, but its summary is erased at once, because that holds details of the conversation, such as
         // the title.

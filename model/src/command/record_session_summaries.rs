@@ -47,6 +47,11 @@ impl CommandHandler for RecordSessionSummaries {
 
 impl RecordSessionSummaries {
     fn apply_note(&self, tx: &mut Tx<'_>, note: &SessionNote) {
+        if note.summary.closed && !note.summary.has_unsaved_work() {
+            crate::pool::forget_unsaved_runs(tx, self.host, |run| {
+                run.session == note.session && run.epoch == note.epoch
+            });
+        }
         let Ok(mut session) = require_session(tx.state(), note.session).cloned() else { return };
         // `resume_point` holds the session's newest epoch, and the host of that epoch.
         let Some(newest) = session.resume_point else { return };

@@ -80,7 +80,7 @@ message!(model::HostRecord as HostRow {
     id, name, state, labels, slots, cpu_milli, memory_bytes, features, kill_mechanism: fence, boot_id, previous_boot_id, host_epoch,
     connection, gateway, cordoned, spki, joined_at: joined_at_ms, since: since_ms, agent_version,
     ended_host_epoch: fenced, covered, rebooted, lease, is_runner_list_missing: unlisted, draining, cloned,
-    unknown_runners: strangers, resources, taints, memory_pressure, quiet_tasks, unsaved_session
+    unknown_runners: strangers, resources, taints, memory_pressure, quiet_tasks, unsaved_session, unsaved_runs
 });
 message!(model::HostLease as HostLease { ttl_ms, bound, max_extension_ms: widened_ms });
 message!(model::Reboot as Reboot { old, at });
@@ -107,6 +107,7 @@ message!(model::SessionRecord as SessionRow {
     step, has_succeeded, result, kept_acceptance, dismissed_warnings, fences
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
+message!(model::pool::UnsavedRun as UnsavedRun { session, epoch, name });
 message!(model::session::losses::Fence as SessionFence { host, at: at_ms });
 message!(model::session::variables::FormerVariables as FormerVariables { person, env });
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });

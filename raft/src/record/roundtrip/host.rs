@@ -42,5 +42,10 @@ pub(super) fn full_row() -> model::HostRecord {
         memory_pressure: true,
         quiet_tasks: vec![runner_id()],
         unsaved_session: Some("s".into()),
+        unsaved_runs: vec![model::pool::UnsavedRun {
+            session: uuid::Uuid::from_u128(7),
+            epoch: Epoch { incarnation: 1, index: 2 },
+            name: "s".into(),
+        }],
     }
 }
