@@ -2,6 +2,7 @@
 //! first node creates the cluster. Each other member joins with its own join token, exactly as a remote machine would. The
 //! supervisor, a background process of `up`, then starts the member.
 
+use stratavore_proto::v1::RemoveHostRequest;
 use tokio::process::Command;
 
 use super::programs::Programs;
@@ -9,10 +10,10 @@ use super::record::{LocalClusterRecord, Member};
 use super::supervisor::wake_supervisor;
 use super::{Layout, ports, setup_commands};
 use crate::app::App;
-use crate::cluster_reads;
 use crate::errors::{Failure, Result};
 use crate::token::{self, HolderKind, TokenSpec};
 use crate::view;
+use crate::{client, cluster_reads};
 
 /// Joins every member that has not joined yet, nodes first. Joining them one at a time is fast enough, since a join takes only a
 /// few milliseconds. `record` is the saved description of the local cluster, `layout` has the paths of the members' files, and
@@ -37,6 +38,7 @@ pub(crate) async fn join_members(
         // joins.
         wake_supervisor(layout)?;
     }
+    Box::pin(remove_hosts_of_backup(app, layout)).await?;
     for agent in record.agents.iter().filter(|agent| !layout.has_joined(&agent.name)) {
         let mut command = Command::new(&programs.host_agent);
         command.arg("join").arg("--name").arg(&agent.name);
@@ -49,7 +51,29 @@ pub(crate) async fn join_members(
     Ok(())
 }
 
-/// After a restore, or if an agent's directory was deleted, the cluster still has the earlier host of that name.
+/// Removes the hosts that `up` had started for the cluster whose backup was restored. Their tasks continue on the new ones.
+async fn remove_hosts_of_backup(app: &App, layout: &Layout) -> Result<()> {
+    if !layout.restore_marker().exists() {
+        return Ok(());
+    }
+    let include_removed = false;
+    let allow_stale = false;
+    for host in cluster_reads::fetch_hosts(app, include_removed, allow_stale).await?.hosts {
+        let is_local = host.name.strip_prefix("agent-").is_some_and(|number| number.parse::<u32>().is_ok());
+        if !is_local || !host.gateway.is_empty() || layout.has_joined(&host.name) {
+            continue;
+        }
+        let remove = async |channel, request_id| {
+            let request = RemoveHostRequest { request_id, host: host.id.clone(), force: true };
+            client::hosts(channel).remove_host(request).await
+        };
+        app.client()?.mutate(&format!("remove host {}", host.name), None, remove).await?;
+        view::print_message(&format!("removed the earlier host {}, which only the backup had", host.name));
+    }
+    Ok(std::fs::remove_file(layout.restore_marker())?)
+}
+
+/// If an agent's directory was deleted, the cluster still has the earlier host of that name.
 async fn advise_on_taken_name(app: &App, name: &str, failure: Failure) -> Failure {
     let include_removed = false;
     let allow_stale = true;

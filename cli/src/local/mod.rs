@@ -91,6 +91,11 @@ impl Layout {
         self.root.join("ended-untold")
     }
 
+    /// Exists from the first `up` of a restored node until the hosts that the backup lists are replaced.
+    pub(crate) fn restore_marker(&self) -> PathBuf {
+        self.root().join("restored")
+    }
+
     /// Whether an agent has joined the cluster. `agent.json` shows this, because it is the last file that the agent's `join`
     /// command writes.
     pub(crate) fn has_joined(&self, agent: &str) -> bool {

@@ -94,6 +94,10 @@ pub(crate) async fn create_if_missing(
             let is_free = |kind, port| ports::is_free(args.listen, kind, port);
             let ports = ports::choose(args.ports, nodes, is_free)?;
             let record = LocalClusterRecord::new(layout, args.listen, &ports, agents);
+            // A node without a record was put there by `stratavored restore`.
+            if record.nodes.iter().any(|node| layout.is_initialised(&node.name)) {
+                std::fs::write(layout.restore_marker(), "")?;
+            }
             save_record(&record, layout)?;
             record
         }

@@ -158,6 +158,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         admin: identities.admin_name.to_string(),
         admin_file,
         addresses,
+        has_removed_keys: removed_file.is_some(),
     })
 }
 

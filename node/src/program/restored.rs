@@ -29,6 +29,8 @@ pub struct Restored {
     /// The file with the new admin's credentials and the node's address.
     pub admin_file: PathBuf,
     pub addresses: NodeAddresses,
+    /// Whether the restore knew which keys were removed after the backup.
+    pub has_removed_keys: bool,
     pub(crate) gate: Shut,
     /// Lines that say which conversations are back.
     pub(crate) sessions: Vec<String>,
@@ -63,6 +65,13 @@ impl fmt::Display for Restored {
             "users: their saved logins (contexts) still work; if the node's address has changed, pass `--cluster {}`",
             addresses.grpc
         )?;
+        if !self.has_removed_keys {
+            writeln!(
+                f,
+                "warning: without --removed-keys, users and hosts that were removed after the backup can connect again; \
+                 check `stratavore users` and `stratavore hosts`, and remove them with `users remove NAME` and `hosts remove NAME`"
+            )?;
+        }
         writeln!(
             f,
             "secrets: {admin} is a new user, so it has none of the other users' personal secrets and providers"

@@ -244,6 +244,25 @@ fn up_says_how_to_replace_a_host_whose_directory_is_gone() {
 }
 
 #[test]
+fn one_up_replaces_the_hosts_of_a_restored_cluster() {
+    let farm = LocalFarm::empty();
+    farm.up(&["--agents", "2"]).ok();
+    let backup = farm.path("farm.backup");
+    farm.bare(&["cluster", "snapshot", &backup.to_string_lossy()]).ok();
+    farm.bare(&["down", "--purge"]).ok();
+    let mut restore = farm.command(&farm.binaries().node());
+    restore.arg("restore").arg("--from").arg(backup).arg("--data-dir").arg(state(&farm).join("node-1"));
+    assert!(stratavore_chaos::ran::run(&mut restore).ok().stdout.contains("warning: without --removed-keys"));
+    farm.up(&[]).ok().says(&[
+        "removed the earlier host agent-1",
+        "removed the earlier host agent-2",
+        "agent-1 has joined",
+    ]);
+    assert_eq!(farm.bare(&["hosts", "-o", "json"]).items("HostList").len(), 1);
+    farm.bare(&["down"]).ok();
+}
+
+#[test]
 fn busy_ports_are_skipped_and_the_chosen_ones_recorded() {
     let farm = LocalFarm::empty();
     let _taken = std::net::TcpListener::bind(("127.0.0.1", farm.ports().grpc)).unwrap();
