@@ -7,6 +7,9 @@ use super::conversation::Entry;
 use super::judge::{Excuse, Promise};
 use super::schedule::Kind;
 
+/// A session can stay on a host this long after it was last seen there.
+const LOOK_DELAY: Duration = Duration::from_secs(20);
+
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
     pub(super) sessions: Vec<Story>,
@@ -24,11 +27,15 @@ pub(super) struct Evidence {
     pub(super) workflows: u32,
     pub(super) pull_requests: u32,
     pub(super) pooled_machines: u32,
+    /// Of faults that were played one by one. `None` stands for no fault.
+    pub(super) recoveries: Vec<(Option<Kind>, Duration)>,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Played {
     pub(super) kind: Kind,
+    /// The host in its slot. Only some kinds of fault touch it.
+    pub(super) host: String,
     pub(super) began: Duration,
     pub(super) ended: Duration,
 }
@@ -39,13 +46,19 @@ pub(super) struct Story {
     pub(super) name: String,
     /// Whether it was launched in a sandbox.
     pub(super) is_sandboxed: bool,
-    pub(super) is_task: bool,
+
     /// In the order of sending, which is that of their numbers.
     pub(super) sent: Vec<Sent>,
     /// Its requests to the model, oldest first.
     pub(super) requests: Vec<Heard>,
-    /// When its row began to say that something is missing, or said it of another host.
+    /// When its row showed a new warning about lost work.
     pub(super) told: Vec<Duration>,
+    /// Whether its row still had such a warning at the end.
+    pub(super) has_warning: bool,
+    /// Its hosts in order, each with the last time at which it was seen elsewhere.
+    pub(super) hosts: Vec<(Duration, String)>,
+    /// When its row showed that a stored checkpoint had this many files.
+    pub(super) stored: Vec<(Duration, usize)>,
     /// Whether one of its programs started while an earlier one was alive.
     pub(super) ran_beside_itself: bool,
     /// Whether one of its programs started without a sandbox.
@@ -80,6 +93,15 @@ impl Heard {
 }
 
 impl Story {
+    /// Whether it may have been on this host at some time between `from` and `to`.
+    pub(super) fn was_on(&self, host: &str, from: Duration, to: Duration) -> bool {
+        let departures = self.hosts.iter().skip(1).map(|(since, _)| *since).chain([Duration::MAX]);
+        let mut stays = self.hosts.iter().zip(departures);
+        stays.any(|((since, name), until)| {
+            name == host && *since <= to && from <= until.saturating_add(LOOK_DELAY)
+        })
+    }
+
     /// When the model first got each message.
     pub(super) fn arrivals(&self) -> BTreeMap<u32, Duration> {
         let mut arrivals = BTreeMap::new();

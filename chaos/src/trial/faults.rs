@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use super::evidence::Played;
 use super::machines::Machines;
 use super::person::Person;
-use super::schedule::{Fault, Kind, REST, Random, SLOTS};
+use super::schedule::{Fault, Kind, Random, SLOTS};
 use super::world::{TICK, World};
 use crate::processes;
 
@@ -41,8 +41,7 @@ pub(super) fn play(world: &World, people: &[Person], fault: &Fault) {
     // A repair that fails has been recorded.
     scene.play(kind, &node, &host).unwrap_or_default();
     world.note(&format!("{title} ends"));
-    world.evidence().faults.push(Played { kind, began, ended: world.now() });
-    sleep(REST);
+    world.evidence().faults.push(Played { kind, host, began, ended: world.now() });
 }
 
 fn signal(pids: &[i32], signal: Signal) {

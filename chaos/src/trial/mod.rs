@@ -8,6 +8,7 @@ mod evidence;
 mod faults;
 mod judge;
 mod machines;
+mod one_by_one;
 mod operator;
 mod page;
 mod person;
@@ -31,7 +32,7 @@ use clap::{Args, ValueEnum};
 use crate::binaries::Binaries;
 use crate::ran::run;
 use person::{PROJECT, Person};
-use schedule::{Fault, Kind, Random, SLOTS};
+use schedule::{Fault, Kind, REST, Random, SLOTS};
 use world::{TICK, World};
 
 /// The seconds that a person waits between messages.
@@ -70,6 +71,12 @@ pub struct Options {
     /// Run this program as Claude Code, instead of stratavore-scripted.
     #[arg(long, value_name = "FILE")]
     claude: Option<PathBuf>,
+    /// Play each fault by itself on a quiet cluster, and measure the recovery from it.
+    #[arg(long)]
+    one_by_one: bool,
+    /// Delete a file of one session without any fault, to see the trial fail.
+    #[arg(long)]
+    plant_loss: bool,
     /// Keep the logs even if everything has held.
     #[arg(long)]
     keep_logs: bool,
@@ -211,11 +218,20 @@ fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
     world.add_pool();
     let repo = pull_requests::connect(world);
     // The first task is kept for the backup.
-    let early = &people[usize::from(kinds.contains(&Kind::Restore))..];
+    let early = &people[usize::from(kinds.contains(&Kind::Restore) && !options.one_by_one)..];
     early.iter().for_each(|person| person.launch(world));
     early.iter().try_for_each(|person| person.await_first_turn(world))?;
 
+    if options.plant_loss {
+        people[1].plant_loss(world)?;
+    }
     let mut seeds = Random(!options.seed);
+    if options.one_by_one {
+        // A step that fails has been recorded.
+        one_by_one::play(world, people, kinds, options.seed, length);
+        people.iter().for_each(|person| person.conclude(world, &mut seeds));
+        return Some(());
+    }
     scope(|scope| {
         for person in people {
             let random = Random(seeds.next());
@@ -242,7 +258,13 @@ fn play_faults(world: &World, people: &[Person], faults: &[Fault], length: Durat
                 sleep(TICK / 10);
                 active.retain(|(_, thread)| !thread.is_finished());
             }
-            active.push((fault, scope.spawn(|| guarded(world, || faults::play(world, people, fault)))));
+            active.push((
+                fault,
+                scope.spawn(|| {
+                    guarded(world, || faults::play(world, people, fault));
+                    sleep(REST);
+                }),
+            ));
         }
     });
     if !world.abandoned.load(Ordering::Relaxed) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Options;
-use super::evidence::{Evidence, Played};
+use super::evidence::Evidence;
 use super::judge::{Excuse, Promise, Verdict};
 use super::schedule::{Kind, SLOTS};
 
@@ -25,10 +25,9 @@ const PROMISES: [(Promise, &str); 11] = [
     (Promise::Stands, "no program crashed, and every repair worked"),
 ];
 
-const EXCUSES: [(Excuse, &str); 9] = [
+const EXCUSES: [(Excuse, &str); 8] = [
     (Excuse::RepeatedTurn, "turns repeated after harm to a host"),
-    (Excuse::LostFiles, "losses of files that person and model were told of"),
-    (Excuse::LostFilesOfTask, "losses of a task's files that the model was told of, with no notice seen"),
+    (Excuse::LostFiles, "losses of unstored files with their host, which person and model were told of"),
     (Excuse::LostLines, "messages dropped on a full disk, which the model was told of"),
     (Excuse::LostWithAllNodes, "waiting messages lost with all nodes"),
     (Excuse::LostWorkflow, "workflows given up at the restore"),
@@ -82,51 +81,27 @@ pub(super) fn page(options: &Options, evidence: &Evidence, verdict: &Verdict) ->
     lines.join("\n") + "\n"
 }
 
+/// Overlapping faults have no recovery times, since those would measure the backlog of messages.
 fn table(evidence: &Evidence) -> Vec<String> {
-    let mut journeys = Vec::new();
-    for story in &evidence.sessions {
-        let arrivals = story.arrivals();
-        journeys.extend(story.sent.iter().filter_map(|sent| Some((sent.at, *arrivals.get(&sent.number)?))));
+    let mut kinds = BTreeMap::<Option<Kind>, Vec<Duration>>::new();
+    for (kind, time) in &evidence.recoveries {
+        kinds.entry(*kind).or_default().push(*time);
     }
-    let mut kinds = BTreeMap::<Kind, Vec<_>>::new();
+    let mut counts = BTreeMap::from_iter(kinds.get(&None).map(|times| (None, times.len())));
     for fault in &evidence.faults {
-        kinds.entry(fault.kind).or_default().push(delays(fault, &journeys));
+        *counts.entry(Some(fault.kind)).or_default() += 1;
     }
-    let row = |[name, times, wait, median, longest]: [&str; 5]| {
-        format!("{name:<16}{times:>6}{wait:>15}{median:>19}{longest:>10}")
-    };
-    let seconds = |time: Option<&Duration>| {
-        time.map_or_else(|| "-".into(), |time| format!("{:.1} s", time.as_secs_f64()))
-    };
-    let mut lines = vec![row(["FAULT", "TIMES", "LONGEST WAIT", "RECOVERY: MEDIAN", "LONGEST"])];
-    for (kind, played) in kinds {
-        let (waits, mut recoveries): (Vec<_>, Vec<_>) = played.iter().flatten().copied().unzip();
-        recoveries.sort();
-        let [wait, median, longest] =
-            [waits.iter().max(), recoveries.get(recoveries.len() / 2), recoveries.last()].map(seconds);
-        lines.push(row([&kind.name(), &played.len().to_string(), &wait, &median, &longest]));
+    let heading = if kinds.is_empty() { "" } else { "   RECOVERY: MEDIAN   LONGEST" };
+    let mut lines = vec![format!("{:<16}{:>6}{heading}", "FAULT", "TIMES")];
+    for (kind, count) in counts {
+        let mut line = format!("{:<16}{count:>6}", kind.map_or_else(|| "none".into(), Kind::name));
+        if let Some(mut times) = kinds.remove(&kind) {
+            times.sort();
+            let [median, longest] =
+                [times[times.len() / 2], times[times.len() - 1]].map(|time| time.as_secs_f64());
+            line += &format!("{median:>17.1} s{longest:>8.1} s");
+        }
+        lines.push(line);
     }
     lines
-}
-
-/// Of the messages sent during a fault: the longest way to the model, and how long after the fault's end the last one
-/// arrived. A journey is the time of sending and that of arrival.
-fn delays(fault: &Played, journeys: &[(Duration, Duration)]) -> Option<(Duration, Duration)> {
-    let during = || journeys.iter().filter(|(sent, _)| (fault.began..=fault.ended).contains(sent));
-    let wait = during().map(|(sent, arrived)| arrived.saturating_sub(*sent)).max()?;
-    Some((wait, during().map(|(_, arrived)| arrived.saturating_sub(fault.ended)).max()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn recovery_counts_from_the_end_of_a_fault_and_only_for_messages_sent_during_it() {
-        let at = Duration::from_secs;
-        let fault = Played { kind: Kind::CutHost, began: at(10), ended: at(20) };
-        let journeys = [(at(5), at(90)), (at(11), at(21)), (at(19), at(23)), (at(21), at(90))];
-        assert_eq!(delays(&fault, &journeys), Some((at(10), at(3))));
-        assert_eq!(delays(&fault, &journeys[..1]), None);
-    }
 }

@@ -38,12 +38,7 @@ impl Person {
     }
 
     pub(super) fn empty_story(&self) -> Story {
-        Story {
-            name: self.name.clone(),
-            is_sandboxed: self.is_sandboxed,
-            is_task: self.is_task,
-            ..Story::default()
-        }
+        Story { name: self.name.clone(), is_sandboxed: self.is_sandboxed, ..Story::default() }
     }
 
     pub(super) fn has_launched(&self, world: &World) -> bool {
@@ -121,11 +116,23 @@ impl Person {
         world.host_name((self.slot(world).unwrap_or(0) + 1 + random.below(SLOTS - 1)) % SLOTS)
     }
 
-    fn has_worked_on(&self, world: &World, wanted: u32) -> bool {
+    pub(super) fn has_worked_on(&self, world: &World, wanted: u32) -> bool {
         let evidence = world.evidence();
         let mut entries =
             evidence.sessions[self.index].requests.last().into_iter().flat_map(|last| &last.entries);
         entries.any(|entry| matches!(entry, Entry::Wrote { number, .. } if *number == wanted))
+    }
+
+    /// Deletes the file of the first message behind the session's back, to show that the judge notices.
+    pub(super) fn plant_loss(&self, world: &World) -> Option<()> {
+        world.insist("planting a loss", || {
+            succeeded(world.cli(&["exec", &self.name, "--", "rm", "-f", "f1"])).map(drop)
+        })
+    }
+
+    /// When the model first got this message.
+    pub(super) fn arrival(&self, world: &World, number: u32) -> Option<std::time::Duration> {
+        world.evidence().sessions[self.index].arrivals().remove(&number)
     }
 
     pub(super) fn await_first_turn(&self, world: &World) -> Option<()> {
@@ -146,6 +153,7 @@ impl Person {
         }
         let story = &mut world.evidence().sessions[self.index];
         (story.ran_beside_itself, story.ran_outside) = (ran_beside_itself, ran_outside);
+        story.has_warning = super::world::lost_work(&row).is_some();
         match files {
             Ok(files) => story.files = files,
             Err(step) => story.stuck = Some(format!("{step}; it is {} on {}", row["state"], row["host"])),

@@ -96,18 +96,8 @@ impl Kind {
         matches!(self, KillAgent | FreezeAgent | FreezeHost | PowerOffHost | CutHost | FillHost | ReplaceHost)
     }
 
-    /// Whether this fault can stop a session without anyone having asked for that.
-    pub(super) fn stops_sessions(self) -> bool {
-        use Kind::*;
-        self.harms_a_host()
-            || matches!(
-                self,
-                KillNode | KillAllNodes | FreezeNode | CutNode | PartNodes | FillNode | ReplaceNode
-            )
-    }
-
     /// How long it lasts, in seconds. Some outlast the hold of sessions, and some do not.
-    fn length(self) -> RangeInclusive<u64> {
+    pub(super) fn length(self) -> RangeInclusive<u64> {
         use Kind::*;
         match self {
             KillAgent => 1..=1,

@@ -33,6 +33,12 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The id of a session's open warning about lost work.
+pub(super) fn lost_work(row: &Value) -> Option<&Value> {
+    let warnings = row["change"]["warnings"].as_array()?;
+    warnings.iter().find(|warning| warning["kind"] == "lost_work").map(|warning| &warning["id"])
+}
+
 #[derive(Debug)]
 pub(super) struct World {
     /// Never held while a command waits for the cluster, since faults are undone under it.
@@ -40,6 +46,8 @@ pub(super) struct World {
     evidence: Mutex<Evidence>,
     /// As `sessions` last printed them.
     rows: Mutex<Vec<Value>>,
+    /// When the look began that gave `rows`.
+    looked_at: Mutex<Duration>,
     /// The stub's log, and the part of a line that has been read.
     requests: Mutex<(BufReader<File>, Vec<u8>)>,
     log: File,
@@ -68,6 +76,7 @@ impl World {
             machines: Machines::start(programs, witness, stub, &directory.join("machines")).into(),
             evidence: Evidence { sessions, ..Evidence::default() }.into(),
             rows: Mutex::default(),
+            looked_at: Mutex::default(),
             requests: (BufReader::new(requests), Vec::new()).into(),
             log: create("trial.log"),
             abandoned: false.into(),
@@ -179,6 +188,7 @@ impl World {
 
     /// Reads the list of sessions, as a person would who keeps an eye on it.
     pub(super) fn look_at_sessions(&self) {
+        let began = self.now();
         let rows = self.list(&["sessions"]);
         let gist = |row: &Value| {
             let words = ["name", "state", "host", "problem", "missing"].map(|field| row[field].as_str());
@@ -190,17 +200,24 @@ impl World {
             if gist(row) != gist(&before) {
                 self.note(&format!("row {}", gist(row)));
             }
-            // A text that has been there all along does not tell of a new loss.
-            let says_missing = row["missing"].as_str().is_some_and(|text| !text.is_empty())
-                && ["missing", "host"].iter().any(|field| row[field] != before[field]);
-            if says_missing
-                && let Some(story) = self.evidence().sessions.iter_mut().find(|story| story.name == name)
-            {
+            let mut evidence = self.evidence();
+            let Some(story) = evidence.sessions.iter_mut().find(|story| story.name == name) else { continue };
+            // A warning that has been there all along does not tell of a new loss.
+            if lost_work(row).is_some() && lost_work(row) != lost_work(&before) {
                 story.told.push(self.now());
+            }
+            let is_new_host = |host: &&str| story.hosts.last().is_none_or(|(_, last)| last != host);
+            if let Some(host) = row["host"].as_str().filter(is_new_host) {
+                story.hosts.push((*lock(&self.looked_at), host.into()));
+            }
+            // With a problem, a row can name a checkpoint that the store lacks.
+            if let Some(count) = row["files_changed"].as_u64().filter(|_| row["problem"].is_null()) {
+                story.stored.push((self.now(), count as usize));
             }
         }
         if !rows.is_empty() {
             *lock(&self.rows) = rows;
+            *lock(&self.looked_at) = began;
         }
     }
 

@@ -27,3 +27,21 @@ fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
         assert!(page.contains(&format!("\n{fault} ")), "no {fault} was played: {page}");
     }
 }
+
+#[test]
+fn a_planted_loss_on_an_unharmed_host_fails_the_trial() {
+    if !Network::is_possible() {
+        return eprintln!("not tested: cutting networks needs root");
+    }
+    needs::require_programs(&["bwrap", "gitea"]);
+    let mut trial = Command::new(env!("CARGO_BIN_EXE_stratavore-chaos"));
+    trial.args(
+        "trial --seed 1 --minutes 1 --sessions 2 --only kill-node --one-by-one --plant-loss".split(' '),
+    );
+    let logs = tempfile::tempdir().unwrap();
+    let output = trial.env("TMPDIR", logs.path()).output().unwrap();
+    let page = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert!(page.contains("chat-1: f1 disappeared") && page.contains("no fault reached its host"), "{page}");
+    assert!(page.matches("BROKEN").count() == 1 && page.contains("\nnone "), "{page}");
+}

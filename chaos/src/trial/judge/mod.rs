@@ -36,7 +36,6 @@ pub(super) enum Promise {
 pub(super) enum Excuse {
     RepeatedTurn,
     LostFiles,
-    LostFilesOfTask,
     LostLines,
     LostWithAllNodes,
     LostWorkflow,
@@ -226,7 +225,7 @@ impl<'a> Case<'a> {
                 Entry::Warning => warned = true,
                 Entry::Wrote { number, call, files } => {
                     let at = calls[call.as_str()].0;
-                    self.loss(&believed - files, (seen_at, at), warned);
+                    self.loss(&believed - files, files.len().saturating_sub(1), (seen_at, at), warned);
                     believed.retain(|number| files.contains(number));
                     believed.insert(*number);
                     doubtful.extend(files.iter().filter(|_| warned));
@@ -246,26 +245,37 @@ impl<'a> Case<'a> {
         }
     }
 
-    /// Judges files that disappeared between two turns.
-    fn loss(&mut self, lost: BTreeSet<u32>, (from, to): (Duration, Duration), model_was_told: bool) {
+    /// Judges files that disappeared between two turns. `kept` files were left.
+    fn loss(
+        &mut self,
+        lost: BTreeSet<u32>,
+        kept: usize,
+        (from, to): (Duration, Duration),
+        model_was_told: bool,
+    ) {
         if lost.is_empty() {
             return;
         }
-        let person_was_told = self.story.told.iter().any(|at| (from..=to + ROW_DELAY).contains(at));
+        let story = self.story;
+        let was_reached = self.evidence.faults.iter().any(|fault| {
+            let began = fault.began.max(from);
+            let ended = (fault.ended + AFTERMATH).min(to);
+            fault.kind.harms_a_host() && began <= ended && story.was_on(&fault.host, began, ended)
+        });
+        // Files are only ever added. Once the model has asked for the next call, the row can count that call's file.
+        let asked_at = story.requests.iter().map(|request| request.at).rfind(|at| *at < to).unwrap_or(from);
+        let was_stored = story.stored.iter().any(|(at, count)| *at <= asked_at && *count > kept);
         let wrongs = [
-            (was_played(self.evidence, from, to, Kind::stops_sessions), "no fault forced that"),
-            // A task's notice ends when the model has been told and has finished a turn, which can be between two polls.
-            (person_was_told || self.story.is_task, "the person was not told"),
+            (was_reached, "no fault reached its host"),
+            (!was_stored, "a stored checkpoint had more files"),
+            (story.told.iter().any(|at| (from..=to + ROW_DELAY).contains(at)), "the person was not told"),
+            (story.has_warning, "no warning was left at the end"),
             (model_was_told, "the model was not told"),
         ];
         let wrongs: Vec<&str> =
             wrongs.iter().filter(|(is_right, _)| !is_right).map(|(_, wrong)| *wrong).collect();
         if wrongs.is_empty() {
-            return self.verdict.excused.push(if person_was_told {
-                Excuse::LostFiles
-            } else {
-                Excuse::LostFilesOfTask
-            });
+            return self.verdict.excused.push(Excuse::LostFiles);
         }
         let (from, to) = (from.as_secs(), to.as_secs());
         let how = format!("{} disappeared between {from} s and {to} s; {}", names(&lost), wrongs.join(", "));

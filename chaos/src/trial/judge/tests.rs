@@ -34,7 +34,7 @@ fn session(requests: &[&str]) -> Evidence {
 }
 
 fn with(mut evidence: Evidence, kind: Kind, began: u64) -> Evidence {
-    evidence.faults.push(Played { kind, began: at(began), ended: at(began + 20) });
+    evidence.faults.push(Played { kind, host: "own".into(), began: at(began), ended: at(began + 20) });
     evidence
 }
 
@@ -132,21 +132,29 @@ fn a_session_that_was_launched_in_a_sandbox_never_runs_outside() {
 }
 
 #[test]
-fn files_may_be_lost_only_by_force_and_if_person_and_model_are_told_in_time() {
-    let lost = |kind, last, told| {
-        let mut evidence = with(session(&[GOOD[0], GOOD[1], last]), kind, 210);
-        evidence.sessions[0].files.remove(&2);
-        evidence.sessions[0].told.push(at(told));
+fn a_loss_is_excused_only_by_harm_to_its_own_host_before_it_was_stored_and_with_a_lasting_warning() {
+    let lost = |last, change: fn(&mut Evidence)| {
+        let mut evidence = with(session(&[GOOD[0], GOOD[1], last]), Kind::ReplaceHost, 210);
+        let story = &mut evidence.sessions[0];
+        story.files.remove(&2);
+        story.told = vec![at(240)];
+        story.has_warning = true;
+        story.hosts = vec![(at(0), "earlier".into()), (at(50), "own".into()), (at(235), "next".into())];
+        story.stored = vec![(at(150), 1), (at(310), 2)];
+        change(&mut evidence);
         evidence
     };
-    let (warned, warned_too_early) = ("1 1a:1 2 2a:1,2 ! 3 3a:1,3", "1 1a:1 ! 2 2a:1,2 3 3a:1,3");
-    assert_holds(&lost(Kind::ReplaceHost, warned, 240), &[Excuse::LostFiles]);
-    assert_breaks(&lost(Kind::FillStore, warned, 240), Promise::KeepsFiles, "no fault forced");
-    assert_breaks(&lost(Kind::ReplaceHost, warned, 150), Promise::KeepsFiles, "person was not told");
-    let mut task = lost(Kind::ReplaceHost, warned, 150);
-    task.sessions[0].is_task = true;
-    assert_holds(&task, &[Excuse::LostFilesOfTask]);
-    assert_breaks(&lost(Kind::ReplaceHost, warned_too_early, 240), Promise::KeepsFiles, "model was not told");
+    let warned = "1 1a:1 2 2a:1,2 ! 3 3a:1,3";
+    assert_holds(&lost(warned, |_| {}), &[Excuse::LostFiles]);
+    assert_breaks(&lost("1 1a:1 ! 2 2a:1,2 3 3a:1,3", |_| {}), Promise::KeepsFiles, "model was not told");
+    let breaks = |words, change| assert_breaks(&lost(warned, change), Promise::KeepsFiles, words);
+    breaks("no fault reached", |evidence| evidence.faults[0].kind = Kind::FillStore);
+    breaks("no fault reached", |evidence| evidence.faults[0].kind = Kind::KillAllNodes);
+    breaks("no fault reached", |evidence| evidence.faults[0].host = "other".into());
+    breaks("no fault reached", |evidence| evidence.faults[0].host = "earlier".into());
+    breaks("a stored checkpoint", |evidence| evidence.sessions[0].stored.push((at(201), 2)));
+    breaks("person was not told", |evidence| evidence.sessions[0].told = vec![at(150)]);
+    breaks("no warning was left", |evidence| evidence.sessions[0].has_warning = false);
 }
 
 #[test]
