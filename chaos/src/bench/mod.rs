@@ -35,6 +35,7 @@ pub mod sides;
 pub mod slow_suite;
 pub mod start;
 pub mod status;
+pub mod steps;
 pub mod test_report;
 pub mod waiting;
 pub mod year;
@@ -102,7 +103,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 48] = [
+pub const ALL: [Benchmark; 53] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -136,6 +137,11 @@ pub const ALL: [Benchmark; 48] = [
     Benchmark { name: "previews", run: previews::run },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
+    Benchmark { name: "host-death", run: |_| steps::pause() },
+    Benchmark { name: "power-cuts", run: |_| steps::power_cuts() },
+    Benchmark { name: "steps", run: |_| steps::overhead() },
+    Benchmark { name: "steps-large-tree", run: |_| steps::large_tree() },
+    Benchmark { name: "long-turn", run: |_| steps::long_turn() },
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },
     Benchmark { name: "open-pages", run: open_pages::thousand },
     Benchmark { name: "waiting", run: |_| waiting::million() },

@@ -118,6 +118,10 @@ impl Stub {
         self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    pub fn newest_request(&self) -> Option<Request> {
+        self.shared.requests.lock().unwrap_or_else(PoisonError::into_inner).last().cloned()
+    }
+
     /// Sets or clears a simulated failure. It applies to all later requests, whatever their scripts say.
     pub fn set_fault(&self, fault: Option<Fault>) {
         *self.shared.fault() = fault;
