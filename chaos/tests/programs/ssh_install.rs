@@ -274,6 +274,9 @@ fn a_cluster_is_created_repaired_and_upgraded() {
     let (release, agent) = (machines.release("1.0.2", ""), machines.read("one", "stratavore-agent.pid"));
     let ran = upgrade(&release).ok().says(&["backup: ", "cluster finalize"]);
     assert_eq!(results(&ran), ["node upgraded", "one upgraded", "two upgraded"]);
+    let events = machines.bare(&["events", "--since", "0", "--no-follow"]).ok().stdout;
+    let last_maintenance = events.lines().rfind(|line| line.contains("cluster.maintenance"));
+    assert!(events.contains("for 1200000 ms") && last_maintenance.unwrap().contains("for 0 ms"), "{events}");
     assert!(
         machines.read("one", "it's home/.config/systemd/user/stratavore-agent.service").contains("=1.0.2 ")
     );

@@ -1,5 +1,6 @@
 //! A task reaches its result without a person, whatever fails around it, and cannot spend without limit.
 
+mod failover;
 mod full_disks;
 mod hosts;
 mod limits;

@@ -1,0 +1,156 @@
+//! A dead host costs a task one minute and at most one step, and a short hold interrupts no task needlessly (rules P9, S13 and S14).
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::network::Network;
+use stratavore_chaos::processes;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+
+use super::{Night, plan, words};
+
+fn runner(farm: &SessionFarm, name: &str) -> Value {
+    farm.runners().into_iter().rfind(|runner| runner["name"] == name).unwrap()
+}
+
+fn await_file(farm: &SessionFarm, name: &str, file: &str) {
+    let path = |host: usize| farm.agents[host].data.join("sessions");
+    eventually_true(file, TIMEOUT, || {
+        let directory = path(farm.host_of(name));
+        !farm.laptop(&format!("find {} -name {file} 2>/dev/null || true", directory.display())).is_empty()
+    });
+}
+
+#[test]
+fn s13_a_step_is_stored_while_the_model_answers_and_only_a_lost_one_leaves_a_warning() {
+    let settings = [("STRATAVORE_AGENT__CHECKPOINT_SECONDS", "3000")];
+    let mut night = Night::start(SessionFarm::real_when_long(plan(), 0), 2, &settings);
+    night.configure("");
+    night.farm.cli(&words("hosts cordon host-1")).ok();
+    night.run("stored", "", "run: echo 1 >one ;; wait: 1 ;; run: echo 2 >two ;; wait: 900");
+    night.farm.await_session("stored", "checkpointed", |session| session["files_changed"] == 2);
+
+    // A host without step checkpoints loses every step since the last turn.
+    night.farm.cli(&words("hosts cordon host-0")).ok();
+    night.farm.environment.push(("STRATAVORE_AGENT__STEP_CHECKPOINTS".into(), "false".into()));
+    night.farm.add_host();
+    night.run("lost", "", "run: echo 3 >three ;; run: touch running; sleep 900");
+    await_file(&night.farm, "lost", "running");
+    eventually_true("the stored call", TIMEOUT, || night.farm.said("lost", "transcript", "tool").len() == 2);
+
+    night.farm.stub.teach("moved to another machine", "run: touch made ;; say: Done.");
+    night.farm.destroy(0);
+    night.farm.destroy(2);
+    for host in [0, 2] {
+        night.farm.cli_until_ok(&["hosts", "declare-dead", &format!("host-{host}"), "--yes"]);
+    }
+    night.farm.cli(&words("hosts uncordon host-1")).ok();
+    let result = night.result("stored", "succeeded");
+    assert_eq!(night.farm.beside("stored", "cat one two"), "1\n2\n");
+    assert!(!result.to_string().contains("missing"), "{result}");
+    assert_eq!(night.farm.session("stored")["change"]["warnings"], serde_json::json!([]));
+
+    night.result("lost", "succeeded");
+    let told = night.farm.request_with("redo what is missing");
+    assert!(told.contains("- Bash: echo 3 >three") && told.contains("- Bash: touch running"), "{told}");
+    let shown = night.farm.cli(&["run", "-c", "lost", "run: touch more"]).ok().stdout;
+    assert!(
+        shown.contains("with 1 warning") && shown.contains("1 tool call: `Bash: echo 3 >three`"),
+        "{shown}"
+    );
+}
+
+#[test]
+fn s13_many_steps_leave_one_pack_and_their_files_can_be_read_meanwhile() {
+    let night = Night::start(SessionFarm::start(plan(), 0), 2, &[]);
+    night.configure("");
+    // The files return to earlier states, which gives the same packs again.
+    let steps = (0..24).map(|step| format!("run: echo {} >flip ;; wait: 1", step % 2));
+    let script = format!(
+        "{} ;; run: touch last ;; run: {}",
+        Vec::from_iter(steps).join(" ;; "),
+        night.server.gate("end")
+    );
+    night.run("long", "", &script);
+    night.farm.await_session("long", "working", |session| session["files_changed"] == 1);
+    while !night.farm.cli(&words("sessions diff long")).ok().stdout.contains("last") {
+        sleep(Duration::from_millis(500));
+    }
+    night.server.set("end", 200);
+    night.result("long", "succeeded");
+    let other = format!("host-{}", 1 - night.farm.host_of("long"));
+    night.farm.cli(&["resume", "long", "--chat", "-d", "--host", &other]).ok();
+    night.farm.await_session("long", "idle", |session| session["state"] == "idle");
+    assert_eq!(night.farm.beside("long", "cat flip last"), "1\n");
+}
+
+#[test]
+fn p9_only_unattended_tasks_on_three_voters_get_the_short_hold() {
+    let mut night = Night::start(SessionFarm::start(Plan::default(), 0), 2, &[]);
+    let hold_s = |night: &Night, name: &str, line: &str| {
+        night.farm.cli(&[&words(line)[..], &["run: sleep 900"]].concat()).ok();
+        night.farm.await_session(name, "at work", |session| session["state"] == "working");
+        let hold_ms = runner(&night.farm, name)["hold_ms"].as_u64().unwrap();
+        night.farm.rest(name);
+        hold_ms / 1000
+    };
+    night.farm.await_deadlines();
+    assert_eq!(hold_s(&night, "alone", "run -d --name alone"), 600);
+    (0..2).for_each(|_| _ = night.farm.add_node());
+    night.farm.await_voters(3);
+    for (name, line, expected) in [
+        ("task", "run -d --name task", 45),
+        ("alone", "run -d -c alone", 45),
+        ("own", "launch web -d --name own --from . --isolation sandbox --unattended --hold 10m --task", 600),
+        ("attended", "launch web -d --name attended --from . -- claude --allowedTools=Bash -p", 600),
+    ] {
+        assert_eq!(hold_s(&night, name, line), expected, "{line}");
+    }
+}
+
+#[test]
+fn s14_a_task_outlasts_short_outages_and_continues_on_its_own_files_after_a_long_one() {
+    if !Network::is_possible() {
+        return eprintln!("not tested: cutting networks needs root");
+    }
+    let mut farm = SessionFarm::start(Plan::default().nodes(3).networked(), 2);
+    farm.repository();
+    farm.laptop("echo cache >.gitignore");
+    farm.await_deadlines();
+    farm.stub.teach("was interrupted", "run: cp cache result");
+    farm.cli(&["run", "-d", "--name", "task", "run: echo kept >cache; touch began; sleep 900"]).ok();
+    await_file(&farm, "task", "began");
+    let host = farm.host_of("task");
+    let before = runner(&farm, "task");
+    assert_eq!(before["hold_ms"], 45_000);
+
+    for node in 0..3 {
+        farm.stop_node_at(node);
+        farm.start_node_at(node);
+        farm.await_voters(3);
+    }
+    processes::signal(farm.agent_pid(host), Signal::KILL);
+    sleep(Duration::from_secs(5));
+    farm.cut_host(host);
+    sleep(Duration::from_secs(20));
+    farm.heal_host(host);
+    sleep(Duration::from_secs(28));
+    let after = runner(&farm, "task");
+    assert_eq!((&after["state"], &after["epoch"]), (&before["state"], &before["epoch"]), "{after}");
+
+    (0..3).for_each(|node| farm.kill_node_at(node));
+    sleep(Duration::from_secs(50));
+    (0..3).for_each(|node| farm.spawn_node(node));
+    farm.await_voters(3);
+    let session = farm
+        .await_session("task", "ended", |session| session["closed"] == true && !session["result"].is_null());
+    assert!(
+        session["result"]["outcome"] == "succeeded" && session["change"]["warnings"] == serde_json::json!([]),
+        "{session}"
+    );
+    assert_eq!(farm.beside("task", "cat result"), "kept\n", "an ignored file exists only in its own tree");
+}
