@@ -106,7 +106,7 @@ stub: quick ## install Claude Code and build a stand-in for its model, to follow
 	@$(UP_BUILD) --quiet --bin stratavore-stub
 	@chaos/tools/link-release.sh "$(UP_DIR)" stratavore-stub
 
-demo-claude: quick ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result
+demo-claude: quick ## Claude Code works on your tree, its host dies, it goes on elsewhere, you pull the result; then the same for a task
 	@chaos/tools/packages.sh demos && chaos/tools/agents.sh claude
 	@$(UP_BUILD) --quiet --bin stratavore-stub
 	@chaos/demos/claude.sh target/release/stratavore "$(UP_DIR)/stratavore-stub" "$(CACHE)/agents/bin"
