@@ -87,8 +87,8 @@ impl Sessions {
     }
 
     /// Takes a checkpoint and uploads its packs. Returns `None` if nothing has changed. `location` says where the store keeps
-    /// the packs: shared packs under the project, and all others under the session's id (`scope`). `on_read` is told how long it took to
-    /// read the files.
+    /// the packs: shared packs under the project, and all others under the session's id (`scope`). `on_read` is told the
+    /// processor time that it took to read the files.
     async fn take_and_upload(
         &self,
         gateway: &GatewayClient,
@@ -108,16 +108,22 @@ impl Sessions {
         // and limits how many such jobs run at once.
         let (session_dir, status_writer) =
             (session_dir.clone(), gateway.status_writer.clone_for_file_operation());
-        let (vault, new_checkpoint, duration) = self
+        let (vault, new_checkpoint, cost) = self
             .run_tree_job(move || {
                 let began = Instant::now();
-                let new_checkpoint = session_dir.owner.take(checkpoint_source, histories, status_writer)?;
+                let (new_checkpoint, processor_time) =
+                    session_dir.owner.take(checkpoint_source, histories, status_writer)?;
+                // The elapsed time grows on a busy host. Without a worker, the processor time includes other sessions' work.
+                let cost = match processor_time {
+                    Some(time) if session_dir.owner.is_confined() => time,
+                    time => time.unwrap_or(Duration::MAX).min(began.elapsed()),
+                };
                 let vault =
                     session_dir.export_packs(new_checkpoint.as_ref().map_or(&[], |new| &new.new_packs))?;
-                Ok((vault, new_checkpoint, began.elapsed()))
+                Ok((vault, new_checkpoint, cost))
             })
             .await?;
-        on_read(duration);
+        on_read(cost);
         let Some(mut new_checkpoint) = new_checkpoint else { return Ok(None) };
         // A work tree that returns to an earlier state produces a pack with the same name as before. If the earlier pack was
         // discarded, the store rejects that name. To make the name unique, set its suffix (`copy`) to the current time.

@@ -122,7 +122,7 @@ jobs! {
     LONG_TIMEOUT setup_differences(tree: PathBuf, read: Fingerprints) -> Vec<String>;
     LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
     LONG_TIMEOUT share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> ();
-    LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> Option<NewCheckpoint>;
+    LONG_TIMEOUT take(checkpoint_source: CheckpointSource, histories: Vec<History>, status_writer: StatusWriter) -> (Option<NewCheckpoint>, Option<Duration>);
     LONG_TIMEOUT missing(vault: PathBuf, checkpoint: Checkpoint) -> Vec<Pack>;
     LONG_TIMEOUT restore(target: RestoreTarget, checkpoint: Checkpoint, status_writer: StatusWriter) -> ();
     LONG_TIMEOUT import(vault: PathBuf, checkpoint: Checkpoint) -> ();
@@ -384,11 +384,12 @@ fn hidden_values(
 /// Takes a checkpoint, or returns `None` if nothing has changed since the last one. `histories` describes the packs of commit
 /// history that the cluster already stores for the project. The checkpoint can reuse them, so that the same commits are not
 /// uploaded again. `status_writer` receives progress messages.
+/// Also returns the processor time that this process has used meanwhile.
 fn take(
     checkpoint_source: CheckpointSource,
     histories: Vec<History>,
     status_writer: StatusWriter,
-) -> Result<Option<NewCheckpoint>, Error> {
+) -> Result<(Option<NewCheckpoint>, Option<Duration>), Error> {
     let CheckpointSource { vault, tree, agent, base, last, baseline, base_rule, secrets } =
         &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
@@ -405,7 +406,20 @@ fn take(
         histories: &histories,
         secrets,
     };
-    Ok(Vault::open(vault)?.take(&request, &|step| status_writer.report_checkpoint_step(step))?)
+    let before = processor_time();
+    let taken = Vault::open(vault)?.take(&request, &|step| status_writer.report_checkpoint_step(step))?;
+    Ok((taken, processor_time().zip(before).map(|(after, before)| after.saturating_sub(before))))
+}
+
+/// What this process and the children that it has waited for, such as git, have used.
+fn processor_time() -> Option<Duration> {
+    /// The length of the clock tick in `/proc`, on every architecture that hosts run on.
+    const TICK_MS: u64 = 10;
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The fields utime, stime, cutime and cstime.
+    let fields = stat.rsplit_once(") ")?.1.split(' ').skip(11).take(4);
+    let ticks: Option<u64> = fields.map(|field| field.parse::<u64>().ok()).sum();
+    Some(Duration::from_millis(ticks? * TICK_MS))
 }
 
 /// Returns the packs that the checkpoint needs and that the vault does not have yet.

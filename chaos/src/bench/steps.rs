@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually;
-use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::farm::{Lease, Plan, text};
 use stratavore_chaos::processes;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
@@ -23,10 +23,24 @@ const FILES: usize = 1500;
 const POWER_CUTS: usize = 50;
 const TICKS_PER_SECOND: f64 = 100.0;
 
+/// When a host takes checkpoints within a turn.
+#[derive(Clone, Copy)]
+enum Checkpoints {
+    Steps,
+    Timer,
+    Never,
+}
+
 /// Adds hosts to a farm, and makes a repository of `files` files.
-fn prepared(mut farm: SessionFarm, hosts: usize, files: usize, has_step_checkpoints: bool) -> SessionFarm {
-    farm.environment
-        .push(("STRATAVORE_AGENT__STEP_CHECKPOINTS".into(), has_step_checkpoints.to_string().into()));
+fn prepared(mut farm: SessionFarm, hosts: usize, files: usize, checkpoints: Checkpoints) -> SessionFarm {
+    let settings: &[_] = match checkpoints {
+        Checkpoints::Steps => &[],
+        Checkpoints::Timer => &[("STEP_CHECKPOINTS", "false")],
+        Checkpoints::Never => &[("STEP_CHECKPOINTS", "false"), ("CHECKPOINT_SECONDS", "3600")],
+    };
+    farm.environment.extend(
+        settings.iter().map(|(key, value)| (format!("STRATAVORE_AGENT__{key}").into(), value.into())),
+    );
     (0..hosts).for_each(|_| farm.add_host());
     for number in 0..files {
         let directory = farm.work().join(format!("d{}", number / 16));
@@ -39,8 +53,8 @@ fn prepared(mut farm: SessionFarm, hosts: usize, files: usize, has_step_checkpoi
     farm
 }
 
-fn scripted_farm(hosts: usize, files: usize, has_step_checkpoints: bool) -> SessionFarm {
-    prepared(SessionFarm::start(Plan::default().nodes(3), 0), hosts, files, has_step_checkpoints)
+fn scripted_farm(hosts: usize, files: usize, checkpoints: Checkpoints) -> SessionFarm {
+    prepared(SessionFarm::start(Plan::default().nodes(3), 0), hosts, files, checkpoints)
 }
 
 fn start_task(farm: &SessionFarm, step: &str, count: usize, response_s: f64) {
@@ -67,7 +81,8 @@ fn await_results(farm: &SessionFarm, wanted: usize, patience: Duration) -> u64 {
 /// The real Claude Code loses its host, on three nodes with the default settings.
 #[must_use]
 pub fn pause() -> Vec<Figure> {
-    let mut farm = prepared(SessionFarm::with_real_agents(Plan::default().nodes(3), 0), 2, FILES, true);
+    let mut farm =
+        prepared(SessionFarm::with_real_agents(Plan::default().nodes(3), 0), 2, FILES, Checkpoints::Steps);
     farm.await_deadlines();
     start_task(&farm, STEP, 20, RESPONSE_S);
     await_results(&farm, 5, TIMEOUT);
@@ -84,7 +99,10 @@ pub fn pause() -> Vec<Figure> {
 /// Destroys a task's host at random moments. Declaring each dead skips the hold, which changes nothing about the files.
 #[must_use]
 pub fn power_cuts() -> Vec<Figure> {
-    let mut farm = scripted_farm(1, FILES, true);
+    // A host can be declared dead only after its lease.
+    let lease = Lease { ttl_ms: 4000, renew_ms: 500, kill_grace_ms: 1000, hold_ms: 10_000 };
+    let mut farm =
+        prepared(SessionFarm::start(Plan::default().nodes(3).lease(lease), 0), 1, FILES, Checkpoints::Steps);
     start_task(&farm, STEP, 20, RESPONSE_S);
     await_results(&farm, 1, TIMEOUT);
     let random = RandomState::new();
@@ -158,9 +176,9 @@ fn play(farm: &SessionFarm, step: &str, count: usize, response_s: f64) -> Cost {
     }
 }
 
-/// Plays a task with step checkpoints and with the timer alone, at the same time on two clusters.
-fn compare(files: usize, count: usize) -> [Cost; 2] {
-    let farms = [true, false].map(|has_step_checkpoints| scripted_farm(1, files, has_step_checkpoints));
+/// Plays a task with step checkpoints and with `baseline`, at the same time on two clusters.
+fn compare(files: usize, count: usize, baseline: Checkpoints) -> [Cost; 2] {
+    let farms = [Checkpoints::Steps, baseline].map(|checkpoints| scripted_farm(1, files, checkpoints));
     scope(|scope| {
         let threads = farms.each_ref().map(|farm| scope.spawn(move || play(farm, STEP, count, RESPONSE_S)));
         threads.map(|thread| thread.join().expect("a task"))
@@ -169,7 +187,7 @@ fn compare(files: usize, count: usize) -> [Cost; 2] {
 
 #[must_use]
 pub fn overhead() -> Vec<Figure> {
-    let [steps, timer] = compare(FILES, 200);
+    let [steps, timer] = compare(FILES, 200, Checkpoints::Timer);
     vec![
         Figure::new("steps_200_time", steps.seconds / timer.seconds, "ratio", "< 1.02"),
         Figure::new("steps_200_log_entries", steps.log_entries, "entries", "none more than with the timer"),
@@ -179,21 +197,23 @@ pub fn overhead() -> Vec<Figure> {
 
 #[must_use]
 pub fn large_tree() -> Vec<Figure> {
-    let [steps, timer] = compare(80_000, 45).map(|cost| cost.processor_seconds / cost.seconds);
+    let [steps, never] =
+        compare(80_000, 45, Checkpoints::Never).map(|cost| cost.processor_seconds / cost.seconds);
     vec![
-        Figure::new("steps_80000_files_host_load", steps, "cores", "< 0.2"),
-        Figure::new("steps_80000_files_host_load_timer", timer, "cores", ""),
+        Figure::new("steps_80000_files_checkpoint_load", steps - never, "cores", "< 0.2"),
+        Figure::new("steps_80000_files_other_load", never, "cores", ""),
     ]
 }
 
 /// One turn of 2,000 quick steps, of which each adds 10 kB that do not compress.
 #[must_use]
 pub fn long_turn() -> Vec<Figure> {
-    let farm = scripted_farm(1, 0, true);
+    let farm = scripted_farm(1, 0, Checkpoints::Steps);
     let cost = play(&farm, &format!("{STEP}; head -c 10000 /dev/urandom >f$(wc -l <steps)"), 2000, 0.3);
     let session = farm.await_session(NAME, "closed", |session| session["closed"] == true);
     let directory = farm.agents[0].data.join("sessions").join(text(&session, "id"));
-    let journal = farm.laptop(&format!("grep -h '^{{\"checkpoint\"' {}/*.journal", directory.display()));
+    let journal =
+        farm.laptop(&format!("grep -h '^{{\"checkpoint\"' {}/stays/*.journal", directory.display()));
     let packs_of = |line: &str| {
         let record: Value = serde_json::from_str(line).expect("a record");
         let packs = record["checkpoint"]["checkpoint"]["packs"].as_array().cloned().unwrap_or_default();

@@ -112,9 +112,14 @@ pub(super) async fn pull_session(
         && session::coding_agent_kind(&session) != Kind::Command
         && chat::is_busy(&session)
     {
+        let state = if session.state() == stratavore_proto::SessionState::Lost {
+            "waiting for its host"
+        } else {
+            &session.state
+        };
         view::print_message(&format!(
-            "note: {0} is still {1}, so this work may be unfinished and unchecked; `stratavore run --continue {0}` follows it",
-            session.name, session.state
+            "note: {0} is still {state}, so this work may be unfinished and unchecked; `stratavore run --continue {0}` follows it",
+            session.name
         ));
     }
     fields.result = session.result.as_ref().map(ResultJson::from);

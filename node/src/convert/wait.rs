@@ -118,7 +118,9 @@ fn describe_loss(runner: &RunnerRecord, state: &State) -> Option<String> {
             )
         }
         (LostReason::HostUnreachable, AfterLoss::Continues) => {
-            let at = format_time(host.since.plus(effective_hold_ms(state, runner)).0, state.now());
+            // The host had been silent for a lease when it became unreachable.
+            let left_ms = effective_hold_ms(state, runner).saturating_sub(host.lease.ttl_ms);
+            let at = format_time(host.since.plus(left_ms).0, state.now());
             format!("its host {name} does not answer; it continues elsewhere at about {at}")
         }
         (LostReason::HostUnreachable, AfterLoss::NeedsItsHost) => format!(

@@ -116,10 +116,6 @@ impl ChangeLog {
         }
     }
 
-    pub(super) const fn is_recording(&self) -> bool {
-        self.is_recording
-    }
-
     /// The transcript shows a message or a tool call of the model.
     pub(super) fn see_model(&mut self) {
         self.has_gap |= !self.is_recording;

@@ -103,7 +103,7 @@ pub enum Event {
     Uploaded(Result<u64, String>),
     /// The outcome of a checkpoint, whoever has asked for it.
     Checkpointed(Result<(), String>),
-    /// A checkpoint took this many milliseconds to read the files.
+    /// A checkpoint took this many milliseconds of processor time to read the files.
     FilesRead(u64),
     Collected(Collected),
     /// An action has ended, after the events that it caused. The error is the host's own, such as a full disk.

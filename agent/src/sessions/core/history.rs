@@ -68,7 +68,7 @@ pub struct History {
     is_run_prepared: bool,
     /// As in the summary.
     steps: u64,
-    /// The newest loss that affects the change, unless a user has resumed the session since.
+    /// The newest loss that can affect the change, unless a user has resumed the session since.
     lost_work: Option<String>,
 }
 
@@ -211,8 +211,8 @@ impl History {
             Record::Message(message) => {
                 if message.id.starts_with(super::messages::FILE_LOSS_PREFIX) {
                     self.change.see_loss_of_files();
-                    // A host of an earlier release writes no `Event::Lost`.
-                    if !self.change.is_recording() && !self.is_last_turn_stored() {
+                    // Even if no call is known to be lost, the last ones may not have reached the journal.
+                    if self.reader.summary().own_id.is_some() && !self.is_last_turn_stored() {
                         self.lost_work = Some(message.about.clone());
                     }
                 }

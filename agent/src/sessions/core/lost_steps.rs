@@ -3,19 +3,22 @@
 use super::History;
 
 /// The user's warning names this many calls, and cuts each to this length. The model gets all that are known.
-const NAMED_MAX: usize = 2;
+const NAMED_MAX: usize = 6;
 const NAME_CHARS_MAX: usize = 60;
 
-const AFTERMATH_TEXT: &str = "Effects outside the working tree, such as pushes or requests, may remain, also from calls that this \
-    conversation lacks, so check before you repeat one. Background processes and the data of services are gone.";
+const AFTERMATH_TEXT: &str = "If you made more calls just before the interruption, this conversation lacks them. Effects outside \
+    the working tree, such as pushes or requests, may remain, so check before you repeat one. Background processes and the data of \
+    services are gone.";
 
 #[derive(Debug)]
 pub(super) struct LostSteps<'a> {
     /// The calls that finished after the checkpoint began.
-    pub(super) count: u64,
+    count: u64,
     /// The last of them.
     finished: Vec<&'a str>,
     running: Vec<&'a str>,
+    /// The session's own edits that the checkpoint leaves out, such as a file with a secret.
+    withheld: Vec<&'a str>,
 }
 
 impl<'a> LostSteps<'a> {
@@ -23,22 +26,43 @@ impl<'a> LostSteps<'a> {
     pub(super) fn of(history: &'a History) -> Option<Self> {
         let saved = history.saved_steps?;
         let steps = history.reader.steps();
+        let newest = &history.newest_checkpoint.as_ref()?.checkpoint;
+        let is_own = |line: &&String| {
+            history.first_checkpoint.as_ref().is_none_or(|first| !first.left_out.contains(line))
+        };
+        let withheld = newest.left_out.iter().take(newest.unsaved as usize).filter(is_own);
         Some(Self {
             count: steps.count().saturating_sub(saved),
             finished: steps.after(saved).collect(),
             running: steps.running().collect(),
+            withheld: withheld.map(String::as_str).collect(),
         })
+    }
+
+    /// Whether the files may lack changes of a call that the conversation has. A call without a result may have finished, since the host
+    /// stores the conversation a moment later.
+    pub(super) fn has_loss(&self) -> bool {
+        self.count > 0 || !self.running.is_empty() || !self.withheld.is_empty()
     }
 
     /// Continues a sentence about the files. It is for the user and the model.
     pub(super) fn describe(&self) -> String {
-        let named = &self.finished[self.finished.len().saturating_sub(NAMED_MAX)..];
-        let names = Vec::from_iter(named.iter().map(|call| format!("`{call:.NAME_CHARS_MAX$}`"))).join(", ");
-        match self.count {
-            0 => ", but those of every finished tool call were stored".into(),
-            1 => format!(", which affects 1 tool call: {names}"),
-            count if count <= NAMED_MAX as u64 => format!(", which affects {count} tool calls: {names}"),
-            count => format!(", which affects {count} tool calls, ending with {names}"),
+        let count = self.count + self.running.len() as u64;
+        let named = self.finished.iter().chain(&self.running).take(NAMED_MAX);
+        let names = Vec::from_iter(named.map(|call| format!("`{call:.NAME_CHARS_MAX$}`"))).join(", ");
+        let calls = match count {
+            0 if self.has_loss() => String::new(),
+            0 => ", but the conversation has no later call that edits files".into(),
+            1 => format!(", which can affect 1 tool call: {names}"),
+            count if count <= NAMED_MAX as u64 => format!(", which can affect {count} tool calls: {names}"),
+            count => format!(", which can affect {count} tool calls, such as {names}"),
+        };
+        match self.withheld.as_slice() {
+            [] => calls,
+            [only] => format!("{calls}; the checkpoint also leaves out {only}"),
+            [first, others @ ..] => {
+                format!("{calls}; the checkpoint also leaves out {first} and {} more", others.len())
+            }
         }
     }
 
@@ -60,7 +84,7 @@ impl<'a> LostSteps<'a> {
         }
         if !self.running.is_empty() {
             paragraphs.push(format!(
-                "These calls were still running, so the files may have none, some or all of their changes:{}",
+                "These calls have no result, so the files may have none, some or all of their changes:{}",
                 list(&self.running)
             ));
         }

@@ -137,7 +137,7 @@ impl Circumstances {
         let has_model = history.reader.summary().own_id.is_some();
         let steps = LostSteps::of(history).filter(|_| has_model);
         let affects_change = match &steps {
-            Some(steps) => steps.count > 0,
+            Some(steps) => steps.has_loss(),
             None if has_model => !history.is_last_turn_stored(),
             None => run.exited_by_itself,
         };
@@ -145,7 +145,7 @@ impl Circumstances {
             let about = "no checkpoint was stored: what the session has done to files is missing here".into();
             return Some(Loss { id, about, advice: general_advice(), is_certain: true, affects_change });
         };
-        let has_lost_steps = steps.as_ref().is_some_and(|steps| steps.count > 0);
+        let has_lost_steps = steps.as_ref().is_some_and(LostSteps::has_loss);
         let is_certain = !run.are_files_stored
             && (has_lost_steps || newest.why == CheckpointReason::Work || newest.turn < history.turns);
         let is_possible =
@@ -162,8 +162,13 @@ impl Circumstances {
             0 => String::new(),
             turns => format!(", after turn {turns}, the last one that was stored"),
         };
+        let cause = if run.stopped_within_turn.is_none() {
+            "stopped responding"
+        } else {
+            "did not store the final state"
+        };
         let about = format!(
-            "the previous host did not store the session's final state: the files date from {when}{place}; {any}later changes are missing{calls}"
+            "the previous host {cause}, so the session continued with the files of {when}{place}; {any}later changes are missing{calls}"
         );
         (is_certain || is_possible).then_some(Loss {
             id,

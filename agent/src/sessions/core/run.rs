@@ -74,6 +74,8 @@ pub struct Run {
     reported_at_ms: u64,
     /// When, and after which turn, a checkpoint was last tried.
     attempted: (u64, u32),
+    /// How many steps had finished then.
+    attempted_steps: u64,
     pace: StepPace,
     must_resend: bool,
     is_checking: bool,
@@ -426,8 +428,8 @@ impl Run {
         let is_idle = matches!(self.undisturbed, SessionState::Idle | SessionState::Failed)
             && self.files_problem.is_empty();
         let period_ms = self.settings.checkpoint_ms * if is_idle { IDLE_FACTOR } else { 1 };
-        let has_new_step =
-            self.settings.checkpoints_steps && self.journal.finished_steps > self.journal.saved_steps;
+        let has_new_step = self.settings.checkpoints_steps
+            && self.journal.finished_steps > self.journal.saved_steps.max(self.attempted_steps);
         let period_ms = match has_new_step {
             true => period_ms.min(self.pace.period_ms(!self.files_problem.is_empty())),
             false => period_ms,
@@ -436,6 +438,7 @@ impl Run {
             return None;
         }
         self.attempted = (now_ms, turns);
+        self.attempted_steps = self.journal.finished_steps;
         Some(if has_turn_ended { CheckpointReason::Turn } else { CheckpointReason::Work })
     }
 

@@ -1,6 +1,6 @@
 //! Spaces out the checkpoints that follow a coding agent's steps, so that reading a large tree takes a limited share of a processor.
 
-/// The time from one checkpoint's start to the next is at least this many times what reading the files takes.
+/// The time from one checkpoint's start to the next is at least this many times the processor time of reading the files.
 const PERIOD_FACTOR: u64 = 6;
 const PERIOD_MS_MIN: u64 = 500;
 
@@ -9,7 +9,7 @@ const RETRY_PERIOD_MS: u64 = 5000;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StepPace {
-    /// How long the last checkpoints took to read the files, the newest first.
+    /// What the last checkpoints took, the newest first.
     durations_ms: [u64; 2],
 }
 

@@ -81,10 +81,10 @@ fn lost_work(history: &History) -> Option<String> {
 fn s13_the_model_is_told_each_unsaved_step_and_the_warning_outlasts_its_turn() {
     for (saved, finished, is_running, words) in [
         (5, 5, false, None),
-        (5, 5, true, None),
+        (5, 5, true, Some("1 tool call: `Bash: echo 6`")),
         (4, 5, false, Some("1 tool call: `Bash: echo 5`")),
-        (3, 5, true, Some("2 tool calls: `Bash: echo 4`, `Bash: echo 5`")),
-        (0, 5, false, Some("5 tool calls, ending with")),
+        (3, 5, true, Some("3 tool calls: `Bash: echo 4`, `Bash: echo 5`, `Bash: echo 6`")),
+        (0, 8, false, Some("8 tool calls, such as `Bash: echo 1`")),
     ] {
         let mut history = new_task();
         for step in 1..=finished {
@@ -97,7 +97,7 @@ fn s13_the_model_is_told_each_unsaved_step_and_the_warning_outlasts_its_turn() {
             call(&mut history, 6);
         }
         let told = start_elsewhere(&mut history, 2);
-        let listed = Vec::from_iter((1..=6).filter(|step| told.contains(&format!("- Bash: echo {step}"))));
+        let listed = Vec::from_iter((1..=9).filter(|step| told.contains(&format!("- Bash: echo {step}"))));
         assert_eq!(listed, Vec::from_iter(saved + 1..=finished + u64::from(is_running)), "{told}");
         assert!(
             told.contains("may remain")
@@ -114,7 +114,7 @@ fn s13_the_model_is_told_each_unsaved_step_and_the_warning_outlasts_its_turn() {
         assert!(
             warning.zip(words).is_none_or(|(text, words)| text.contains(words) && !text.contains("times"))
         );
-        assert_eq!(history.facts(1).missing_in_task.is_empty(), words.is_none());
+        assert!(history.facts(1).missing_in_task.contains("stopped responding"));
     }
 }
 
@@ -127,6 +127,20 @@ fn s13_a_checkpoint_of_an_earlier_release_leaves_the_loss_unknown_and_warns() {
     history.apply(Record::Checkpoint(files.into()));
     assert!(start_elsewhere(&mut history, 2).contains("may be missing: check them"));
     assert!(lost_work(&history).is_some());
+}
+
+#[test]
+fn s13_an_edit_that_the_checkpoint_withholds_is_lost_work() {
+    let mut history = new_task();
+    take_step(&mut history, 1);
+    let checkpoint =
+        Checkpoint { left_out: vec!["dump.sql (too large)".into()], unsaved: 1, ..Checkpoint::default() };
+    history.apply(Record::Checkpoint(
+        CheckpointRecord { turn: 0, why: CheckpointReason::Work, at_ms: 0, checkpoint }.into(),
+    ));
+    history.apply(Record::SavedSteps(1));
+    assert!(!start_elsewhere(&mut history, 2).contains("no later call"));
+    assert!(lost_work(&history).unwrap().ends_with("leaves out dump.sql (too large)"));
 }
 
 /// Plays a minute with a step every two seconds. Returns how many checkpoints and reports it took.

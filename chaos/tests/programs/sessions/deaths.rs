@@ -77,7 +77,7 @@ fn a_session_whose_host_dies_within_a_turn_resumes_elsewhere_with_its_conversati
     terminal.shows("Heard: [Stratavore] Note that the previous host");
     assert!(request.contains("later changes are missing"));
     terminal.receives("stratavore fork work-1");
-    assert_eq!(farm.session("work-1")["change"]["warnings"][0]["kind"], "lost_work");
+    assert_eq!(farm.session("work-1")["change"]["warnings"], serde_json::json!([]), "no step was lost");
     assert!(
         farm.said("work-1", "transcript", "note")
             .iter()

@@ -180,16 +180,23 @@ fn a_tree_that_goes_back_and_forth_within_a_turn_is_stored_each_time_and_takes_s
     farm.add_host();
     farm.repository();
     farm.running("web", &["--from", "."], &super::IDLE);
-    let mut last = farm.await_session("web-1", "running", |session| session["state"] == "running");
     farm.laptop("for name in a b; do head -c 1000000 /dev/urandom >../$name; done");
-    for name in ["a", "b", "a", "b", "a"] {
-        farm.laptop(&format!("cp ../{name} ../large; mv ../large ../disk-0/host-0/sessions/*/tree/"));
-        last = farm.await_session("web-1", "stored", |session| session["checkpoint"] != last["checkpoint"]);
-    }
-    farm.destroy(0);
+    let alternate = |names: &[&str]| {
+        let mut last = farm.await_session("web-1", "running", |session| session["state"] == "running");
+        for name in names {
+            farm.laptop(&format!("cp ../{name} ../large; mv ../large ../disk-0/host-0/sessions/*/tree/"));
+            last =
+                farm.await_session("web-1", "stored", |session| session["checkpoint"] != last["checkpoint"]);
+        }
+    };
+    alternate(&["b", "a", "b", "a", "b"]);
+    farm.rest("web-1");
     eventually_true("the replaced checkpoints to be removed", TIMEOUT, || {
-        farm.metric(0, "stratavore_store_bytes").is_ok_and(|bytes| bytes < 2.5e6)
+        farm.metric(0, "stratavore_store_bytes").is_ok_and(|bytes| bytes < 1.5e6)
     });
+    farm.cli(&["resume", "web-1", "--detach"]).ok();
+    alternate(&["a", "b", "a", "b", "a"]);
+    farm.destroy(0);
     farm.cli(&["pull", "web-1", "--into", "../pulled"]).ok();
     farm.laptop("cmp ../a ../pulled/large");
 }

@@ -51,7 +51,7 @@ fn s13_a_step_is_stored_while_the_model_answers_and_only_a_lost_one_leaves_a_war
     night.farm.cli(&words("hosts uncordon host-1")).ok();
     let result = night.result("stored", "succeeded");
     assert_eq!(night.farm.beside("stored", "cat one two"), "1\n2\n");
-    assert!(!result.to_string().contains("missing"), "{result}");
+    assert!(result["remarks"].to_string().contains("has no later call that edits files"), "{result}");
     assert_eq!(night.farm.session("stored")["change"]["warnings"], serde_json::json!([]));
 
     night.result("lost", "succeeded");
@@ -59,7 +59,7 @@ fn s13_a_step_is_stored_while_the_model_answers_and_only_a_lost_one_leaves_a_war
     assert!(told.contains("- Bash: echo 3 >three") && told.contains("- Bash: touch running"), "{told}");
     let shown = night.farm.cli(&["run", "-c", "lost", "run: touch more"]).ok().stdout;
     assert!(
-        shown.contains("with 1 warning") && shown.contains("1 tool call: `Bash: echo 3 >three`"),
+        shown.contains("with 1 warning") && shown.contains("2 tool calls: `Bash: echo 3 >three`"),
         "{shown}"
     );
 }

@@ -139,6 +139,7 @@ impl Followed {
 
     /// Returns what is new.
     async fn look(&mut self, app: &App, elapsed: Duration) -> Result<Vec<String>> {
+        let known_loss = session::latest_report(&self.session).missing;
         self.session = session::get(app, &self.session.id).await?;
         let is_over = match &mut self.turn {
             Some(turn) if self.session.live => turn.is_over(&self.session, Instant::now()),
@@ -159,6 +160,10 @@ impl Followed {
             .notes;
         let notes = notes.into_iter().chain(self.session.has_weak_fence.then(|| WEAK_FENCE_WARNING.into()));
         let mut lines = Vec::from_iter(notes.filter(|note| self.notes.insert(note.clone())));
+        lines.extend(
+            Some(session::latest_report(&self.session).missing)
+                .filter(|loss| !loss.is_empty() && *loss != known_loss),
+        );
         lines.extend(calls.map(|call| shortened(&call.text)));
         lines.extend(self.new_cost());
         if status.is_some() && status != self.status {
