@@ -41,6 +41,7 @@ mod project_tools;
 pub mod proxy;
 mod questions;
 mod repository;
+mod rewind;
 mod runner_calls;
 pub mod sandboxes;
 mod secrets;

@@ -22,6 +22,7 @@ mod message_fetcher;
 mod messages;
 pub mod opening;
 pub mod opinion;
+mod progress;
 mod run;
 #[cfg(test)]
 mod sequences;

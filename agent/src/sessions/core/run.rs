@@ -13,6 +13,7 @@ use stratavore_proto::v1::mail_call::Take;
 use stratavore_proto::v1::{Exit, SessionSummary};
 
 use super::message_fetcher::MessageFetcher;
+use super::progress::without_progress;
 use super::step_pace::StepPace;
 use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings, verdict};
 
@@ -509,28 +510,6 @@ impl Run {
         let ending =
             Ending { code: own_exit.flatten(), was_asking: cut && self.undisturbed == SessionState::Waiting };
         Entry::End { handled: self.fetcher.unrecorded(None), cut, by_itself, ending }
-    }
-}
-
-/// The part of a summary whose changes are reported at once.
-fn without_progress(summary: &SessionSummary) -> SessionSummary {
-    let mut summary = summary.clone();
-    if SessionState::parse(&summary.activity) != SessionState::Working {
-        return summary;
-    }
-    // The first checkpoint and the first changed file are news.
-    summary.checkpoint = if summary.checkpoint.is_empty() { String::new() } else { "any".into() };
-    summary.files_changed = summary.files_changed.min(1);
-    summary.change.iter_mut().for_each(|change| change.tree.clear());
-    SessionSummary {
-        input_tokens: 0,
-        output_tokens: 0,
-        cache_tokens: 0,
-        steps: 0,
-        last_sentence: String::new(),
-        checkpoint_bytes: 0,
-        checkpoint_at_ms: 0,
-        ..summary
     }
 }
 
