@@ -16,7 +16,7 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 31] = [
+const EDGES: [(&str, &[&str]); 32] = [
     ("needs", &[]),
     ("suite", &[]),
     ("model", &[]),
@@ -30,7 +30,8 @@ const EDGES: [(&str, &[&str]); 31] = [
     ("outbound", &[]),
     ("signon", &["outbound"]),
     ("preview", &["proto"]),
-    ("test-report", &[]),
+    ("commands", &[]),
+    ("test-report", &["commands"]),
     ("forge", &["outbound", "settings"]),
     ("test-forge", &["forge"]),
     ("contributions", &["checkpoint", "forge", "journal", "model", "settings"]),

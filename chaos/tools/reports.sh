@@ -1,17 +1,20 @@
 #!/usr/bin/env bash
 # Installs the test runners whose reports we read into ~/.cache/stratavore/reports. Does nothing when they are there.
-#   bin/           Go and the current Node.js
+#   bin/           Go, just and the current Node.js
 #   node20/bin/    the last Node.js that writes TAP to a pipe
 #   python/bin/    pytest, Django and tox
-#   node_modules/  Jest, Vitest, Mocha, tape and the usual wrappers
+#   node_modules/  Jest, Vitest, Mocha, tape, Turborepo and the usual wrappers
+#   pnpm*/bin/     pnpm 12, and pnpm 10, which is a different program
 set -euo pipefail
 
-conda=(go-nocgo=1.26.3 nodejs=24.16.0)
+conda=(go-nocgo=1.26.3 nodejs=24.16.0 just=1.48.1)
 old_node=nodejs=20.20.2
 python=(pytest==9.2.0 pytest-cov==7.1.0 pytest-xdist==3.9.0 django==5.2.20 tox==4.71.1)
-node=(jest@30.5.2 vitest@5.1.2 mocha@12.0.3 tape@5.12.0 c8@10.1.3 cross-env@7.0.3)
+node=(jest@30.5.2 vitest@5.1.2 mocha@12.0.3 tape@5.12.0 c8@10.1.3 cross-env@7.0.3
+  @vitest/coverage-v8@5.1.2 turbo@2.11.19)
+pnpm=(10.34.11 12.31.0)
 prefix=$HOME/.cache/stratavore/reports
-stamp="${conda[*]} $old_node ${python[*]} ${node[*]}"
+stamp="${conda[*]} $old_node ${python[*]} ${node[*]} ${pnpm[*]}"
 
 mkdir -p "${prefix%/*}"
 exec >&2 9>"$prefix.lock"
@@ -30,4 +33,7 @@ micromamba create -y -q -p "$prefix/node20" --override-channels -c conda-forge "
 python3 -m venv "$prefix/python"
 "$prefix/python/bin/pip" install --quiet --disable-pip-version-check "${python[@]}"
 PATH=$prefix/bin:$PATH npm install --prefix "$prefix" --ignore-scripts --loglevel=error --no-audit --no-fund "${node[@]}"
+for version in "${pnpm[@]}"; do
+  PATH=$prefix/bin:$PATH npm install --global --prefix "$prefix/pnpm${version%%.*}" --loglevel=error --no-audit --no-fund "pnpm@$version"
+done
 echo "$stamp" >"$prefix/installed"

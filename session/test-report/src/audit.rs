@@ -3,14 +3,17 @@
 use std::collections::BTreeSet;
 
 use crate::files::{self, Tree};
-use crate::output::Run;
-use crate::plan::{Kind, OnFailure, Runner, Step};
+use crate::output::{Outcome, Run, Section, Workspace};
+use crate::plan::{Kind, OnFailure, Runner, Step, StepSettings, TaskRunner};
 use crate::{Doubt, Listing, Report, report_files, text};
 
 pub(crate) struct Audit<'a> {
     pub tree: Tree<'a>,
     pub steps: &'a [Step],
+    /// Without the lines of `workspaces`.
     pub output: &'a str,
+    /// One for each step that runs a script in several packages.
+    pub workspaces: &'a [Workspace<'a>],
 }
 
 impl Audit<'_> {
@@ -22,27 +25,39 @@ impl Audit<'_> {
     pub(crate) fn of_runs(&self, runs: &[Run], code: i32) -> Option<Doubt> {
         let Some(last) = self.last_step() else { return Some(Doubt::UnknownCommand) };
         let mut summaries: Vec<_> = runs.iter().map(|run| (run, run.summaries.iter())).collect();
+        let mut workspaces = self.workspaces.iter();
         let mut is_explained = false;
         for step in self.steps {
-            let runner = match step.kind {
-                Kind::Test(runner) => runner,
+            let failed = match step.kind {
+                Kind::Test(runner) => {
+                    let next = summaries
+                        .iter_mut()
+                        .filter(|(run, _)| run.runner == runner)
+                        .find_map(|(_, left)| left.next());
+                    let Some(&failed) = next else { return Some(Doubt::StoppedEarly) };
+                    if failed > 0
+                        && let Some(doubt) = self.of_step(step)
+                    {
+                        return Some(doubt);
+                    }
+                    failed
+                }
+                Kind::Workspace(_) => match workspaces.next().map(|workspace| self.of_workspace(workspace)) {
+                    Some(Ok(failed)) => failed,
+                    Some(Err(doubt)) => return Some(doubt),
+                    None => return Some(Doubt::UnknownCommand),
+                },
                 Kind::Program | Kind::Opaque => return Some(Doubt::UnknownCommand),
                 _ => continue,
             };
-            let next = summaries
-                .iter_mut()
-                .filter(|(run, _)| run.runner == runner)
-                .find_map(|(_, left)| left.next());
-            let Some(&failed) = next else { return Some(Doubt::StoppedEarly) };
-            if failed > 0
-                && let Some(doubt) = self.of_step(step)
-            {
-                return Some(doubt);
-            }
             if std::ptr::eq(step, last) {
-                is_explained = self.own_code(step, code).is_some_and(|code| runner.explains(failed, code));
+                is_explained = self.own_code(step, code).is_some_and(|code| match step.kind {
+                    Kind::Test(runner) => runner.explains(failed, code),
+                    _ => failed > 0 && (1..124).contains(&code),
+                });
             } else if failed > 0
-                && (step.on_failure == OnFailure::Stop || !matches!(last.kind, Kind::Test(_)))
+                && (step.on_failure == OnFailure::Stop
+                    || !matches!(last.kind, Kind::Test(_) | Kind::Workspace(_)))
             {
                 return Some(Doubt::StoppedEarly);
             }
@@ -53,22 +68,60 @@ impl Audit<'_> {
         (!is_explained).then_some(Doubt::ExitCode)
     }
 
+    /// Returns the number of failed tasks, if every task ran and each failed one has only failed tests.
+    fn of_workspace(&self, workspace: &Workspace<'_>) -> Result<u32, Doubt> {
+        if !workspace.step.has_only_tasks() || workspace.is_ambiguous {
+            return Err(Doubt::UnknownCommand);
+        }
+        let mut failed = 0;
+        for section in &workspace.sections {
+            match section.outcome {
+                Outcome::NotStarted | Outcome::Unfinished => return Err(Doubt::StoppedEarly),
+                Outcome::Passed if section.runs.iter().any(|run| run.report.counts.failed > 0) => {
+                    return Err(Doubt::ExitCode);
+                }
+                Outcome::Passed | Outcome::Replayed => {}
+                Outcome::Failed(code) => {
+                    self.of_section(section, code).map_or(Ok(()), Err)?;
+                    failed += 1;
+                }
+            }
+        }
+        // Even if everything happened to finish this time, another run of the same command might not.
+        let stops = workspace.has_bailed
+            || workspace.step.kind == Kind::Workspace(TaskRunner::Turbo) && !workspace.step.continues();
+        if failed > 0 && stops && workspace.sections.len() > 1 {
+            return Err(Doubt::StoppedEarly);
+        }
+        if workspace.has_crashed {
+            return Err(Doubt::Crashed);
+        }
+        (workspace.failed_tasks == failed).then_some(failed).ok_or(Doubt::ExitCode)
+    }
+
+    fn of_section(&self, section: &Section<'_>, code: i32) -> Option<Doubt> {
+        let Some(task) = section.task else { return Some(Doubt::UnknownCommand) };
+        let audit = Audit { tree: self.tree, steps: &task.steps(), output: &section.text, workspaces: &[] };
+        audit.of_runs(&section.runs, code)
+    }
+
     /// With configured files, the runner can be any program, provided that no other step can have written them.
     pub(crate) fn of_junit(&self, report: &Report, runs: &[Run], code: i32) -> Option<Doubt> {
-        let printed = runs
-            .iter()
+        let sections = self.workspaces.iter().flat_map(|workspace| &workspace.sections);
+        let all_runs = || runs.iter().chain(sections.clone().flat_map(|section| &section.runs));
+        let printed = all_runs()
             .filter_map(|run| run.report.doubt.clone())
             .filter(|doubt| *doubt != Doubt::UnnamedFailures)
             .min();
         if printed.is_some() || report.counts.failed == 0 {
             return printed;
         }
-        if runs.iter().map(|run| u64::from(run.report.counts.failed)).sum::<u64>()
+        if all_runs().map(|run| u64::from(run.report.counts.failed)).sum::<u64>()
             > u64::from(report.counts.failed)
         {
             return Some(Doubt::UnnamedFailures);
         }
-        let is_runner = |step: &&Step| matches!(step.kind, Kind::Test(_) | Kind::Program | Kind::Opaque);
+        let is_runner = |step: &&Step| step.may_run_tests();
         let Some(step) = self
             .steps
             .iter()
@@ -77,7 +130,9 @@ impl Audit<'_> {
         else {
             return Some(Doubt::UnknownCommand);
         };
-        if step.kind == Kind::Opaque || self.last_step().is_some_and(|last| !std::ptr::eq(last, step)) {
+        if matches!(step.kind, Kind::Opaque | Kind::Workspace(_))
+            || self.last_step().is_some_and(|last| !std::ptr::eq(last, step))
+        {
             return self.of_runs(runs, code);
         }
         let is_explained = self.own_code(step, code).is_some_and(|code| match step.kind {
@@ -213,7 +268,7 @@ impl Audit<'_> {
             let has_modules = self.tree.settings(&step.scope.dir, &["settings.gradle"]).contains("include");
             let tasks_failed = count("* What went wrong:");
             (
-                step.has_option("--continue") || !has_modules,
+                step.continues() || !has_modules,
                 tasks_failed > 0 && tasks_failed == count("> There were failing tests"),
             )
         };

@@ -3,7 +3,10 @@
 use std::fs::File;
 use std::io::Read;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
+
+use stratavore_commands::Files;
+pub(crate) use stratavore_commands::join;
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const O_NONBLOCK: i32 = if cfg!(target_os = "linux") { 0o4000 } else { 4 };
@@ -16,19 +19,6 @@ pub(crate) fn read(path: &Path, limit: usize) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(size as usize);
     file.take(limit as u64 + 1).read_to_end(&mut bytes).ok()?;
     (bytes.len() <= limit).then_some(bytes)
-}
-
-/// Resolves `.` and `..` without following links.
-pub(crate) fn join(dir: &Path, path: impl AsRef<Path>) -> PathBuf {
-    let mut joined = PathBuf::new();
-    for component in dir.join(path).components() {
-        if component == Component::ParentDir {
-            joined.pop();
-        } else {
-            joined.push(component);
-        }
-    }
-    joined
 }
 
 /// The scripts and settings in a work tree.
@@ -67,5 +57,30 @@ impl Tree<'_> {
     pub(crate) fn package(self, dir: &Path) -> Option<(PathBuf, serde_json::Value)> {
         let dir = self.ancestors(dir).find(|dir| dir.join("package.json").exists())?;
         Some((dir.to_owned(), serde_json::from_str(&self.read(&dir.join("package.json"))?).ok()?))
+    }
+}
+
+impl Files for Tree<'_> {
+    fn top(&self) -> &Path {
+        self.top
+    }
+
+    fn read(&self, path: &Path) -> Option<String> {
+        Tree::read(*self, path)
+    }
+
+    fn is_file(&self, path: &Path) -> bool {
+        path.is_file()
+    }
+
+    fn entries(&self, dir: &Path) -> Vec<String> {
+        let entries = dir.read_dir().into_iter().flatten().flatten().filter(|_| dir.starts_with(self.top));
+        let mut names: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
+        names.sort();
+        names
+    }
+
+    fn has_variable(&self, name: &str) -> bool {
+        std::env::var_os(name).is_some()
     }
 }

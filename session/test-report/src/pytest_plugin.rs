@@ -52,11 +52,21 @@ impl Plugin {
         Some(("PYTHONPATH".to_owned(), env::join_paths(paths).ok()?.into_string().ok()?))
     }
 
+    fn tests(&self) -> Option<Vec<Test>> {
+        let bytes = files::read(&self.0.path().join("tests.jsonl"), junit::BYTES_MAX)?;
+        Some(serde_json::Deserializer::from_slice(&bytes).into_iter().map_while(Result::ok).collect())
+    }
+
+    /// Returns `None` if pytest did not reach its end.
+    pub(crate) fn counts(&self) -> Option<Counts> {
+        self.tests().map(|tests| Counts::of(&tests))
+    }
+
     /// Replaces the tests of `report`, if the plugin agrees with the printed totals.
     pub(crate) fn complete(&self, report: &mut Report) {
-        let Some(bytes) = files::read(&self.0.path().join("tests.jsonl"), junit::BYTES_MAX) else { return };
+        let Some(tests) = self.tests() else { return };
         let mut listed = Builder::default();
-        for test in serde_json::Deserializer::from_slice(&bytes).into_iter::<Test>().map_while(Result::ok) {
+        for test in tests {
             if test.is_failed() && !test.name.contains("::") {
                 report.add_doubt(Doubt::LoadError);
             }
@@ -68,7 +78,9 @@ impl Plugin {
             );
         }
         let counts = Counts::of(&listed.report.tests);
-        if counts == report.counts {
+        // The marks of `-qq` leave out files that are skipped as a whole.
+        if counts == (Counts { skipped: counts.skipped.max(report.counts.skipped), ..report.counts }) {
+            report.counts = counts;
             report.tests = listed.report.tests;
             report.listing = Listing::All;
             report.doubt.take_if(|doubt| *doubt == Doubt::UnnamedFailures);

@@ -108,9 +108,12 @@ pub enum Doubt {
     Crashed,
     #[error(
         "the command stopped at a failure before everything had run (remove options such as -x and --bail, \
-         add --no-fail-fast to cargo test, and make later commands separate checks)"
+         add --no-fail-fast to cargo test, --no-bail --no-sort to pnpm -r and --continue to turbo, \
+         and make later commands separate checks)"
     )]
     StoppedEarly,
+    #[error("Turborepo took some results from its cache instead of running the tests (add --force)")]
+    Replayed,
     #[error("the command also enforces a coverage threshold (make that a separate check)")]
     Coverage,
     #[error("the command wrote no JUnit file (check the paths under `junit:`)")]

@@ -1,5 +1,7 @@
 //! Small operations on untrusted text.
 
+pub(crate) use stratavore_commands::text::{base_name, before, contains_any, is_in, starts_with_any};
+
 pub(crate) const NAME_MAX: usize = 1024;
 pub(crate) const MESSAGE_MAX: usize = 4096;
 const MESSAGE_LINES_MAX: usize = 200;
@@ -45,28 +47,6 @@ pub(crate) fn message<'a>(lines: impl IntoIterator<Item = &'a str>) -> Option<St
 
 pub(crate) fn indent(line: &str) -> usize {
     line.bytes().take_while(|&byte| byte == b' ').count()
-}
-
-/// Whether `word` is in a list that is separated by spaces.
-pub(crate) fn is_in(word: &str, list: &str) -> bool {
-    list.split(' ').any(|entry| entry == word)
-}
-
-pub(crate) fn starts_with_any(text: &str, prefixes: &[&str]) -> bool {
-    prefixes.iter().any(|prefix| text.starts_with(prefix))
-}
-
-pub(crate) fn contains_any(text: &str, parts: &[&str]) -> bool {
-    parts.iter().any(|part| text.contains(part))
-}
-
-/// The text before the first `separator`, or all of it.
-pub(crate) fn before<'a>(text: &'a str, separator: &str) -> &'a str {
-    text.split_once(separator).map_or(text, |(start, _)| start)
-}
-
-pub(crate) fn base_name(path: &str) -> &str {
-    path.rsplit_once('/').map_or(path, |(_, name)| name)
 }
 
 /// Parses `3 passed`.

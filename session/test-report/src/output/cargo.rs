@@ -9,20 +9,34 @@ use crate::{Counts, Doubt, Status, Test, text};
 #[derive(Default)]
 struct Target<'a> {
     name: Option<String>,
-    file: Option<&'a str>,
+    /// Relative to its package, and preceded by `owner`.
+    file: Option<String>,
+    /// The crate whose unit tests ran last. Cargo runs them before the other tests of the same package.
+    owner: Option<&'a str>,
     /// The line at which the output of each failed test begins.
     outputs: HashMap<&'a str, usize>,
 }
 
 impl<'a> Target<'a> {
     /// Parses `Running unittests src/lib.rs (target/debug/deps/name-hash)`.
-    fn parse(line: &'a str) -> Option<Self> {
+    fn next(&self, line: &'a str) -> Option<Self> {
         let (source, binary) = line.strip_prefix("     Running ")?.strip_suffix(')')?.split_once(" (")?;
-        let (name, file) = match source.strip_prefix("unittests ") {
-            Some(root) => (format!("{} ({root})", text::base_name(binary).rsplit_once('-')?.0), None),
-            None => (source.to_owned(), Some(source)),
+        let Some(root) = source.strip_prefix("unittests ") else {
+            let file = self.owner.map_or_else(|| source.to_owned(), |owner| format!("{owner} {source}"));
+            return Some(Self {
+                name: Some(text::name(source)),
+                file: Some(file),
+                owner: self.owner,
+                ..Self::default()
+            });
         };
-        Some(Self { name: Some(text::name(&name)), file, ..Self::default() })
+        let owner = text::base_name(binary).rsplit_once('-')?.0;
+        let is_same_package = root.starts_with("src/bin/") && self.owner.is_some();
+        Some(Self {
+            name: Some(text::name(&format!("{owner} ({root})"))),
+            owner: if is_same_package { self.owner } else { Some(text::cut(owner, 100)) },
+            ..Self::default()
+        })
     }
 
     fn test(&self, title: &str, status: Status) -> Test {
@@ -31,7 +45,7 @@ impl<'a> Target<'a> {
                 .with_file(Some(text::before(item, " - "))),
             None => {
                 Test::new(&text::nested(self.name.as_deref(), text::before(title, " - should panic")), status)
-                    .with_file(self.file)
+                    .with_file(self.file.as_deref())
             }
         }
     }
@@ -45,7 +59,7 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
     let mut awaits_error = false;
     let mut awaits_list = false;
     for (index, &line) in lines.iter().enumerate() {
-        if let Some(next) = Target::parse(line) {
+        if let Some(next) = target.next(line) {
             target = next;
             awaits_error = false;
         } else if matches!(line.strip_prefix("running ").and_then(text::count), Some((_, "test" | "tests"))) {

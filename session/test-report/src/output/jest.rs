@@ -47,7 +47,8 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
         } else if let Some(file) = current
             && let Some(title) = line.strip_prefix("  ● ")
         {
-            if title == "Console" && lines.get(index + 2).is_some_and(|line| line.starts_with("    console."))
+            if title == "Console"
+                && lines[index..].iter().take(3).any(|line| line.starts_with("    console."))
             {
                 continue;
             }

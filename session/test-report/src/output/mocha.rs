@@ -45,6 +45,8 @@ fn read_tree(lines: &[&str], tests: &mut Collector) -> u32 {
     let mut suites = Suites::default();
     let mut failed = 0;
     let mut is_logged_object = false;
+    // pnpm 10 drops empty lines.
+    let has_empty_lines = lines.contains(&"");
     for (index, line) in lines.iter().enumerate() {
         let margin = text::indent(line);
         if margin < 2 || margin % 2 == 1 {
@@ -67,7 +69,10 @@ fn read_tree(lines: &[&str], tests: &mut Collector) -> u32 {
             // What tests print is mixed in with the titles of suites.
             Some(("at", frame)) if frame.contains([':', '<']) => {}
             _ if is_logged_object || depth > suites.0.len() => {}
-            _ if depth == 0 && !suites.0.is_empty() && !lines[index.saturating_sub(1)].is_empty() => {}
+            _ if depth == 0
+                && has_empty_lines
+                && !suites.0.is_empty()
+                && !lines[index.saturating_sub(1)].is_empty() => {}
             _ => suites.enter(depth, line),
         }
     }

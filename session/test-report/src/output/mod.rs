@@ -9,9 +9,12 @@ mod pytest;
 mod tap;
 mod unittest;
 mod vitest;
+mod workspace;
 
 use std::borrow::Cow;
 
+pub(crate) use self::pytest::totals_line;
+pub(crate) use self::workspace::{Outcome, Section, Workspace, separate};
 use crate::plan::Runner;
 use crate::report::Builder;
 use crate::{Counts, Doubt, Listing, Report, Test, text};
@@ -20,7 +23,7 @@ const LINES_MAX: usize = 4_000_000;
 const DEPTH_MAX: usize = 100;
 
 /// Everything that one kind of runner printed.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Run {
     pub runner: Runner,
     pub report: Report,

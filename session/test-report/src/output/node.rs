@@ -68,7 +68,8 @@ fn failures<'a>(lines: &'a [&'a str]) -> (usize, Failures<'a>) {
     if lines.get(index) != Some(&"✖ failing tests:") {
         return (index, failures);
     }
-    index += 2;
+    // pnpm 10 drops empty lines.
+    index += 1 + following(lines, index, |line| !line.is_empty()).count();
     while let Some([location, title, ..]) = lines.get(index..)
         && let Some(location) = location.strip_prefix("test at ")
     {

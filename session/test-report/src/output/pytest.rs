@@ -5,6 +5,8 @@ use std::collections::{HashMap, VecDeque};
 use super::{Collector, Run, Runner, following};
 use crate::{Counts, Doubt, Status, Test, text};
 
+const SUMMARY: &str = "short test summary info";
+
 /// The lines at which tracebacks begin, by their heading.
 type Tracebacks<'a> = HashMap<&'a str, VecDeque<usize>>;
 
@@ -12,11 +14,23 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
     let mut tests = Collector::default();
     let mut tracebacks = Tracebacks::new();
     let mut section = None;
+    let mut progress = Progress::default();
     for (index, &line) in lines.iter().enumerate() {
         if let Some(counts) = totals(line) {
             tests.summary(counts);
             tracebacks = Tracebacks::new();
             section = None;
+            progress = Progress::default();
+        } else if let Some((marks, percent)) =
+            progress_line(line).filter(|_| section.is_none_or(|title| title == SUMMARY))
+        {
+            if progress.is_complete {
+                std::mem::take(&mut progress).summarize(&mut tests);
+                section = None;
+            }
+            progress.add(marks, percent);
+        } else if section == Some(SUMMARY) && is_crash(lines, index) {
+            progress.has_crashed = true;
         } else if let Some(title) = heading(line, '=') {
             if title == "test session starts" {
                 tests.start();
@@ -24,7 +38,7 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
             section = Some(title);
         } else if let Some(title) = heading(line, '!') {
             if text::contains_any(title, &["stopping after", "Interrupt", "Exit", "timeout"])
-                || section == Some("short test summary info")
+                || section == Some(SUMMARY)
             {
                 tests.doubt(if title.contains("during collection") {
                     Doubt::LoadError
@@ -38,7 +52,7 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
         } else if line.starts_with("INTERNALERROR>") || line.starts_with("[gw") && line.contains("node down")
         {
             tests.doubt(Doubt::Crashed);
-        } else if section == Some("short test summary info") {
+        } else if section == Some(SUMMARY) {
             if let Some(test) = failure(line, lines, &mut tracebacks) {
                 if !test.name.contains("::") {
                     tests.doubt(Doubt::LoadError);
@@ -57,14 +71,68 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
                 tracebacks.entry(title).or_default().push_back(index);
             }
         } else if section.is_none()
-            && !tests.summaries.is_empty()
-            && line.ends_with("Traceback (most recent call last):")
-            && lines.get(index + 1).is_some_and(|frame| text::contains_any(frame, &["pytest", "runpy"]))
+            && (!tests.summaries.is_empty() || progress.is_complete)
+            && is_crash(lines, index)
         {
             tests.doubt(Doubt::Crashed);
         }
     }
+    progress.summarize(&mut tests);
     tests.finish(Runner::Pytest)
+}
+
+/// The marks that pytest prints for each test. With `-qq` there are no other totals.
+#[derive(Default)]
+struct Progress {
+    counts: Counts,
+    is_complete: bool,
+    has_crashed: bool,
+}
+
+impl Progress {
+    fn add(&mut self, marks: &str, percent: &str) {
+        for mark in marks.chars() {
+            match mark {
+                '.' | 'X' => self.counts.add(Status::Passed, 1),
+                'F' | 'E' | 'u' => self.counts.add(Status::Failed, 1),
+                's' | 'x' => self.counts.add(Status::Skipped, 1),
+                _ => {}
+            }
+        }
+        self.is_complete = percent == "100";
+    }
+
+    fn summarize(self, tests: &mut Collector) {
+        if self.counts.total() == 0 || tests.is_open {
+            return;
+        }
+        if self.has_crashed {
+            tests.doubt(Doubt::Crashed);
+        } else if !self.is_complete {
+            tests.doubt(Doubt::Unfinished);
+        }
+        tests.summary(self.counts);
+    }
+}
+
+/// Splits `..F.   [ 40%]` into its marks and its number.
+fn progress_line(line: &str) -> Option<(&str, &str)> {
+    let (marks, percent) = line.strip_suffix("%]")?.split_once(" [")?;
+    marks.trim_end().chars().all(|mark| ".FEsxXRuy,-".contains(mark)).then_some((marks, percent.trim()))
+}
+
+fn is_crash(lines: &[&str], index: usize) -> bool {
+    lines[index].ends_with("Traceback (most recent call last):")
+        && lines.get(index + 1).is_some_and(|frame| text::contains_any(frame, &["pytest", "runpy"]))
+}
+
+/// A line to append to output that has neither totals nor marks. There is none if pytest has crashed.
+pub(crate) fn totals_line(output: &str, counts: Counts) -> Option<String> {
+    let lines: Vec<_> = output.lines().collect();
+    let Counts { passed, failed, skipped } = counts;
+    (0..lines.len())
+        .all(|index| !is_crash(&lines, index))
+        .then(|| format!("{failed} failed, {passed} passed, {skipped} skipped in 0s"))
 }
 
 fn heading(line: &str, rule: char) -> Option<&str> {

@@ -1,73 +1,19 @@
-//! One program that a command runs.
+//! The settings of a step's test runner.
 
-use std::path::PathBuf;
-
-use super::{Kind, OnFailure, Runner, Word, programs};
+use super::{Kind, Runner, Step};
 use crate::files::Tree;
 use crate::text;
 
-/// What a step inherits from the scripts around it.
-#[derive(Debug, Clone)]
-pub(crate) struct Scope {
-    pub dir: PathBuf,
-    /// The commands, such as `cd` and `export`, that lead here from the check's own directory.
-    pub setup: Vec<String>,
-    /// Whether `setup` recreates the whole environment. It cannot for tox, for example.
-    pub is_repeatable: bool,
-    pub is_in_make: bool,
-    pub depth: usize,
-}
-
-#[derive(Debug)]
-pub(crate) struct Step {
-    pub kind: Kind,
-    pub words: Vec<Word>,
-    /// The index of the program, after assignments and wrappers.
-    pub start: usize,
-    pub redirections: Vec<String>,
-    pub scope: Scope,
-    pub on_failure: OnFailure,
-}
-
-impl Step {
-    pub(crate) fn program(&self) -> &str {
-        self.words.get(self.start).map(programs::name).unwrap_or_default()
-    }
-
-    pub(crate) fn arguments(&self) -> &[Word] {
-        self.words.get(self.start + 1..).unwrap_or_default()
-    }
-
-    pub(crate) fn args(&self) -> impl Iterator<Item = &str> {
-        self.arguments().iter().map(|word| word.text.as_str())
-    }
-
-    pub(crate) fn has_option(&self, names: &str) -> bool {
-        self.args().any(|arg| text::is_in(text::before(arg, "="), names))
-    }
-
-    /// The values in `--name value` and `--name=value`.
-    pub(crate) fn values<'a>(&'a self, names: &'a str) -> impl Iterator<Item = &'a str> {
-        self.args().enumerate().filter_map(move |(index, arg)| match arg.split_once('=') {
-            Some((name, value)) => text::is_in(name, names).then_some(value),
-            None => self
-                .arguments()
-                .get(index + 1)
-                .filter(|_| text::is_in(arg, names))
-                .map(|word| word.text.as_str()),
-        })
-    }
-
-    pub(crate) fn has_wrapper(&self, names: &str) -> bool {
-        self.words[..self.start].iter().any(|word| text::is_in(programs::name(word), names))
-    }
-
-    pub(crate) fn may_run(&self, runner: Runner) -> bool {
-        self.kind == Kind::Test(runner) || matches!(self.kind, Kind::Script | Kind::Program | Kind::Opaque)
-    }
-
+pub(crate) trait StepSettings {
     /// The text of the runner's configuration files.
-    pub(crate) fn configuration(&self, tree: Tree<'_>) -> String {
+    fn configuration(&self, tree: Tree<'_>) -> String;
+
+    /// All text that can hold the runner's options: its files, its environment and its command line.
+    fn settings(&self, tree: Tree<'_>) -> String;
+}
+
+impl StepSettings for Step {
+    fn configuration(&self, tree: Tree<'_>) -> String {
         let dir = &self.scope.dir;
         let prefixes: &[&str] = match self.kind {
             Kind::Test(Runner::Pytest) => &["pytest.", ".pytest.", "pyproject.toml", "setup.cfg", "tox.ini"],
@@ -92,8 +38,7 @@ impl Step {
         parts.join("\n")
     }
 
-    /// All text that can hold the runner's options: its files, its environment and its command line.
-    pub(crate) fn settings(&self, tree: Tree<'_>) -> String {
+    fn settings(&self, tree: Tree<'_>) -> String {
         let variable = match self.kind {
             Kind::Test(Runner::Pytest) => Some("PYTEST_ADDOPTS"),
             Kind::Test(Runner::Mocha) => Some("MOCHA_OPTIONS"),

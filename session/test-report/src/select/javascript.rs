@@ -2,7 +2,7 @@
 
 use super::arguments::{Arguments, Syntax, covers, parent};
 use super::{Selection, paths};
-use crate::plan::shell;
+use crate::plan::{StepSettings, shell};
 use crate::text;
 
 const NODE: Syntax = Syntax {

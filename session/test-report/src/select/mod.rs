@@ -16,10 +16,7 @@ const COMMAND_BYTES_MAX: usize = 32 << 10;
 /// Returns `None` if there are none, or if only the whole command is safe.
 pub fn select(invocation: Invocation<'_>, files: &[String]) -> Option<String> {
     let steps = plan::steps(invocation);
-    let mut runners = steps
-        .iter()
-        .enumerate()
-        .filter(|(_, step)| matches!(step.kind, Kind::Test(_) | Kind::Program | Kind::Opaque));
+    let mut runners = steps.iter().enumerate().filter(|(_, step)| step.may_run_tests());
     let (index, step) = runners.next()?;
     let Kind::Test(runner) = step.kind else { return None };
     if runners.next().is_some() || step.arguments().iter().any(|word| word.is_dynamic) {
@@ -53,21 +50,11 @@ pub fn select(invocation: Invocation<'_>, files: &[String]) -> Option<String> {
     }?;
     let mut command = String::new();
     for step in &steps[..index] {
-        command += &in_scope(step, &shell::source(&step.words))?;
+        command += &step.in_scope(&shell::source(&step.words))?;
         command += if step.on_failure == OnFailure::Stop { " && " } else { "; " };
     }
-    command += &in_scope(step, &format!("{} {arguments}", shell::source(&step.words[..=step.start])))?;
+    command += &step.in_scope(&format!("{} {arguments}", shell::source(&step.words[..=step.start])))?;
     (command.len() <= COMMAND_BYTES_MAX).then_some(command)
-}
-
-fn in_scope(step: &Step, line: &str) -> Option<String> {
-    let setup = step.scope.setup.join(" && ");
-    // The setup is repeated for each step, and `$(mktemp)` would differ each time.
-    if !step.scope.is_repeatable || text::contains_any(&setup.replace("$(pwd)", ""), &["$(", "`"]) {
-        return None;
-    }
-    let line = step.redirections.iter().fold(line.to_owned(), |line, redirection| line + " " + redirection);
-    Some(if setup.is_empty() { line } else { format!("({setup} && {line})") })
 }
 
 /// Its methods named after runners return the runner's new arguments.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::arguments::{Arguments, Syntax, covers};
 use super::{Selection, paths};
-use crate::plan::{ini_value, shell};
+use crate::plan::{StepSettings, ini_value, shell};
 use crate::text;
 
 const PYTEST: Syntax = Syntax {

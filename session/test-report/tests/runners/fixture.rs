@@ -53,7 +53,7 @@ impl Runner {
         }
     }
 
-    fn package_script(self) -> Option<&'static str> {
+    pub(crate) fn package_script(self) -> Option<&'static str> {
         match self {
             Self::Node20 => Some("node --test --test-concurrency=1 test/"),
             Self::Node => Some("node --test"),
@@ -149,6 +149,8 @@ pub(crate) struct Fixture {
     top: PathBuf,
     home: TempDir,
     pub junit: Vec<String>,
+    /// The major version of pnpm on `PATH`.
+    pub pnpm: u32,
 }
 
 impl Fixture {
@@ -157,7 +159,8 @@ impl Fixture {
         let tools =
             needs::require(needs::tool("the set of test runners", "reports/installed")).with_file_name("");
         let home = TempDir::new().unwrap();
-        let fixture = Self { runner, tools, top: home.path().join("my project"), home, junit: Vec::new() };
+        let fixture =
+            Self { runner, tools, top: home.path().join("my project"), home, junit: Vec::new(), pnpm: 10 };
         if let Some(script) = runner.package_script() {
             fixture.write("package.json", &serde_json::json!({"scripts": {"test": script}}).to_string());
             fixture.write("test/.keep", "");
@@ -174,6 +177,40 @@ impl Fixture {
             fixture.write("manage.py", MANAGE);
         }
         fixture
+    }
+
+    /// A workspace whose packages `packages/NAME` use the runner. Each depends on the one before it.
+    pub(crate) fn workspace(runner: Runner, names: &[&str]) -> Self {
+        let fixture = Self::new(runner);
+        // pnpm 12 refuses a link in the workspace itself.
+        fs::rename(fixture.top.join("node_modules"), fixture.home.path().join("node_modules")).unwrap();
+        fixture.write("package.json", r#"{"name": "root", "workspaces": ["packages/*"], "scripts": {"test": "pnpm -r --no-bail --no-sort test"}}"#);
+        fixture.write("pnpm-workspace.yaml", "packages: ['packages/*']");
+        for (index, name) in names.iter().enumerate() {
+            let earlier = names[..index].last().map(|name| (format!("@shop/{name}"), "workspace:*".into()));
+            let manifest = serde_json::json!({
+                "name": format!("@shop/{name}"),
+                "version": "1.0.0",
+                "scripts": {"test": runner.package_script()},
+                "dependencies": serde_json::Map::from_iter(earlier),
+            });
+            fixture.write(&format!("packages/{name}/package.json"), &manifest.to_string());
+        }
+        fixture
+    }
+
+    /// Moves the file from [`Fixture::write_tests`] into a package.
+    pub(crate) fn write_package_tests(&self, dir: &str, stem: &str, tests: &[(&str, Status)]) {
+        let file = self.runner.file(stem);
+        self.write_tests(stem, tests);
+        self.write(&format!("{dir}/{file}"), &fs::read_to_string(self.top.join(&file)).unwrap());
+        self.remove(&file);
+    }
+
+    pub(crate) fn edit(&self, file: &str, old: &str, new: &str) {
+        let text = fs::read_to_string(self.top.join(file)).unwrap();
+        assert!(text.contains(old), "{text}");
+        self.write(file, &text.replace(old, new));
     }
 
     pub(crate) fn write(&self, file: &str, content: &str) {
@@ -225,7 +262,10 @@ impl Fixture {
         let node = if self.runner == Runner::Node20 { "node20/bin" } else { "bin" };
         let path = [
             self.tools.join(node),
+            self.tools.join("bin"),
             self.tools.join("python/bin"),
+            self.tools.join(format!("pnpm{}/bin", self.pnpm)),
+            self.tools.join("node_modules/.bin"),
             Path::new(env!("CARGO")).with_file_name(""),
             "/usr/bin".into(),
             "/bin".into(),
@@ -239,6 +279,12 @@ impl Fixture {
             .env("GOCACHE", self.tools.join("go-cache"))
             .envs([("CGO_ENABLED", "0"), ("GOPROXY", "off"), ("PYTHONDONTWRITEBYTECODE", "1")])
             .envs([("npm_config_offline", "true"), ("npm_config_update_notifier", "false")])
+            .envs([("pnpm_config_verify_deps_before_run", "false"), ("pnpm_config_update_notifier", "false")])
+            .envs([
+                ("pnpm_config_pm_on_fail", "ignore"),
+                ("npm_config_manage_package_manager_versions", "false"),
+            ])
+            .envs([("TURBO_TELEMETRY_DISABLED", "1"), ("TURBO_NO_UPDATE_NOTIFIER", "1")])
             .envs(variables.iter().cloned())
             .output()
             .unwrap();

@@ -5,4 +5,5 @@ mod fixture;
 mod outcomes;
 mod traps;
 mod verdicts;
+mod workspaces;
 mod wrappers;

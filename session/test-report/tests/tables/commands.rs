@@ -73,6 +73,8 @@ fn a_failure_is_excusable_only_if_nothing_was_left_to_run() {
         "make -j2 test",
         "npm test --workspaces",
         "pnpm -r test",
+        "pnpm --no-bail test",
+        "just test",
         "tox -e a,b",
         "for a in b; do pytest; done",
         "pytest '",

@@ -1,10 +1,10 @@
 //! The commands of one environment in `tox.ini`.
 
-use super::{Planner, Scope, Step, inner_scope, shell};
-use crate::text;
+use super::Planner;
+use crate::{Scope, Step, shell, text};
 
 /// The value of `key`, including its indented continuation lines.
-pub(crate) fn ini_value(source: &str, key: &str) -> Option<String> {
+pub fn ini_value(source: &str, key: &str) -> Option<String> {
     let mut lines = source.lines().filter(|line| !line.trim_start().starts_with(['#', ';']));
     let first = lines.find_map(|line| line.strip_prefix(key)?.trim_start().strip_prefix('='))?;
     let rest = lines.take_while(|line| line.is_empty() || line.starts_with([' ', '\t']));
@@ -17,8 +17,8 @@ fn section<'a>(source: &'a str, name: &str) -> Option<&'a str> {
 
 impl Planner<'_> {
     pub(super) fn tox(&mut self, step: &Step) -> Option<()> {
-        let source = format!("\n{}", self.tree.read(&step.scope.dir.join("tox.ini"))?);
-        let mut scope = Scope { is_repeatable: false, ..inner_scope(step) };
+        let source = format!("\n{}", self.read(&step.scope.dir.join("tox.ini"))?);
+        let mut scope = Scope { is_repeatable: false, ..step.inner_scope() };
         let mut chosen = None;
         let mut words = step.arguments().iter();
         while let Some(word) = words.next() {
@@ -30,8 +30,7 @@ impl Planner<'_> {
             }
         }
         if chosen.is_none()
-            && (std::env::var_os("TOXENV").is_some()
-                || scope.setup.iter().any(|line| line.contains("TOXENV")))
+            && (self.files.has_variable("TOXENV") || scope.setup.iter().any(|line| line.contains("TOXENV")))
         {
             return None;
         }
@@ -54,14 +53,14 @@ impl Planner<'_> {
             return None;
         }
         if let Some(dir) = value("changedir").or_else(|| value("change_dir")) {
-            scope.change_dir(&dir)?;
+            scope.change_dir(&dir);
         }
         let commands = format!("{}\n{}", value("commands_pre").unwrap_or_default(), value("commands")?);
         let arguments = shell::source(words.as_slice());
-        commands
-            .replace("\\\n", " ")
-            .lines()
-            .try_for_each(|line| self.script(&substitute(line, &arguments)?, &scope))
+        for line in commands.replace("\\\n", " ").lines() {
+            self.script(&substitute(line, &arguments)?, &scope);
+        }
+        Some(())
     }
 }
 

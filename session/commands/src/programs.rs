@@ -1,10 +1,10 @@
 //! What well-known programs do.
 
-use super::Word;
+use crate::shell::Word;
 use crate::text::{self, is_in};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Runner {
+pub enum Runner {
     Pytest,
     Unittest,
     /// `node --test` or tape.
@@ -20,7 +20,7 @@ pub(crate) enum Runner {
 
 impl Runner {
     /// Whether the runner exits with `code` when this many tests fail.
-    pub(crate) fn explains(self, failed: u32, code: i32) -> bool {
+    pub fn explains(self, failed: u32, code: i32) -> bool {
         failed > 0
             && match self {
                 Self::Cargo => code == 101,
@@ -31,7 +31,7 @@ impl Runner {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub enum Kind {
     Test(Runner),
     Lint,
     Build,
@@ -45,6 +45,17 @@ pub(crate) enum Kind {
     Program,
     /// Any number of unknown steps.
     Opaque,
+    /// A program such as make or npm, which only runs the commands that its step contains.
+    Caller,
+    /// Runs a script in several packages, and labels the output of each.
+    Workspace(TaskRunner),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskRunner {
+    Npm,
+    Pnpm,
+    Turbo,
 }
 
 /// A program that runs the rest of its command line once and passes on the exit code.
@@ -55,47 +66,57 @@ struct Wrapper {
     valued: &'static str,
 }
 
-const WRAPPERS: [Wrapper; 9] = [
+const WRAPPERS: [Wrapper; 11] = [
     Wrapper {
-        programs: "env cross-env exec command time nice xvfb-run",
+        programs: "env cross-env exec command time nice nohup xvfb-run",
         subcommand: None,
-        valued: "-u -n -s",
+        valued: "-u -n -s --server-args",
     },
     Wrapper { programs: "timeout", subcommand: None, valued: "-k -s" },
-    Wrapper { programs: "npx bunx uvx", subcommand: None, valued: "-p --package --from --with" },
-    Wrapper { programs: "dotenv", subcommand: None, valued: "-e -v" },
+    Wrapper {
+        programs: "npx pnpx bunx uvx",
+        subcommand: None,
+        valued: "-p --package --from --with --python",
+    },
+    Wrapper { programs: "dotenv env-cmd", subcommand: None, valued: "-e -f -v" },
+    Wrapper { programs: "php", subcommand: None, valued: "-d" },
     Wrapper {
         programs: "nyc c8",
         subcommand: None,
         valued: "-r --reporter -x --exclude -n --include -o -i --require --lines --branches --functions \
             --statements",
     },
-    Wrapper { programs: "npm pnpm yarn bundle", subcommand: Some("exec"), valued: "--package" },
+    Wrapper { programs: "bundle mise", subcommand: Some("exec"), valued: "--gemfile" },
     Wrapper {
         programs: "uv",
         subcommand: Some("run"),
         valued: "--with --extra --group --only-group -p --python --package --project --env-file \
-            --with-requirements",
+            --with-requirements --from --directory",
     },
-    Wrapper { programs: "poetry pipenv pdm", subcommand: Some("run"), valued: "-p" },
+    Wrapper {
+        programs: "poetry pipenv pdm pipx",
+        subcommand: Some("run"),
+        valued: "-p --python --project -C --directory",
+    },
+    Wrapper { programs: "dotenvx", subcommand: Some("run"), valued: "-f" },
     Wrapper {
         programs: "coverage",
         subcommand: Some("run"),
-        valued: "--source --rcfile --omit --include --data-file",
+        valued: "--source --rcfile --omit --include --data-file --concurrency",
     },
 ];
 
-pub(super) fn is_python(program: &str) -> bool {
+fn is_python(program: &str) -> bool {
     is_in(program.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.'), "python pypy")
 }
 
-pub(super) fn name(word: &Word) -> &str {
+pub(crate) fn name(word: &Word) -> &str {
     let name = text::base_name(&word.text);
     if word.text.contains("node_modules/") { text::before(name, ".") } else { text::before(name, "@") }
 }
 
 /// How many words at the start are an assignment or one wrapper.
-pub(super) fn wrapper_length(words: &[Word]) -> Option<usize> {
+pub(crate) fn wrapper_length(words: &[Word]) -> Option<usize> {
     let first = words.first()?;
     if first.is_assignment() {
         return Some(1);
@@ -104,11 +125,13 @@ pub(super) fn wrapper_length(words: &[Word]) -> Option<usize> {
     let arg = |index: usize| words.get(index).map(|word| word.text.as_str());
     let skip_options = |mut index: usize, valued: &str| {
         while arg(index)?.starts_with('-') {
-            // These take a script, change the directory, or repeat the command.
-            if is_in(
-                text::before(arg(index)?, "="),
-                "-c --call -C --chdir --directory -w --workspace --workspaces -ws --recursive",
-            ) {
+            // These take a script, change the directory, repeat the command, or only look it up.
+            let option = text::before(arg(index)?, "=");
+            if is_in(option, "-c --call -C --chdir -w --workspace --workspaces -ws --recursive")
+                && !is_in(option, valued)
+                && program != "dotenv"
+                || program == "command"
+            {
                 return None;
             }
             index += 1 + usize::from(is_in(arg(index)?, valued));
@@ -124,12 +147,13 @@ pub(super) fn wrapper_length(words: &[Word]) -> Option<usize> {
             words[..index].iter().any(|word| is_in(&word.text, "--test --run --check -e -p --eval"));
         return (!is_mode).then_some(index);
     }
-    let wrapper = WRAPPERS.iter().find(|wrapper| {
-        is_in(program, wrapper.programs) && wrapper.subcommand.is_none_or(|name| arg(1) == Some(name))
-    })?;
-    let index = skip_options(1 + usize::from(wrapper.subcommand.is_some()), wrapper.valued)?
-        + usize::from(program == "timeout");
-    (!is_in(arg(index)?, "report check-coverage")).then_some(index)
+    let wrapper = WRAPPERS.iter().find(|wrapper| is_in(program, wrapper.programs))?;
+    let mut index = skip_options(1, wrapper.valued)? + usize::from(program == "timeout");
+    if let Some(subcommand) = wrapper.subcommand {
+        index += usize::from(program == "uv" && arg(index)? == "tool");
+        index = skip_options(index + 1, wrapper.valued).filter(|_| arg(index) == Some(subcommand))?;
+    }
+    (!is_in(arg(index)?, "report merge check-coverage")).then_some(index)
 }
 
 const LINTERS: &str = "eslint oxlint biome prettier stylelint standard semistandard xo jshint tslint \
@@ -141,10 +165,9 @@ const BUILDERS: &str =
 const UTILITIES: &str = "mkdir rm rimraf cp mv ln touch chmod cat ls pwd date sleep test [ false grep diff \
     cmp sed git pip pip3 coverage nyc c8 prisma alembic createdb psql pg_isready venv";
 /// These run several commands, of which a failure may skip some.
-const TASK_RUNNERS: &str = "turbo nx lerna just task rake nox hatch grunt gulp concurrently run-p xargs \
-    find docker podman composer exit";
+const TASK_RUNNERS: &str = "rake nox hatch grunt gulp find docker podman composer exit";
 
-pub(super) fn kind(program: &str, args: &[&str]) -> Kind {
+pub(crate) fn kind(program: &str, args: &[&str]) -> Kind {
     let subcommand = args.iter().copied().find(|arg| !arg.starts_with(['-', '+']));
     let has = |list| args.iter().any(|arg| is_in(arg, list));
     match (program, subcommand) {
@@ -184,7 +207,7 @@ pub(super) fn kind(program: &str, args: &[&str]) -> Kind {
 }
 
 /// Classifies a Python or JavaScript file by its text.
-pub(super) fn script_kind(source: &str) -> Kind {
+pub(crate) fn script_kind(source: &str) -> Kind {
     let last_line = source.trim_end().lines().next_back().unwrap_or_default().trim();
     if last_line.starts_with("unittest.main(") {
         Kind::Test(Runner::Unittest)
