@@ -41,7 +41,7 @@ const EDGES: [(&str, &[&str]); 32] = [
     ("proxy", &["proto", "settings"]),
     ("join", &["certs", "proto", "settings"]),
     ("servers", &["settings"]),
-    ("proposal", &["settings"]),
+    ("proposal", &["commands", "settings"]),
     ("scheduler", &["model"]),
     ("raft", &["model", "proto"]),
     (

@@ -1,13 +1,6 @@
 //! The patterns with which this crate's tables describe words and commands. `*` stands for any text.
 
-pub(crate) fn is_like(word: &str, pattern: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else { return word == pattern };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let inner = word.strip_prefix(prefix).and_then(|word| word.strip_suffix(suffix));
-    inner
-        .and_then(|inner| middle.split('*').try_fold(inner, |rest, part| Some(rest.split_once(part)?.1)))
-        .is_some()
-}
+pub(crate) use stratavore_commands::text::{base_name as file_name, is_like};
 
 /// The patterns are separated by spaces.
 pub(crate) fn is_in(word: &str, patterns: &str) -> bool {
@@ -17,10 +10,6 @@ pub(crate) fn is_in(word: &str, patterns: &str) -> bool {
 /// Whether a name such as `test:unit` has one of these words, in any letter case.
 pub(crate) fn mentions(name: &str, patterns: &str) -> bool {
     name.to_lowercase().split(|c: char| !c.is_alphanumeric()).any(|word| is_in(word, patterns))
-}
-
-pub(crate) fn file_name(path: &str) -> &str {
-    path.rsplit('/').next().unwrap_or(path)
 }
 
 /// The patterns are separated by commas. `npm|yarn run !--fix` is either program, with the argument `run` and without `--fix`.

@@ -4,9 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use serde_json::Value;
+use stratavore_commands::Files;
 use stratavore_settings::file;
 
 use crate::render::{excerpt, is_unprintable};
@@ -19,6 +21,9 @@ pub const FILE_BYTES_MAX: usize = 16 << 20;
 const DATA_BYTES_MAX: usize = 1 << 20;
 /// Bounds the work on files that include each other many times. Reading one command costs 1.
 const BUDGET: usize = 40_000;
+
+/// Where the tree lies for a plan, whose paths are absolute.
+pub(crate) const TOP: &str = "/stratavore-tree";
 
 /// Returns a file's content, or enough of it to show that it exceeds [`FILE_BYTES_MAX`].
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u8>>;
@@ -86,6 +91,46 @@ impl<'a> Tree<'a> {
     /// The sources, the notes and the omissions.
     pub(crate) fn into_findings(self) -> (BTreeSet<String>, BTreeSet<String>, Vec<Omission>) {
         (self.sources.into_inner(), self.notes.into_inner(), omission::summarize(self.omitted.into_inner()))
+    }
+}
+
+pub(crate) fn absolute(path: &str) -> PathBuf {
+    stratavore_commands::join(Path::new(TOP), path)
+}
+
+pub(crate) fn relative(path: &Path) -> Option<&str> {
+    path.strip_prefix(TOP).ok()?.to_str()
+}
+
+impl Files for Tree<'_> {
+    fn top(&self) -> &Path {
+        Path::new(TOP)
+    }
+
+    fn read(&self, path: &Path) -> Option<String> {
+        let name = relative(path).filter(|name| self.paths.contains(*name))?;
+        Some(self.dir("").text(name)).filter(|text| text.len() <= DATA_BYTES_MAX)
+    }
+
+    fn is_file(&self, path: &Path) -> bool {
+        relative(path).is_some_and(|name| self.paths.contains(name))
+    }
+
+    fn entries(&self, dir: &Path) -> Vec<String> {
+        let Some(prefix) = relative(dir).map(|dir| self.dir(dir).join("")) else { return Vec::new() };
+        let mut names = BTreeSet::new();
+        let mut next = prefix.clone();
+        while let Some(rest) = self.paths.range(next..).next().and_then(|path| path.strip_prefix(&prefix)) {
+            // `0` follows `/`, so this skips all files of a directory.
+            let (name, successor) = rest.split_once('/').map_or((rest, '\0'), |(name, _)| (name, '0'));
+            names.insert(name.to_owned());
+            next = format!("{prefix}{name}{successor}");
+        }
+        names.into_iter().collect()
+    }
+
+    fn has_variable(&self, _: &str) -> bool {
+        false
     }
 }
 
@@ -238,5 +283,5 @@ pub(crate) fn resolve_path(dir: &str, path: &str) -> Option<String> {
 }
 
 pub(crate) fn is_within(path: &str, dir: &str) -> bool {
-    std::path::Path::new(path).starts_with(dir)
+    Path::new(path).starts_with(dir)
 }

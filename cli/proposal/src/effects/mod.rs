@@ -1,18 +1,16 @@
-//! Works out what a command does, looking through package scripts, make targets, just recipes and shell scripts.
+//! Works out what a command does, from the programs in its plan and from the names of its scripts.
 
-mod node;
 mod programs;
-mod recipes;
 
 use std::collections::BTreeSet;
+
+use stratavore_commands::{Node, PackageCommand, Plan, Step};
 
 pub(crate) use self::programs::{kind_of_name, language};
 use crate::packages::{Language, Package};
 use crate::pattern::{file_name, is_command, is_in, mentions, option_values, skip_options};
-use crate::shell;
-use crate::tree::{Tree, resolve_path};
-
-const DEPTH_MAX: usize = 32;
+use crate::script::WORKSPACE;
+use crate::tree::{TOP, Tree, absolute, relative, resolve_path};
 
 /// A command with several effects counts as the last of them in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +58,12 @@ pub(crate) struct Effects {
 }
 
 impl Effect {
+    fn change_dir(&mut self, path: Option<&str>) {
+        if let Some(dir) = path.and_then(|path| resolve_path(&self.dir, path)) {
+            self.dir = dir;
+        }
+    }
+
     /// Whether only a name suggests its kind.
     pub(crate) fn is_guess(&self) -> bool {
         programs::kind(&self.words).is_none() && !is_command(&self.words, "tox|nox|npm|pnpm|yarn|bun")
@@ -68,8 +72,13 @@ impl Effect {
 
 impl Effects {
     pub(crate) fn of(tree: &Tree<'_>, packages: &[Package], dir: &str, script: &str) -> Self {
-        let mut walker = Walker { tree, packages, found: Self::default(), visited: BTreeSet::new() };
-        walker.script(script, &Scope { dir: dir.into(), language: None, depth: 0 });
+        let mut walker = Walker { tree, packages, found: Self::default() };
+        let place = Effect { kind: Kind::Opaque, language: None, dir: dir.into(), words: Vec::new() };
+        if tree.spend(1) {
+            walker.plan(&Plan::of(tree, &absolute(dir), &script.replace(WORKSPACE, TOP)), &place);
+        } else {
+            walker.add(Kind::Opaque, &place);
+        }
         walker.found
     }
 
@@ -107,153 +116,169 @@ impl Effects {
     }
 }
 
-#[derive(Clone)]
-struct Scope {
-    dir: String,
-    /// That of the package manager or interpreter which has started the command.
-    language: Option<Language>,
-    depth: usize,
-}
-
-impl Scope {
-    fn change_dir(&mut self, path: Option<&str>) {
-        if let Some(dir) = path.and_then(|path| resolve_path(&self.dir, path)) {
-            self.dir = dir;
-        }
-    }
-}
-
+/// Its methods take the command that they are in as an [`Effect`] whose kind is still open.
 struct Walker<'a> {
     tree: &'a Tree<'a>,
     packages: &'a [Package],
     found: Effects,
-    /// Scripts and targets, each with its file.
-    visited: BTreeSet<(String, String)>,
 }
 
 impl Walker<'_> {
-    fn add(&mut self, kind: Kind, words: &[String], scope: &Scope) {
-        self.found.all.push(Effect {
-            kind,
-            language: scope.language,
-            dir: scope.dir.clone(),
-            words: words.into(),
-        });
+    fn add(&mut self, kind: Kind, command: &Effect) {
+        self.found.all.push(Effect { kind, ..command.clone() });
     }
 
-    fn add_by_name(&mut self, name: &str, words: &[String], scope: &Scope) {
-        self.add(kind_of_name(name).unwrap_or(Kind::Unknown), words, scope);
+    fn add_by_name(&mut self, name: &str, command: &Effect) {
+        self.add(kind_of_name(name).unwrap_or(Kind::Unknown), command);
     }
 
-    fn script(&mut self, script: &str, scope: &Scope) {
-        let mut scope = scope.clone();
-        for statement in shell::statements(script) {
-            let before = scope.clone();
+    fn plan(&mut self, plan: &Plan, caller: &Effect) {
+        // A plan also counts each file and directory that it looks at.
+        self.tree.spend(plan.cost / 4);
+        self.nodes(&plan.nodes, caller);
+    }
+
+    /// Returns whether they say anything about the caller.
+    fn nodes(&mut self, nodes: &[Node], caller: &Effect) -> bool {
+        let mut is_followed = false;
+        for node in nodes {
             let first = self.found.all.len();
-            for words in &statement.commands {
-                if is_command(words, "cd|pushd") {
-                    scope.change_dir(words.get(1).map(String::as_str));
+            match node {
+                Node::Step(step) | Node::Builtin(step) => self.step(step, caller),
+                Node::Script(name, nodes) => {
+                    self.nodes(nodes, caller);
+                    self.found.interpret(first, name);
                 }
-                self.command(words, &scope);
-                for (_, inner) in words.iter().filter_map(|word| word.split_once("$(")) {
-                    let inner = Vec::from_iter(inner.split([' ', ')']).map(String::from));
-                    let kind = programs::kind(&inner).filter(|kind| {
-                        matches!(kind, Kind::Lint | Kind::Network | Kind::GitState | Kind::Publish)
-                    });
-                    kind.into_iter().for_each(|kind| self.add(kind, &inner, &scope));
+                // Examples and documentation can be members of a workspace too.
+                Node::Task(task)
+                    if self.packages.iter().any(|package| absolute(&package.dir) == task.dir) =>
+                {
+                    self.nodes(&task.nodes, caller);
                 }
+                Node::Task(_) | Node::Unclear => continue,
+                Node::Missing(name) => self.add_by_name(name, caller),
+                Node::Truncated => self.add(Kind::Opaque, caller),
             }
-            // Scripts often use Docker or root only where something is missing.
-            if scope.depth > 0 && statement.text.starts_with("if ") {
-                let optional = self.found.all[first..]
-                    .iter_mut()
-                    .filter(|effect| matches!(effect.kind, Kind::Docker | Kind::Root));
-                optional.for_each(|effect| effect.kind = Kind::Silent);
-            }
-            if statement.text.starts_with('(') {
-                scope = before;
-            }
+            is_followed = true;
         }
+        is_followed
     }
 
-    fn command(&mut self, words: &[String], scope: &Scope) {
-        let Some(path) = words.first() else { return };
-        if scope.depth > DEPTH_MAX || !self.tree.spend(1) {
-            return self.add(Kind::Opaque, words, scope);
+    fn step(&mut self, step: &Step, caller: &Effect) {
+        let words = step.words.iter().chain(&step.redirections).map(|word| word.text.replace(TOP, WORKSPACE));
+        let words = Vec::from_iter(words);
+        let dir = relative(&step.scope.dir).and_then(|dir| resolve_path("", dir));
+        let mut command = Effect { dir: dir.unwrap_or_else(|| caller.dir.clone()), ..caller.clone() };
+        let first = self.found.all.len();
+        // A script of Node.js is named by the whole command.
+        let start =
+            step.wrappers.iter().copied().find(|at| file_name(&words[*at]) == "node").unwrap_or(step.start);
+        for at in step.wrappers.iter().copied().filter(|at| *at < start && !step.words[*at].is_assignment()) {
+            self.enter(&words[at..start], "--project", &mut command);
         }
-        let program = file_name(path);
-        if scope.language.is_none()
+        if step.words.get(start).is_some_and(|word| !word.is_assignment()) {
+            self.program(step, &words[start..], command.clone());
+        }
+        if step.has_wrapper("coverage nyc c8") {
+            self.found.interpret(first, "test");
+        }
+        for (_, inner) in words.iter().filter_map(|word| word.split_once("$(")) {
+            command.words = inner.split([' ', ')']).map(String::from).collect();
+            let kind = programs::kind(&command.words)
+                .filter(|kind| matches!(kind, Kind::Lint | Kind::Network | Kind::GitState | Kind::Publish));
+            kind.into_iter().for_each(|kind| self.add(kind, &command));
+        }
+        // Scripts often use Docker or root only where something is missing.
+        let optional = self.found.all[first..]
+            .iter_mut()
+            .filter(|effect| step.scope.is_conditional && matches!(effect.kind, Kind::Docker | Kind::Root));
+        optional.for_each(|effect| effect.kind = Kind::Silent);
+    }
+
+    /// Records that a program is needed, and takes on its language and the project that it is pointed to.
+    fn enter(&mut self, words: &[String], dir_options: &str, command: &mut Effect) {
+        let path = &words[0];
+        if command.language.is_none()
             || is_in(path, "pnpm yarn bun wasm-pack")
-            || language(path).is_some_and(|own| Some(own) != scope.language)
+            || language(path).is_some_and(|own| Some(own) != command.language)
         {
             let subcommand = words.get(1).filter(|_| path == "cargo").map(|name| format!("cargo-{name}"));
-            self.found
-                .programs
-                .extend(subcommand.into_iter().chain([path.clone()]).map(|name| (name, scope.dir.clone())));
+            let names = subcommand.into_iter().chain([path.clone()]);
+            self.found.programs.extend(names.map(|name| (name, command.dir.clone())));
         }
-        let mut scope = Scope {
-            dir: scope.dir.clone(),
-            language: language(path).or(scope.language),
-            depth: scope.depth + 1,
+        command.language = language(path).or(command.language);
+        command.words = words.into();
+        let dir = match file_name(path) {
+            "uv" | "poetry" | "go" => option_values(words, dir_options).next(),
+            "cargo" | "mvn" | "mvnw" => option_values(words, "--manifest-path -f --file")
+                .find_map(|file| Some(file.rsplit_once('/')?.0)),
+            _ => None,
         };
-        if is_in(program, "uv poetry go make") {
-            scope.change_dir(option_values(words, "-C --directory --project").next());
-        } else if is_in(program, "cargo mvn mvnw") {
-            scope.change_dir(
-                option_values(words, "--manifest-path -f --file")
-                    .find_map(|file| Some(file.rsplit_once('/')?.0)),
-            );
-        }
-        if let Some(inner) = programs::wrapped(words) {
-            let first = self.found.all.len();
-            self.command(inner, &scope);
-            if is_in(program, "coverage nyc c8") {
-                self.found.interpret(first, "test");
-            }
-            return;
-        }
+        command.change_dir(dir);
+    }
+
+    fn program(&mut self, step: &Step, words: &[String], mut command: Effect) {
+        self.enter(words, "-C --directory --project", &mut command);
+        let path = &words[0];
+        let program = file_name(path);
         // As in `scripts/test` or `pdm run test`, which are not the programs of those names.
         let is_namesake = is_in(program, "test build") && path.contains('/')
             || is_in(path, "test task")
-                && scope.language == Some(Language::Python)
+                && command.language == Some(Language::Python)
                 && !self.tree.top().has("Taskfile.yml");
         if is_namesake {
-            return self.unknown(words, &scope);
+            return self.unknown(if path == "task" { &[] } else { &step.inner }, &command);
         } else if let Some(kind) = programs::kind(words).filter(|_| !is_command(words, "bun run")) {
-            return self.add(kind, words, &scope);
+            return self.add(kind, &command);
         }
-        let operands = skip_options(&words[1..], "-o -eo -euo -r --import --require");
+        let operands = skip_options(&words[1..], "-o -eo -euo");
         match program {
-            "npm" | "pnpm" | "yarn" | "bun" => self.package_manager(words, scope),
-            "node" if is_command(words, "node --run") => self.package_manager(words, scope),
-            "turbo" | "lerna" | "nx" => self.task_runner(words, &scope),
-            "run-s" | "run-p" | "npm-run-all" | "concurrently" | "start-server-and-test" => {
-                self.script_runner(words, &scope)
+            "npm" | "pnpm" | "yarn" | "bun" => self.package_manager(step, command),
+            "turbo" | "lerna" | "nx" if is_command(words, "* affected*|--affected|--since*") => {
+                self.add(Kind::GitState, &command);
             }
-            "make" | "just" | "task" => self.recipes(words, &scope),
-            "tox" | "nox" => self.python_sessions(words, &scope),
-            "sh" | "bash" if is_command(words, "* -c|-ec|-lc") => self.script(&operands.join(" "), &scope),
-            "sh" | "bash" | "." | "source" => self.command(operands, &scope),
-            _ => self.unknown(words, &scope),
+            "tox" | "nox" => self.python_sessions(&command),
+            "sh" | "bash" | "." | "source" if !is_command(words, "* -c|-ec|-lc") && !operands.is_empty() => {
+                self.program(step, operands, command);
+            }
+            _ if path.contains(['/', '.']) || step.inner.is_empty() => self.unknown(&step.inner, &command),
+            _ => {
+                if !self.nodes(&step.inner, &command) {
+                    self.add_by_name(&words.join(" "), &command);
+                }
+            }
         }
     }
 
-    fn python_sessions(&mut self, words: &[String], scope: &Scope) {
-        let names = Vec::from_iter(option_values(words, "-e -s -f -m --session")).join(" ");
-        let kind = kind_of_name(&names).filter(|_| !mentions(&names, "py py3* test tests"));
-        self.add(
-            if names == "pre-commit" { Kind::Network } else { kind.unwrap_or(Kind::Test) },
-            words,
-            scope,
-        );
+    fn package_manager(&mut self, step: &Step, mut command: Effect) {
+        let parsed = PackageCommand::of(step);
+        command.change_dir(parsed.dir);
+        let subcommand = parsed.subcommand.unwrap_or("install");
+        let Some((kind, _)) = programs::SUBCOMMANDS.iter().find(|(_, names)| is_in(subcommand, names)) else {
+            if !self.nodes(&step.inner, &command) && !step.has_option("--if-present") {
+                self.add_by_name(parsed.name().unwrap_or_default(), &command);
+            }
+            return;
+        };
+        self.add(*kind, &command);
+        // Of the hooks of an installation, only the programs that they need matter.
+        let first = self.found.all.len();
+        for hook in ["postinstall", "prepare"].into_iter().filter(|_| *kind == Kind::Install) {
+            self.plan(&Plan::of_package_script(self.tree, &absolute(&command.dir), hook), &command);
+        }
+        let hooks = self.found.all.split_off(first);
+        self.found.all.extend(hooks.into_iter().filter(|effect| effect.kind == Kind::Install));
     }
 
-    /// A shell script of the repository is read, and any other program is judged by its name.
-    fn unknown(&mut self, words: &[String], scope: &Scope) {
-        let path = resolve_path(&scope.dir, &words[0]).unwrap_or_default();
-        let text = self.tree.top().text(&path);
-        let is_shell = path.ends_with(".sh")
-            || text.lines().next().is_some_and(|line| line.starts_with("#!") && mentions(line, "sh bash"));
+    fn python_sessions(&mut self, command: &Effect) {
+        let names = Vec::from_iter(option_values(&command.words, "-e -s -f -m --session")).join(" ");
+        let kind = kind_of_name(&names).filter(|_| !mentions(&names, "py py3* test tests"));
+        self.add(if names == "pre-commit" { Kind::Network } else { kind.unwrap_or(Kind::Test) }, command);
+    }
+
+    /// A shell script of the repository is judged by what it runs, and any other program by its name.
+    fn unknown(&mut self, inner: &[Node], command: &Effect) {
+        let words = &command.words;
         // `node --import ./setup.js test.js` is named by its script. Inline code is no name.
         let preloaded = Vec::from_iter(option_values(words, "-r --require --import --loader --conditions"));
         let operands = words
@@ -262,17 +287,15 @@ impl Walker<'_> {
             .filter(|word| !word.starts_with('-') && !word.contains([' ', '(']))
             .take(3);
         let name = Vec::from_iter(operands.map(|word| file_name(word))).join(" ");
-        if !is_shell || text.is_empty() {
-            self.add_by_name(&name, words, scope);
-        } else if self.visited.insert((path, name.clone())) {
-            let first = self.found.all.len();
-            self.script(&text, scope);
-            // A script of tests may consist of ordinary programs.
-            let ordinary = if kind_of_name(&name) == Some(Kind::Test) { Kind::Build } else { Kind::Silent };
-            if self.found.all[first..].iter().all(|effect| effect.kind <= ordinary) {
-                self.add(Kind::Unknown, words, scope);
-            }
-            self.found.interpret(first, &name);
+        let first = self.found.all.len();
+        if !self.nodes(inner, command) {
+            return self.add_by_name(&name, command);
         }
+        // A script of tests may consist of ordinary programs.
+        let ordinary = if kind_of_name(&name) == Some(Kind::Test) { Kind::Build } else { Kind::Silent };
+        if self.found.all[first..].iter().all(|effect| effect.kind <= ordinary) {
+            self.add(Kind::Unknown, command);
+        }
+        self.found.interpret(first, &name);
     }
 }

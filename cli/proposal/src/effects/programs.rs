@@ -2,8 +2,7 @@
 
 use super::Kind;
 use crate::packages::Language;
-use crate::pattern::{file_name, is_command, is_in, mentions, skip_options};
-use crate::shell;
+use crate::pattern::{file_name, is_command, is_in, mentions};
 
 /// The first entry that fits counts.
 const KINDS: [(Kind, &str); 20] = [
@@ -164,6 +163,16 @@ const NAMES: [(Kind, &str); 8] = [
     (Kind::Lint, "check checks verify validate"),
 ];
 
+/// The subcommands of npm, pnpm, Yarn and Bun that run no script.
+pub(super) const SUBCOMMANDS: [(Kind, &str); 6] = [
+    (Kind::Install, "ci clean-install install i add rebuild fetch link focus"),
+    (Kind::Publish, "publish unpublish dist-tag deploy login"),
+    (Kind::Network, "audit outdated view npm"),
+    (Kind::Silent, "config cache store ls list set bin why"),
+    (Kind::Rewrite, "version update upgrade dedupe prune pkg"),
+    (Kind::Unrelated, "pack"),
+];
+
 const LANGUAGES: [(Language, &str); 9] = [
     (Language::Node, "node npm npx pnpm pnpx yarn bun bunx tsx jest vitest mocha eslint tsc"),
     (
@@ -178,24 +187,6 @@ const LANGUAGES: [(Language, &str); 9] = [
     (Language::Php, "php composer phpunit pest phpstan"),
     (Language::Elixir, "mix"),
     (Language::DotNet, "dotnet"),
-];
-
-/// Programs that run another one: their names, their subcommand, and their options that take a value.
-const WRAPPERS: [(&str, Option<&str>, &str); 9] = [
-    ("env cross-env time exec nice nohup xargs xvfb-run", None, "-u -n -s -I -P --server-args"),
-    ("dotenv env-cmd", None, "-e -f -v"),
-    ("npx pnpx bunx uvx", None, "-p --package --from --with --python"),
-    ("nyc c8", None, "-r --reporter -x --exclude --include"),
-    ("python python3* php", None, "-W -X -d"),
-    (
-        "uv poetry pdm pipenv pipx",
-        Some("run"),
-        "--with --with-requirements --group --only-group --extra -p --python --project --directory -C \
-        --package --env-file",
-    ),
-    ("coverage", Some("run"), "--source --omit --include --rcfile --concurrency --data-file"),
-    ("bundle mise", Some("exec"), "--gemfile"),
-    ("dotenvx", Some("run"), "-f"),
 ];
 
 pub(super) fn kind(words: &[String]) -> Option<Kind> {
@@ -213,26 +204,4 @@ pub(crate) fn kind_of_name(name: &str) -> Option<Kind> {
 
 pub(crate) fn language(program: &str) -> Option<Language> {
     LANGUAGES.iter().find(|(_, programs)| is_in(file_name(program), programs)).map(|(language, _)| *language)
-}
-
-/// The command that this one only starts.
-pub(super) fn wrapped(words: &[String]) -> Option<&[String]> {
-    let (program, rest) = words.split_first()?;
-    if shell::assignment(program).is_some() {
-        return Some(rest);
-    } else if program == "uv" && rest.iter().take(2).eq(["tool", "run"]) {
-        return Some(skip_options(&rest[2..], "--from --with --python"));
-    } else if program == "timeout" {
-        return skip_options(rest, "-k -s").get(1..);
-    } else if is_command(words, "nyc|c8 report|merge")
-        || rest.first().is_some_and(|word| word == "-c") && program != "dotenv"
-    {
-        return None;
-    }
-    let (_, subcommand, options) = WRAPPERS.iter().find(|(names, ..)| is_in(file_name(program), names))?;
-    let rest = skip_options(rest, options);
-    match subcommand {
-        Some(name) => (rest.first()? == name).then(|| skip_options(&rest[1..], options)),
-        None => Some(rest),
-    }
 }
