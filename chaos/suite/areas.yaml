@@ -195,9 +195,11 @@ reports:
   gate:
     - "test-report/"
   rest:
+    - "test-report/amendments::"
     - "test-report/outcomes::"
     - "test-report/traps::"
     - "test-report/verdicts::"
+    - "test-report/workspaces::"
     - "test-report/wrappers::"
 
 runners:

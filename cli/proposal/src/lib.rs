@@ -8,6 +8,7 @@ mod containers;
 mod destinations;
 mod effects;
 mod fallback;
+mod inputs;
 mod installers;
 mod known_failures;
 mod omission;
@@ -15,6 +16,7 @@ mod packages;
 mod pattern;
 mod preview;
 mod render;
+mod reports;
 mod revise;
 mod script;
 mod services;
@@ -67,6 +69,8 @@ pub struct Proposal {
     pub packages: BTreeSet<String>,
     pub browsers: BTreeSet<String>,
     pub setup: Vec<Step>,
+    /// The files that decide what the setup makes. It is empty unless all of them are known.
+    pub inputs: BTreeSet<String>,
     /// The steps that need the services.
     pub refresh: Vec<Step>,
     pub checks: Vec<Check>,
@@ -105,6 +109,8 @@ pub struct Step {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Check {
     pub script: Script,
+    /// The command as it was before it got options for coverage. It is tried next if the check fails.
+    pub without_coverage: Option<String>,
     pub role: Role,
     pub purpose: Purpose,
     pub paths: Vec<String>,
@@ -134,6 +140,7 @@ impl Check {
         let role = if purpose == Purpose::Test { Role::Test { simpler: None } } else { Role::Optional };
         Self {
             script: Script::new("", run),
+            without_coverage: None,
             role,
             purpose,
             paths: Vec::new(),
@@ -171,6 +178,8 @@ impl Proposal {
         proposal.devcontainer = containers::devcontainer(&tree);
         tree.renew_budget();
         proposal.preview = preview::find(&tree, &proposal);
+        reports::adapt_checks(&mut proposal, &tree);
+        proposal.inputs = inputs::of_setup(&tree, &proposal);
         (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
         proposal.fit_into_file();
         proposal

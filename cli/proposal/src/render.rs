@@ -132,6 +132,9 @@ impl Proposal {
         } else if let Some(script) = one_script(&setup) {
             lines.extend(command("setup:", &script));
         }
+        if self.form == Form::Current && !self.inputs.is_empty() && !setup.is_empty() {
+            lines.push(format!("inputs: {}", list(&self.inputs)));
+        }
         lines.extend(self.services.as_ref().map(services_line));
         if let Some(script) = one_script(&self.step_commands(&self.refresh)) {
             lines.extend(command("refresh:", &script));

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Variables, translate,
+    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Variables, translate,
 };
 
 /// A project file takes 64 KiB, and `init` adds to the proposal.
@@ -18,6 +18,11 @@ impl Proposal {
         for (check, command) in self.checks.iter().zip(self.check_commands()) {
             if !failed.contains(&command) {
                 next.checks.push(check.clone());
+                continue;
+            }
+            if let Some(run) = &check.without_coverage {
+                let script = Script { run: run.clone(), ..check.script.clone() };
+                next.checks.push(Check { script, without_coverage: None, ..check.clone() });
                 continue;
             }
             if let Role::Test { simpler } = &check.role {

@@ -207,11 +207,35 @@ impl<'a> Dir<'a> {
         T::default()
     }
 
-    /// Whether a `.gitignore` here or at the top names this directory.
+    /// Whether the `.gitignore` files of the repository would hide a new file of this name.
     pub(crate) fn ignores(self, name: &str) -> bool {
-        let rules = self.text(".gitignore") + "\n" + &self.tree.top().text(".gitignore");
-        rules.lines().any(|line| line.trim().trim_matches(['/', '*']) == name)
+        let path = self.join(name);
+        let starts = Vec::from_iter([0].into_iter().chain(path.match_indices('/').map(|(at, _)| at + 1)));
+        let lists = Vec::from_iter(
+            starts.iter().map(|&at| self.tree.top().text(&format!("{}.gitignore", &path[..at]))),
+        );
+        // For each directory on the way and for the file itself, the last rule that fits counts.
+        let is_ignored = |level: usize| {
+            let end = starts.get(level + 1).copied().unwrap_or(path.len());
+            let rules = (0..=level).flat_map(|outer| lists[outer].lines().map(move |rule| (outer, rule)));
+            let last = rules.rev().find(|(outer, rule)| fits_ignore_rule(&path[starts[*outer]..end], rule));
+            last.is_some_and(|(_, rule)| !rule.starts_with('!'))
+        };
+        !self.has(name) && (0..starts.len()).any(is_ignored)
     }
+}
+
+/// The path of a directory ends with a slash.
+fn fits_ignore_rule(path: &str, rule: &str) -> bool {
+    let rule = rule.trim_end().trim_start_matches('!');
+    let pattern = rule.trim_end_matches('/');
+    let name = path.trim_end_matches('/');
+    let subject = if pattern.contains('/') { name } else { crate::pattern::file_name(name) };
+    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
+    (path.ends_with('/') || !rule.ends_with('/'))
+        && rule.matches('*').count() <= 6
+        && glob::Pattern::new(pattern.trim_start_matches('/'))
+            .is_ok_and(|pattern| pattern.matches_with(subject, options))
 }
 
 fn from_toml(item: &toml_edit::Item) -> Value {

@@ -4,6 +4,7 @@
 //! Test reports need the exact steps, and `init` needs the best guess. So a [`Plan`] follows whatever it can, and has a
 //! [`Node::Unclear`] wherever it may be wrong. All input is untrusted, and nothing here does I/O.
 
+mod amend;
 mod files;
 mod plan;
 mod programs;
@@ -11,6 +12,7 @@ pub mod shell;
 mod step;
 pub mod text;
 
+pub use amend::{Amender, Edit, without_early_stops};
 pub use files::{Files, join};
 pub use plan::{PackageCommand, Plan, ini_value};
 pub use programs::{Kind, Runner, TaskRunner};

@@ -156,9 +156,9 @@ impl Step {
         self.tasks().count() == self.inner.len()
     }
 
-    /// Whether Turborepo or Gradle is told to run everything, even after a failure.
-    pub fn continues(&self) -> bool {
-        self.args().any(|arg| text::is_in(arg, "--continue --continue=always --continue=true"))
+    /// The arguments before those that it passes on, such as the ones after `--`.
+    pub(crate) fn own_args(&self) -> impl Iterator<Item = &str> {
+        self.args().take_while(|arg| !text::is_in(arg, "-- -args"))
     }
 
     /// Shell source that runs `line` in this step's place, starting from the command's own directory.
@@ -178,7 +178,7 @@ impl Step {
         for word in &self.words[..self.start] {
             if word.is_assignment() {
                 scope.setup.push(format!("export {}", word.raw));
-            } else if !text::is_in(&word.text, "env cross-env exec") {
+            } else if !text::is_in(&word.text, "env cross-env exec npx c8 nyc --reporter=lcovonly") {
                 scope.is_repeatable = false;
             }
         }

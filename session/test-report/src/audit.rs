@@ -80,6 +80,9 @@ impl Audit<'_> {
                 Outcome::Passed if section.runs.iter().any(|run| run.report.counts.failed > 0) => {
                     return Err(Doubt::ExitCode);
                 }
+                Outcome::Passed if section.runs.is_empty() && section.expects_tests() => {
+                    return Err(Doubt::Unfinished);
+                }
                 Outcome::Passed | Outcome::Replayed => {}
                 Outcome::Failed(code) => {
                     self.of_section(section, code).map_or(Ok(()), Err)?;
@@ -161,25 +164,15 @@ impl Audit<'_> {
             return Some(Doubt::UnknownCommand);
         }
         let settings = step.settings(self.tree);
-        let has_letter = |letter| {
-            step.args().any(|arg| {
-                arg.strip_prefix('-').is_some_and(|letters| {
-                    letters.chars().all(char::is_alphabetic) && letters.contains(letter)
-                })
-            })
-        };
         let stops = match step.kind {
             Kind::Test(Runner::Pytest) => step.has_option("--lf --last-failed --sw --stepwise"),
-            Kind::Test(Runner::Unittest) => {
-                has_letter('f') || step.args().any(|arg| arg.starts_with("--fail"))
-            }
+            _ if !step.stop_options().is_empty() => true,
+            Kind::Test(Runner::Unittest | Runner::Jest) => false,
             Kind::Test(Runner::Mocha) => {
-                has_letter('b')
-                    || enables(&settings, "-b")
+                enables(&settings, "-b")
                     || enables(&step.configuration(self.tree), "b")
                     || self.suite_bails(step)
             }
-            Kind::Test(Runner::Jest) => has_letter('b'),
             Kind::Test(Runner::Java) => return self.of_java(step, &settings),
             _ => {
                 step.args().any(|arg| arg.starts_with("--stop-on-"))
@@ -265,10 +258,9 @@ impl Audit<'_> {
                         == count("Failed to execute goal org.apache.maven.plugins:maven-surefire-plugin"),
             )
         } else {
-            let has_modules = self.tree.settings(&step.scope.dir, &["settings.gradle"]).contains("include");
             let tasks_failed = count("* What went wrong:");
             (
-                step.continues() || !has_modules,
+                !step.skips_gradle_modules(&self.tree),
                 tasks_failed > 0 && tasks_failed == count("> There were failing tests"),
             )
         };

@@ -77,7 +77,7 @@ fn own_manager(dir: Dir<'_>, project: &Value, needs: &Needs) -> Option<Manager> 
 }
 
 fn pip(dir: Dir<'_>, project: &Value, needs: &Needs) -> Manager {
-    let ignore = if dir.ignores(".venv") { "" } else { " && echo '*' >.venv/.gitignore" };
+    let ignore = if dir.ignores(".venv/pyvenv.cfg") { "" } else { " && echo '*' >.venv/.gitignore" };
     let mut setup = vec![format!("python3 -m venv .venv{ignore}")];
     let mut arguments = Vec::new();
     if dir.uses("setup.py") || project["project"].is_object() || project["build-system"].is_object() {

@@ -1,5 +1,7 @@
 mod bad_input;
+mod inputs;
 mod previews;
+mod reports;
 mod revisions;
 mod translation;
 
@@ -33,6 +35,8 @@ fn assert_is_read_back(proposal: &Proposal) {
     let preview = PreviewSettings::parse(text.as_bytes()).expect(&text);
     assert_eq!(preview.is_some(), proposal.usable_preview().is_some(), "{text}");
     assert_eq!(checks.commands, proposal.check_commands(), "{text}");
+    let has_inputs = proposal.form == Form::Current && !proposal.inputs.is_empty();
+    assert_eq!(workspace.inputs, has_inputs.then(|| Vec::from_iter(proposal.inputs.clone())), "{text}");
     assert_eq!(workspace.env, proposal.shared_variables(), "{text}");
     assert!(
         checks.commands.is_empty() || with_known_failures(&text, &["a".into()].into()).is_some(),
@@ -102,7 +106,7 @@ fn the_lock_file_chooses_the_package_manager() {
         (
             &[("Cargo.toml", "[workspace]"), ("Cargo.lock", "")],
             "cargo fetch --locked",
-            "cargo test --workspace",
+            "cargo test --workspace --no-fail-fast",
         ),
         (&[("go.mod", "require a"), ("go.sum", "")], "go mod download", "go test ./..."),
         (

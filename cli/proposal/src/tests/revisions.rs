@@ -8,7 +8,7 @@ fn a_failing_lint_is_given_up_and_the_tests_never() {
         let first = Proposal { form, ..proposal.clone() };
         let second = first.without(&first.check_commands()).unwrap();
         assert_is_read_back(&second);
-        assert_shows(&second, &["cargo test # These fail"]);
+        assert_shows(&second, &["cargo test --no-fail-fast # These fail"]);
         assert_eq!(second.without(&second.check_commands()), None);
         assert_eq!(second.without(&["the services".into()]), None);
     }

@@ -207,7 +207,10 @@ fn every_package_is_installed_once_and_checked() {
     let watching = ("package.json", r#"{"scripts": {"test": "jest --watchAll"}}"#);
     let cases: [(Files<'_>, &[&str]); 5] = [
         (&workspace, &["pnpm@10 - pnpm install --no-lockfile checks:", "dir: api", "dir: web"]),
-        (&[&workspace[..], &[(WORKFLOW, &ci)]].concat(), &["- pnpm install checks: - pnpm -r test notes"]),
+        (
+            &[&workspace[..], &[(WORKFLOW, &ci)]].concat(),
+            &["- pnpm install checks: - pnpm -r --no-bail --no-sort --stream test notes"],
+        ),
         (&[PROJECT, PYTEST, WEB, (WORKFLOW, &workflow(&["pytest"]))], &["- pytest - dir: web run: npm test"]),
         (&[hook, LOCK, WEB, ("web/yarn.lock", "")], &["install -g yarn - npm ci"]),
         (&[watching], &["npm test -- --watchAll=false"]),

@@ -222,6 +222,7 @@ fn check(tree: &Tree<'_>, plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) 
     let is_required = purpose == Purpose::Test && !is_extra && !is_covered(action, &taken[..first_row]);
     Some(Check {
         script: action.script.clone(),
+        without_coverage: None,
         role: if is_required { Role::Test { simpler: simpler(tree, action) } } else { Role::Optional },
         purpose,
         paths: plan.job.paths.clone(),

@@ -70,12 +70,15 @@ impl Makefile<'_> {
             if line.contains('$') {
                 planner.spend(0)?;
             }
-            match line.split([' ', '(', ':']).next()? {
+            match line.split([' ', '\t', '(', ':']).next()? {
                 "" | "else" | ".PHONY" => continue,
                 "ifeq" | "ifneq" | "ifdef" | "ifndef" => self.conditions += 1,
                 "endif" => self.conditions = self.conditions.saturating_sub(1),
-                keyword @ ("include" | "-include" | "sinclude") if !line.contains([':', '=']) => {
+                keyword @ ("include" | "-include" | "sinclude")
+                    if !line[keyword.len()..].trim_start().starts_with([':', '=', '?', '+']) =>
+                {
                     self.include(planner, dir, keyword, &line[keyword.len()..])?;
+                    continue;
                 }
                 "define" | "override" | ".ONESHELL" | ".IGNORE" => self.is_certain = false,
                 "export" | ".EXPORT_ALL_VARIABLES" => self.exports.push(line.to_owned()),

@@ -26,7 +26,7 @@ pub struct PackageCommand<'a> {
     /// The script or program, and its index among the step's words.
     pub(super) name: Option<(usize, &'a str)>,
     pub(super) arguments: Vec<Word>,
-    pub(super) options: Vec<&'a str>,
+    pub(crate) options: Vec<&'a str>,
     pub(super) filters: Vec<&'a str>,
     is_recursive: bool,
 }

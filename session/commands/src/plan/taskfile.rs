@@ -8,7 +8,7 @@ use super::Planner;
 use crate::{Node, Scope, Step};
 
 fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+    value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice)
 }
 
 impl Planner<'_> {

@@ -206,7 +206,7 @@ impl Planner<'_> {
 
     /// Turborepo, Lerna and Nx run a script in each member that has it. The tasks that it depends on are not listed.
     pub(super) fn task_runner(&mut self, step: &Step) -> Option<()> {
-        let end = step.args().position(|arg| arg == "--").unwrap_or(step.arguments().len());
+        let end = step.args().take_while(|arg| *arg != "--").count();
         let (own, rest) = step.arguments().split_at(end);
         let mut names = Vec::new();
         let mut is_certain = step.program() == "turbo";

@@ -74,12 +74,12 @@ impl<'a> Section<'a> {
         Self { task, outcome: Outcome::NotStarted, text: String::new(), runs: Vec::new() }
     }
 
+    pub(crate) fn expects_tests(&self) -> bool {
+        self.task.is_some_and(|task| task.steps().iter().any(|step| matches!(step.kind, Kind::Test(_))))
+    }
+
     pub(crate) fn has_replayed_tests(&self) -> bool {
-        self.outcome == Outcome::Replayed
-            && (!self.runs.is_empty()
-                || self
-                    .task
-                    .is_some_and(|task| task.steps().iter().any(|step| matches!(step.kind, Kind::Test(_)))))
+        self.outcome == Outcome::Replayed && (!self.runs.is_empty() || self.expects_tests())
     }
 }
 

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use stratavore_commands::Files;
 use stratavore_needs as needs;
 use stratavore_test_report::{Capture, Ending, Invocation, Report, Status, select};
 use tempfile::TempDir;
@@ -203,12 +204,12 @@ impl Fixture {
     pub(crate) fn write_package_tests(&self, dir: &str, stem: &str, tests: &[(&str, Status)]) {
         let file = self.runner.file(stem);
         self.write_tests(stem, tests);
-        self.write(&format!("{dir}/{file}"), &fs::read_to_string(self.top.join(&file)).unwrap());
+        self.write(&format!("{dir}/{file}"), &self.read(&file));
         self.remove(&file);
     }
 
     pub(crate) fn edit(&self, file: &str, old: &str, new: &str) {
-        let text = fs::read_to_string(self.top.join(file)).unwrap();
+        let text = self.read(file);
         assert!(text.contains(old), "{text}");
         self.write(file, &text.replace(old, new));
     }
@@ -217,6 +218,10 @@ impl Fixture {
         let path = self.top.join(file);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
+    }
+
+    pub(crate) fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.top.join(file)).unwrap()
     }
 
     pub(crate) fn remove(&self, file: &str) {
@@ -291,5 +296,31 @@ impl Fixture {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         println!("$ {command}\n{text}{}", output.status);
         (text, output.status.code())
+    }
+}
+
+impl Files for Fixture {
+    fn top(&self) -> &Path {
+        &self.top
+    }
+
+    fn read(&self, path: &Path) -> Option<String> {
+        fs::read_to_string(path).ok()
+    }
+
+    fn is_file(&self, path: &Path) -> bool {
+        path.is_file()
+    }
+
+    fn entries(&self, dir: &Path) -> Vec<String> {
+        let entries = dir.read_dir().into_iter().flatten();
+        let mut names: Vec<_> =
+            entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    fn has_variable(&self, _: &str) -> bool {
+        false
     }
 }

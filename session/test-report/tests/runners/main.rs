@@ -1,6 +1,7 @@
 //! Drives the real test runners, which `chaos/tools/reports.sh` installs.
 #![cfg(test)]
 
+mod amendments;
 mod fixture;
 mod outcomes;
 mod traps;

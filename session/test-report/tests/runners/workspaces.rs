@@ -11,14 +11,14 @@ const PNPM: &str = "pnpm -r --no-bail --no-sort --stream test";
 const TURBO: &str = "turbo run test --continue --force";
 
 /// Both packages have the same file with the same titles, and `old` fails in the first.
-fn workspace(runner: Runner) -> Fixture {
+pub(crate) fn workspace(runner: Runner) -> Fixture {
     let fixture = Fixture::workspace(runner, &["a", LONG]);
     fixture.write_package_tests("packages/a", "x", &[("old", Failed), ("other", Passed)]);
     fixture.write_package_tests(&format!("packages/{LONG}"), "x", &[("old", Passed), ("other", Passed)]);
     fixture
 }
 
-fn add_turbo(fixture: &Fixture) {
+pub(crate) fn add_turbo(fixture: &Fixture) {
     fixture.edit("package.json", r#""name": "root""#, r#""name": "root", "packageManager": "npm@11.0.0""#);
     fixture.write("turbo.json", r#"{"tasks": {"test": {"dependsOn": ["^build"]}, "build": {}}}"#);
 }

@@ -157,3 +157,76 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn scripts_that_multiply_or_call_themselves_end_in_a_doubt() {
+    let levels = |line: &str| {
+        String::from_iter(
+            (0..40).map(|n| line.replace('@', &n.to_string()).replace('%', &(n + 1).to_string())),
+        )
+    };
+    let scripts =
+        format!(r#"{{"scripts": {{{}"s40": "true"}}}}"#, levels(r#""s@": "npm run s% && npm run s%", "#));
+    let workspace =
+        r#"{"workspaces": ["**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**/**"]}"#;
+    let cases = [
+        ("package.json", scripts, "npm run s0"),
+        ("package.json", workspace.to_owned(), "pnpm -r test"),
+        ("Makefile", "include Makefile\nall:\n\ttrue\n".to_owned(), "make"),
+        ("Makefile", levels("t@:\n\t$(MAKE) t%; $(MAKE) t%\n"), "make"),
+        ("Makefile", levels("A% := $(A@)$(A@)x\n") + "all:\n\t$(A40)\n", "make"),
+        ("justfile", "import 'justfile'\nall:\n  true\n".to_owned(), "just"),
+        ("justfile", levels("t@: t%\n  just t%\n  just t%\n"), "just"),
+        ("justfile", "all:\n  {{ {{".to_owned(), "just"),
+        ("Taskfile.yml", "tasks: {default: {deps: [default], cmds: [task]}}".to_owned(), "task"),
+        ("a.sh", "(".repeat(100_000), "sh a.sh"),
+        ("a.sh", "export A=b\n".repeat(50_000), "sh a.sh"),
+        ("a.sh", "yarn ".repeat(10_000), "sh a.sh"),
+    ];
+    for (file, content, command) in cases {
+        let project = Project::new(&[(file, &content), ("a/b/c/d/e/f/g/h/package.json", "{}")]);
+        let report = project.fail(&format!("{command} && pytest"), &[], &samples(1)[0].0).unwrap();
+        assert_eq!(report.doubt, Some(stratavore_test_report::Doubt::UnknownCommand), "{content:.60}");
+    }
+}
+
+#[test]
+fn no_lost_line_hides_a_failure_of_a_package() {
+    let project = Project::new(&[
+        ("package.json", r#"{"workspaces": ["a", "b"]}"#),
+        ("a/package.json", r#"{"name": "a", "version": "1", "scripts": {"test": "mocha"}}"#),
+        ("b/package.json", r#"{"name": "b", "version": "1", "scripts": {"test": "mocha"}}"#),
+    ]);
+    let top = project.top.path().display();
+    let each = |start: &str, label: &str, end: &str| {
+        let body = String::from_iter(samples(1)[6].0.lines().map(|line| format!("{label}{line}\n")));
+        String::from_iter(["a", "b"].map(|name| format!("{start}\n{body}{end}\n").replace('%', name)))
+    };
+    for (command, output) in [
+        (
+            "pnpm -r --no-bail test",
+            each("% test$ mocha", "% test: ", "% test: Failed")
+                + "ERR_PNPM_RECURSIVE_FAIL\nSummary: 2 fails, 0 passes\n",
+        ),
+        (
+            "npm test --workspaces",
+            each("> %@1 test", "", &format!("npm error code 1\nnpm error location {top}/%")),
+        ),
+        (
+            "turbo test --continue",
+            each("%:test: cache miss", "%:test: ", "%#test: ERROR command exited (1)")
+                + " Tasks: 0 successful, 2 total\n",
+        ),
+    ] {
+        let whole = project.fail(command, &[], &output).unwrap();
+        assert_eq!((failures(&whole), whole.doubt), (2, None), "{output}");
+        let lines: Vec<_> = output.lines().collect();
+        for start in 0..lines.len() {
+            // npm prints no summary, so its output can end anywhere.
+            for end in [start + 1].into_iter().chain((!command.starts_with("npm")).then_some(lines.len())) {
+                let damaged = [&lines[..start], &lines[end..]].concat().join("\n");
+                assert!(project.fail(command, &[], &damaged).iter().all(is_safe), "{damaged}");
+            }
+        }
+    }
+}
