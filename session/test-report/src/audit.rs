@@ -73,6 +73,12 @@ impl Audit<'_> {
         if !workspace.step.has_only_tasks() || workspace.is_ambiguous {
             return Err(Doubt::UnknownCommand);
         }
+        // Even if everything happened to finish this time, another run of the same command might not.
+        let stops = workspace.has_bailed
+            || workspace.step.kind == Kind::Workspace(TaskRunner::Turbo) && !workspace.step.continues();
+        if workspace.failed_tasks > 0 && stops && workspace.sections.len() > 1 {
+            return Err(Doubt::StoppedEarly);
+        }
         let mut failed = 0;
         for section in &workspace.sections {
             match section.outcome {
@@ -89,12 +95,6 @@ impl Audit<'_> {
                     failed += 1;
                 }
             }
-        }
-        // Even if everything happened to finish this time, another run of the same command might not.
-        let stops = workspace.has_bailed
-            || workspace.step.kind == Kind::Workspace(TaskRunner::Turbo) && !workspace.step.continues();
-        if failed > 0 && stops && workspace.sections.len() > 1 {
-            return Err(Doubt::StoppedEarly);
         }
         if workspace.has_crashed {
             return Err(Doubt::Crashed);

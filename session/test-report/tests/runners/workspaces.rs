@@ -89,6 +89,8 @@ fn pnpm_is_trusted_only_if_it_ran_every_package() {
         (12, "pnpm --filter '...@shop/a' --no-bail --parallel test", in_package, 3, None),
         (12, "pnpm --filter '!@shop/b*' --no-bail test", in_package, 1, None),
         (10, "pnpm --filter '*' --no-bail --no-sort run test", in_package, 3, None),
+        (10, "pnpm --no-bail --stream --color -r run test", in_package, 3, None),
+        (12, "pnpm --no-bail --no-sort --stream --color -r run test", in_package, 3, None),
         (12, "make test", in_package, 3, None),
         (10, &format!("{PNPM} && mocha"), in_package, 3, stopped.clone()),
         (
