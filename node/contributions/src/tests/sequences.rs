@@ -205,8 +205,12 @@ impl World {
                 self.run(None, None);
             }
             Action::Accept => {
+                let before = self.record().clone();
                 self.lab.accept(NAME).unwrap();
-                self.accepted = Some(self.files).filter(|files| files.is_broken && self.is_checked());
+                // Accepting a task that has succeeded does nothing, so an earlier acceptance stays.
+                if self.files.is_broken || *self.record() != before {
+                    self.accepted = Some(self.files).filter(|files| files.is_broken && self.is_checked());
+                }
             }
             Action::Dismiss if self.losses > 0 => {
                 let warnings = vec![self.losses.to_string()];
