@@ -76,4 +76,7 @@ pub struct ProjectRecord {
     /// One of its sessions has needed this of its host. Later tasks do too, because not every launch can read the project's file.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_test_reports: bool,
+    /// Likewise for [`crate::session::checks::CHECK_PORT_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_check_port: bool,
 }

@@ -136,6 +136,9 @@ pub struct SessionSpec {
     /// Its host must have [`checks::TEST_REPORTS_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_test_reports: bool,
+    /// Its host must have [`checks::CHECK_PORT_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_check_port: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,
@@ -291,7 +294,10 @@ impl Summary {
             copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_9());
             copy.report.iter_mut().for_each(|report| report.reset_fields_of_version_9());
         }
-        copy.change.take_if(|_| !state.is_version_at_least(crate::VERSION_10));
+        if !state.is_version_at_least(crate::VERSION_10) {
+            copy.change = None;
+            copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_10());
+        }
         copy.change.iter_mut().for_each(|change| change.truncate());
         if let Some(outage) = &mut copy.outage {
             outage.error.truncate(outage.error.floor_char_boundary(SHORT_TEXT_BYTES_MAX));

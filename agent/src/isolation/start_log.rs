@@ -58,6 +58,8 @@ pub(crate) struct StartLog {
     pub(crate) setup_failure: Option<String>,
     /// The last lines that the failed command printed.
     pub(crate) setup_output: Option<String>,
+    /// The environment was built from other versions of the files that its setup reads.
+    pub(crate) is_build_outdated: bool,
     /// From a task's `.stratavore.yaml`, in millionths of a dollar.
     pub(crate) cost_limit: Option<u64>,
     /// The language versions that are as `workspace.tools` wants them.

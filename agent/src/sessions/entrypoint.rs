@@ -121,10 +121,10 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     if work.is_task && start.kind != Kind::Command {
         read_cost_limit(&start.tree, &mut log);
     }
-    let has_setup = !steps.commands.is_empty()
-        || setup.is_some()
-        || recipe.settings.refresh.is_some()
-        || recipe.settings.services.is_some();
+    let updates_build = updates_build(&work, &log);
+    let setup = setup.or_else(|| recipe.settings.setup.clone().filter(|_| updates_build));
+    let prepares = recipe.settings.refresh.is_some() || recipe.settings.services.is_some();
+    let has_setup = !steps.commands.is_empty() || setup.is_some() || prepares;
     let untracked = strays::take_untracked_before_delivery(&start.dir)
         .or_else(|| (work.is_task && has_setup).then(|| strays::untracked(&start.tree)));
     let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
@@ -159,18 +159,18 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     commands.chain(setup).for_each(|step| set_up(&mut log, step));
     recipe.is_due.then(|| strays::warn_of_many(&tree)).flatten().into_iter().for_each(|text| log.warn(text));
     // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
-    let (launched, unready) =
-        (start.clone(), |error| format!("the session's branch cannot be prepared: {error}"));
+    let launched = start.clone();
+    let unready = |error| format!("the session's branch cannot be prepared: {error}");
     let mut steward = Steward::new(&work, &launched).map_err(unready)?;
+    if updates_build && log.setup_failure.is_some() {
+        return steward.ask_for_rebuild().map(ExitCode::from).map_err(|error| error.to_string());
+    }
     if preview.is_none() {
         steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
     }
     match &recipe.settings.services {
         Some(services) if steps.has_docker => running.push(start_services(&mut log, services)),
-        Some(_) => log.warn(format!(
-            "`workspace.services` is not started, because this session has no Docker engine of its own; that takes --isolation \
-             sandbox or container, and `stratavore projects set {project} --allow @docker`"
-        )),
+        Some(_) => log.warn(services_without_docker(&project)),
         None => {}
     }
     steward.services = running;
@@ -192,6 +192,18 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
+}
+
+/// Whether the setup runs again on top of the environment. A check must not pass on the build of other files (rule G8).
+fn updates_build(work: &Work, log: &StartLog) -> bool {
+    work.purpose == Purpose::Checks && log.is_build_outdated && log.setup_failure.is_none()
+}
+
+fn services_without_docker(project: &str) -> String {
+    format!(
+        "`workspace.services` is not started, because this session has no Docker engine of its own; that takes --isolation \
+         sandbox or container, and `stratavore projects set {project} --allow @docker`"
+    )
 }
 
 fn keep_hidden_secrets(names: &mut Vec<String>, public_values: &[String]) {

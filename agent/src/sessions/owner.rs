@@ -33,7 +33,7 @@ use stratavore_journal::Terms;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::Error;
-use super::assessment::{TreeSource, compare, write_trial_tree};
+use super::assessment::{TreeSource, changed_lines, compare, write_trial_tree};
 use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
@@ -132,6 +132,7 @@ jobs! {
     LONG_TIMEOUT rewind(vault: PathBuf, to: Checkpoint, current: Checkpoint, tree: PathBuf) -> ();
     LONG_TIMEOUT test_changes(vault: PathBuf, pair: [Checkpoint; 2], checks: CheckSettings, by_products: Vec<String>) -> TestChanges;
     LONG_TIMEOUT compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Comparison;
+    LONG_TIMEOUT changed_lines(vault: PathBuf, sides: Sides) -> stratavore_test_report::ChangedLines;
     LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: Destination, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
     LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();

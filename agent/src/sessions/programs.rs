@@ -55,6 +55,7 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
         "test-reports",
         "previews",
         "changes",
+        "check-port",
         PROVIDERS_FEATURE,
     ]
     .map(str::to_owned)

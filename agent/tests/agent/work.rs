@@ -231,7 +231,8 @@ fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a
         // As an editable install does.
         (&["grep -qx 1 TREE/a"][..], "failed"),
         (&["cp a built", "grep -qx 1 built"], "failed"),
-        (&["git diff --quiet HEAD"], "failed"),
+        (&["git diff --quiet HEAD"], "passed"),
+        (&["git grep -qw 1 HEAD -- a"], "failed"),
         (&["no-such-program"], "failed"),
         (&["no-such-program || exit 2"], "failed"),
         (&["echo '/usr/bin/python3: No module named pytest'; false"], "failed"),

@@ -64,6 +64,8 @@ pub enum Form {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Proposal {
     pub form: Form,
+    /// The value of `checks.port`, which needs cluster version 10.
+    pub port: Option<bool>,
     pub tools: BTreeMap<Tool, Pin>,
     /// System packages, by their Debian names.
     pub packages: BTreeSet<String>,

@@ -165,12 +165,12 @@ impl Proposal {
             );
         }
         let unchecked = self.unchecked();
+        let unchecked = (!unchecked.is_empty()).then(|| format!("unchecked: {}", list(&unchecked)));
+        let keys = Vec::from_iter(unchecked.into_iter().chain(self.port.map(|port| format!("port: {port}"))));
         match self.form {
-            _ if unchecked.is_empty() || lines.is_empty() => lines,
-            Form::Current => {
-                [section("commands", lines), vec![format!("unchecked: {}", list(&unchecked))]].concat()
-            }
-            Form::Release040 => [lines, vec![format!("# unchecked: {}", list(&unchecked))]].concat(),
+            _ if keys.is_empty() || lines.is_empty() => lines,
+            Form::Current => [section("commands", lines), keys].concat(),
+            Form::Release040 => lines.into_iter().chain(keys.iter().map(|key| format!("# {key}"))).collect(),
         }
     }
 }

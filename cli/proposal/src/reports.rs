@@ -1,5 +1,7 @@
 //! Adapts the commands of tests, so that their reports can excuse known failures and show untested lines.
 
+use std::path::Path;
+
 use stratavore_commands::text::contains_any;
 use stratavore_commands::{Amender, Edit, Kind, Plan, Runner, Step, ini_value, without_early_stops};
 
@@ -15,9 +17,9 @@ pub(crate) fn adapt_checks(proposal: &mut Proposal, tree: &Tree<'_>) {
     for check in proposal.checks.iter_mut().filter(|check| check.purpose == Purpose::Test) {
         let dir = absolute(&check.script.dir);
         if let Role::Test { simpler: Some(run) } = &mut check.role {
-            *run = without_early_stops(tree, &dir, run);
+            *run = with_usable_report(tree, &dir, run);
         }
-        let plain = without_early_stops(tree, &dir, &check.script.run);
+        let plain = with_usable_report(tree, &dir, &check.script.run);
         if check.role == (Role::Test { simpler: Some(plain.clone()) }) {
             check.role = Role::Test { simpler: None };
         }
@@ -29,6 +31,16 @@ pub(crate) fn adapt_checks(proposal: &mut Proposal, tree: &Tree<'_>) {
         check.script.run = wrapped.unwrap_or_else(|| amender.pass_options(&plain));
         check.without_coverage = (check.script.run != plain).then_some(plain);
     }
+}
+
+fn with_usable_report(tree: &Tree<'_>, dir: &Path, command: &str) -> String {
+    // Our plugin, which names the passing tests, does not reach pytest through these programs.
+    let edit = |step: &Step| {
+        let is_indirect = mentions(command, "tox") || step.has_wrapper("coverage");
+        let is_verbose = step.args().any(|arg| arg.starts_with("-v") || arg == "--verbose");
+        (step.kind == Kind::Test(Runner::Pytest) && is_indirect && !is_verbose).then(|| Edit::adding(["-v"]))
+    };
+    Amender { files: tree, dir, edit: &edit }.pass_options(&without_early_stops(tree, dir, command))
 }
 
 /// Finds a way to write a coverage file with a tool that the project already has. It must leave no file that git would
@@ -83,9 +95,10 @@ impl Coverage<'_> {
         let has_tool = is_on || declared.contains("pytest-cov") || self.setup.contains("pytest-cov");
         let conflicts =
             ["--no-cov", "no:cov", "--cov-config", "report=xml", "report xml", "report=lcov", "report lcov"];
-        // tox measures an installed copy of the package.
-        let is_unsuitable =
-            contains_any(&given, &conflicts) || files.contains("data_file") || mentions(self.command, "tox");
+        // Without a package's name, `--cov` would miss the copy that tox installs.
+        let is_unsuitable = contains_any(&given, &conflicts)
+            || files.contains("data_file")
+            || (mentions(self.command, "tox") && !is_on);
         if !has_tool || is_unsuitable || !self.ignores(step, &[".coverage", "coverage.xml"]) {
             return None;
         }

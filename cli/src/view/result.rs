@@ -7,7 +7,7 @@ use stratavore_proto::v1::{Session, TaskResult};
 
 use super::assessment::{self, EvidenceJson, OpinionJson};
 use super::json::non_empty;
-use super::test_summary::{self, TestsJson};
+use super::test_summary::{self, CoverageJson, TestsJson};
 use super::work::CheckJson;
 use super::{change, time};
 use crate::filter::one_line;
@@ -29,6 +29,8 @@ pub(crate) struct ResultJson {
     checkpoint: Option<String>,
     checks: Vec<RunCheckJson>,
     tests: Vec<TestsJson>,
+    coverage: Option<CoverageJson>,
+    last_lines: Option<String>,
     skipped_checks: Vec<String>,
     unchecked_files: Vec<String>,
     more_unchecked_files: u32,
@@ -75,6 +77,8 @@ impl From<&TaskResult> for ResultJson {
                 })
                 .collect(),
             tests: result.checks.iter().flat_map(|checks| checks.tests.clone()).map(Into::into).collect(),
+            coverage: result.checks.as_ref().and_then(|checks| checks.coverage.clone()).map(Into::into),
+            last_lines: result.checks.as_ref().and_then(|checks| checks.last_lines.clone()),
             skipped_checks: result.checks.iter().flat_map(|checks| checks.skipped.clone()).collect(),
             unchecked_files: result.checks.iter().flat_map(|checks| checks.unchecked.clone()).collect(),
             more_unchecked_files: result.checks.as_ref().map_or(0, |checks| checks.more_unchecked()),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
-use stratavore_proto::v1::{TaskResult, TestSummary};
+use stratavore_proto::v1::{Coverage, TaskResult, TestSummary, UntestedLines};
 
 #[derive(Debug, Serialize)]
 pub(super) struct TestsJson {
@@ -22,6 +22,36 @@ impl From<TestSummary> for TestsJson {
     }
 }
 
+#[derive(Debug, Serialize)]
+pub(super) struct CoverageJson {
+    text: String,
+    measured_lines: u32,
+    untested_lines: u32,
+    untested: Vec<UntestedJson>,
+    unknown_files: u32,
+    problem: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct UntestedJson {
+    path: String,
+    first: u32,
+    last: u32,
+}
+
+impl From<Coverage> for CoverageJson {
+    fn from(
+        Coverage { text, measured_lines, untested_lines, untested, unknown_files, problem }: Coverage,
+    ) -> Self {
+        let untested = untested.into_iter().map(|UntestedLines { path, first, last }| UntestedJson {
+            path,
+            first,
+            last,
+        });
+        Self { text, measured_lines, untested_lines, untested: untested.collect(), unknown_files, problem }
+    }
+}
+
 pub(crate) fn lines(result: &TaskResult) -> Vec<(&'static str, String)> {
     let Some(checks) = &result.checks else { return Vec::new() };
     let skipped =
@@ -32,7 +62,7 @@ pub(crate) fn lines(result: &TaskResult) -> Vec<(&'static str, String)> {
     skipped.chain(tests).collect()
 }
 
-/// The lines, the unchecked files, and what to do about a base that fails.
+/// The lines, the coverage, the end of a failed check's output, the unchecked files, and what to do about a base that fails.
 pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
     let is_base_red = !result.succeeded
         && result
@@ -50,5 +80,15 @@ pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
         let more = checks.more_unchecked.map(|count| format!(" and {count} more")).unwrap_or_default();
         ("unchecked", format!("no check covers the changes to {}{more}", checks.unchecked.join(", ")))
     });
-    lines(result).into_iter().chain(unchecked).chain(advice).collect()
+    let coverage = result
+        .checks
+        .iter()
+        .flat_map(|checks| &checks.coverage)
+        .map(|found| ("coverage", found.text.clone()));
+    let output = result
+        .checks
+        .iter()
+        .flat_map(|checks| checks.last_lines().lines())
+        .map(|line| ("output", line.to_owned()));
+    output.chain(lines(result)).chain(coverage).chain(unchecked).chain(advice).collect()
 }

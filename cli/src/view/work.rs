@@ -7,7 +7,7 @@ use stratavore_proto::{CheckState, CheckStatus};
 use super::change;
 use super::forge::{PullJson, reference};
 use super::json::non_empty;
-use super::test_summary::TestsJson;
+use super::test_summary::{CoverageJson, TestsJson};
 
 #[derive(Debug, Serialize)]
 pub(super) struct WorkJson {
@@ -30,6 +30,8 @@ pub(super) struct ChecksJson {
     skipped: Vec<String>,
     unchecked: Vec<String>,
     more_unchecked: Option<u32>,
+    coverage: Option<CoverageJson>,
+    last_lines: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -66,11 +68,31 @@ impl From<&Session> for WorkJson {
 
 impl From<CheckReport> for ChecksJson {
     fn from(
-        CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked }: CheckReport,
+        CheckReport {
+            state,
+            round,
+            results,
+            tests,
+            skipped,
+            unchecked,
+            more_unchecked,
+            coverage,
+            last_lines,
+        }: CheckReport,
     ) -> Self {
         let results = results.into_iter().map(CheckJson::from).collect();
         let tests = tests.into_iter().map(TestsJson::from).collect();
-        Self { state, round, results, tests, skipped, unchecked, more_unchecked }
+        Self {
+            state,
+            round,
+            results,
+            tests,
+            skipped,
+            unchecked,
+            more_unchecked,
+            coverage: coverage.map(Into::into),
+            last_lines,
+        }
     }
 }
 
@@ -136,6 +158,10 @@ pub(crate) fn brief(session: &Session) -> String {
         1 => Some("1 warning".into()),
         count => Some(format!("{count} warnings")),
     });
+    let mut summaries = result.iter().flat_map(|result| &result.checks).flat_map(|checks| &checks.tests);
+    let has_lost_tests =
+        summaries.any(|tests| tests.verdicts.get("no_longer_run").is_some_and(|count| *count > 0));
+    words.extend(has_lost_tests.then(|| "some tests no longer run".into()));
     let report = result.and_then(|result| result.report.as_ref());
     words.extend(report.filter(|report| !report.edited_tests.is_empty()).map(|_| "edited tests".into()));
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {

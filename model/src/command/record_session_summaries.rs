@@ -142,4 +142,13 @@ fn note_needs_of_project(tx: &mut Tx<'_>, session: &crate::SessionRecord) {
     {
         tx.put(crate::ProjectRecord { needs_test_reports: true, ..project }.into());
     }
+    let needs_port = session.spec.session.as_ref().is_some_and(|spec| spec.needs_check_port);
+    if let Some(project) = tx
+        .state()
+        .project(&session.project)
+        .filter(|project| needs_port && !project.needs_check_port)
+        .cloned()
+    {
+        tx.put(crate::ProjectRecord { needs_check_port: true, ..project }.into());
+    }
 }

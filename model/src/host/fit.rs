@@ -12,6 +12,7 @@ use crate::id::HostId;
 use crate::repository::REPOSITORIES_FEATURE;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::change::CHANGES_FEATURE;
+use crate::session::checks::CHECK_PORT_FEATURE;
 use crate::session::checks::TEST_REPORTS_FEATURE;
 
 /// What a runner needs of its host.
@@ -37,6 +38,7 @@ pub struct Need<'a> {
     /// release brought them all.
     pub has_repository: bool,
     pub needs_test_reports: bool,
+    pub needs_check_port: bool,
     /// Whether the host must have [`CHANGES_FEATURE`].
     pub has_action: bool,
     /// A host with one of these features is preferred.
@@ -83,6 +85,7 @@ impl<'a> Need<'a> {
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
             needs_test_reports: spec.session.as_ref().is_some_and(|session| session.needs_test_reports),
+            needs_check_port: spec.session.as_ref().is_some_and(|session| session.needs_check_port),
             has_action: spec.session.as_ref().is_some_and(|session| session.action.is_some()),
             is_busy_task: is_paced(spec),
             has_repository: spec.session.as_ref().is_some_and(|session| {
@@ -259,6 +262,7 @@ impl Misfit {
                 let lacks = |wanted: &str| !host.features.iter().any(|feature| feature == wanted);
                 (need.has_repository && lacks(REPOSITORIES_FEATURE))
                     || (need.needs_test_reports && lacks(TEST_REPORTS_FEATURE))
+                    || (need.needs_check_port && lacks(CHECK_PORT_FEATURE))
                     || (need.has_action && lacks(CHANGES_FEATURE))
             }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),

@@ -6,6 +6,10 @@ use serde::Serialize;
 
 use crate::apply::reply::Rejected;
 
+/// The feature of a host that accepts `checks.port`.
+pub const CHECK_PORT_FEATURE: &str = "check-port";
+const UNTESTED_RANGES_MAX: usize = 200;
+const LAST_LINES_BYTES_MAX: usize = 1200;
 const COMMANDS_MAX: usize = 32;
 const COMMAND_BYTES_MAX: usize = 4096;
 const ROUNDS_MAX: u32 = 100;
@@ -73,6 +77,27 @@ pub struct CheckReport {
     pub unchecked: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_unchecked: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coverage: Option<Coverage>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_lines: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Coverage {
+    pub text: String,
+    pub measured_lines: u32,
+    pub untested_lines: u32,
+    pub untested: Vec<UntestedLines>,
+    pub unknown_files: u32,
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct UntestedLines {
+    pub path: String,
+    pub first: u32,
+    pub last: u32,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -153,7 +178,20 @@ impl CheckReport {
         }
     }
 
+    pub(super) fn reset_fields_of_version_10(&mut self) {
+        self.coverage = None;
+        self.last_lines = None;
+    }
+
     pub(super) fn truncate(&mut self) {
+        self.last_lines.iter_mut().for_each(|text| super::assessment::shorten(text, LAST_LINES_BYTES_MAX));
+        if let Some(Coverage { text, untested, problem, .. }) = &mut self.coverage {
+            super::assessment::shorten(text, SUMMARY_BYTES_MAX);
+            untested.truncate(UNTESTED_RANGES_MAX);
+            for text in untested.iter_mut().map(|lines| &mut lines.path).chain(problem) {
+                super::assessment::shorten(text, super::SHORT_TEXT_BYTES_MAX);
+            }
+        }
         self.results.truncate(2 * COMMANDS_MAX);
         let texts = self
             .results

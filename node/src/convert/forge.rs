@@ -3,7 +3,7 @@
 use stratavore_model::forge::{
     ContributionRecord, ContributionState, ContributionStatus, ForgeLogin, ForgeRecord, Publishing,
 };
-use stratavore_model::session::checks::{CheckReport, CheckResult, TestSummary};
+use stratavore_model::session::checks::{CheckReport, CheckResult, Coverage, TestSummary, UntestedLines};
 use stratavore_model::session::overlap::Overlap;
 use stratavore_model::{SessionRecord, State};
 use stratavore_proto::v1;
@@ -121,7 +121,17 @@ pub(crate) fn overlaps_to_proto(session: &SessionRecord, state: &State) -> Vec<v
 }
 
 pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
-    let v1::CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked } = report;
+    let v1::CheckReport {
+        state,
+        round,
+        results,
+        tests,
+        skipped,
+        unchecked,
+        more_unchecked,
+        coverage,
+        last_lines,
+    } = report;
     let result = |v1::CheckResult { command, failure, fails_on_base, name, is_explained }| CheckResult {
         command,
         failure,
@@ -146,11 +156,50 @@ pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
         skipped,
         unchecked,
         more_unchecked,
+        coverage: coverage.map(coverage_from_proto),
+        last_lines,
+    }
+}
+
+fn coverage_from_proto(coverage: v1::Coverage) -> Coverage {
+    let v1::Coverage { text, measured_lines, untested_lines, untested, unknown_files, problem } = coverage;
+    let untested = untested.into_iter().map(|v1::UntestedLines { path, first, last }| UntestedLines {
+        path,
+        first,
+        last,
+    });
+    Coverage { text, measured_lines, untested_lines, untested: untested.collect(), unknown_files, problem }
+}
+
+fn coverage_to_proto(coverage: Coverage) -> v1::Coverage {
+    let Coverage { text, measured_lines, untested_lines, untested, unknown_files, problem } = coverage;
+    let untested = untested.into_iter().map(|UntestedLines { path, first, last }| v1::UntestedLines {
+        path,
+        first,
+        last,
+    });
+    v1::Coverage {
+        text,
+        measured_lines,
+        untested_lines,
+        untested: untested.collect(),
+        unknown_files,
+        problem,
     }
 }
 
 pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
-    let CheckReport { state, round, results, tests, skipped, unchecked, more_unchecked } = report;
+    let CheckReport {
+        state,
+        round,
+        results,
+        tests,
+        skipped,
+        unchecked,
+        more_unchecked,
+        coverage,
+        last_lines,
+    } = report;
     let result = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
         command,
         failure,
@@ -168,6 +217,8 @@ pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
         text,
     };
     v1::CheckReport {
+        coverage: coverage.map(coverage_to_proto),
+        last_lines,
         state,
         round,
         results: results.into_iter().map(result).collect(),

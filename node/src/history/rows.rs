@@ -201,6 +201,7 @@ mod tests {
             tells_overlaps: false,
             gathers_evidence: false,
             needs_test_reports: false,
+            needs_check_port: false,
             reviewer: None,
             agent: String::new(),
             weight: 0,

@@ -40,8 +40,10 @@ message!(model::command::PullLaunch as PullLaunch { person, launch });
 message!(model::command::PullMessage as PullMessage { id, text });
 message!(checks::Checks as Checks { commands, rounds });
 message!(checks::CheckReport as CheckReport {
-    state, round, results, tests, skipped, unchecked, more_unchecked
+    state, round, results, tests, skipped, unchecked, more_unchecked, coverage, last_lines
 });
+message!(checks::Coverage as Coverage { text, measured_lines, untested_lines, untested, unknown_files, problem });
+message!(checks::UntestedLines as UntestedLines { path, first, last });
 message!(checks::CheckResult as CheckResult { command, failure, fails_on_base, name, is_explained });
 message!(checks::TestSummary as TestSummary { check, passed, failed, skipped, verdicts, doubt, text });
 message!(overlap::Overlap as Overlap { other, files, more_files });

@@ -6,13 +6,17 @@ use std::io::Read;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
-use stratavore_test_report::with_rust_tests;
+use stratavore_test_report::{ChangedLines, DIFF_OPTIONS, with_rust_tests};
 
 use crate::error::{Error, Result, WithPath};
+use crate::file_kinds::{FileKind, is_lock_file, lists_dependencies};
 use crate::git::{is_object_id, lossy_string};
 use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE, TreeMetadata};
 use crate::store::{Entry, Store};
-use crate::test_changes::{Role, is_ordinary_test, is_test, only_adds, role_of, rust_tests};
+use crate::test_changes::{
+    Role, directories, is_of_new_package, is_ordinary_test, is_test, only_adds, role_of, rust_tests,
+    settings_for,
+};
 use crate::tree_writer::ancestors;
 use crate::variant::{Overlay, Variant};
 use crate::vault::Need;
@@ -21,8 +25,6 @@ use crate::{CheckSettings, Checkpoint, Vault, test_settings};
 
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 const FILES_PER_READ: usize = 64;
-const LOCK_FILES: &str = "*.lock *.lockb *.lockfile *-lock.json *-lock.yaml *.lock.json npm-shrinkwrap.json";
-const DEPENDENCY_FILES: &str = "*requirements*.txt requirements/*.txt constraints*.txt Cargo.toml Pipfile setup.py go.mod go.sum Gemfile pom.xml *.gradle *.gradle.kts";
 
 /// The files before and after a task.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -54,6 +56,8 @@ pub struct Comparison {
     pub edited: Vec<String>,
     /// The new files of those kinds.
     pub added: Vec<String>,
+    /// The old and the new paths of the files that have moved without an edit.
+    pub moved: BTreeSet<String>,
     /// The source files whose own tests it adds to or changes, if those cannot be taken apart from the code.
     pub inline_tests: Vec<String>,
     /// Those of them in which it changes an existing test.
@@ -63,6 +67,8 @@ pub struct Comparison {
     pub changed: BTreeSet<String>,
     /// Those of `edited` and `added` that can affect the tests of other files.
     pub shared: Vec<String>,
+    /// The changed files that are of no known kind, and may configure a check.
+    pub unrecognised: Vec<String>,
 }
 
 /// The two sides, as they are in a store.
@@ -141,11 +147,17 @@ impl Vault {
             has_test_files: of_base.keys().any(|path| is_test(&lossy_string(path), &checks)),
             ..Comparison::default()
         };
+        let dirs = directories(of_base.keys());
         for chunk in files.chunks(FILES_PER_READ) {
             let texts = read_texts(&store, chunk.iter().flat_map(|file| [&file.old, &file.new]))?;
             for file in chunk {
                 let texts = [&file.old, &file.new].map(|side| texts.get(&side.id).map_or("", String::as_str));
-                comparison.add(file, texts, &checks);
+                comparison.add(
+                    file,
+                    texts,
+                    &settings_for(&lossy_string(&file.new.path), texts, &checks),
+                    &dirs,
+                );
             }
         }
         comparison.finish(&files);
@@ -153,6 +165,13 @@ impl Vault {
             comparison.overlays.retain(|variant, _| *variant == Variant::Change);
         }
         Ok(comparison)
+    }
+
+    pub fn changed_lines(&self, sides: &Sides) -> Result<ChangedLines> {
+        let _lock = self.lock()?;
+        let Diff { store, old, new, .. } = self.read_diff(sides)?;
+        let git = store.git("diff-tree -r").args(DIFF_OPTIONS.split_whitespace()).args([old, new]);
+        git.run_streaming(b"", |patch| ChangedLines::read(patch).with_path(&store.dir))
     }
 }
 
@@ -183,6 +202,13 @@ impl Comparison {
     }
 
     fn finish(&mut self, files: &[Difference]) {
+        let deleted = files.iter().filter(|file| file.new.mode == ABSENT);
+        let deleted = BTreeMap::from_iter(deleted.map(|file| (&file.old.id, &file.old.path)));
+        for file in files.iter().filter(|file| file.old.mode == ABSENT) {
+            let paths =
+                deleted.get(&file.new.id).map(|old| [lossy_string(old), lossy_string(&file.new.path)]);
+            self.moved.extend(paths.into_iter().flatten());
+        }
         // The new tests may need the new dependencies.
         if !self.tests.is_empty() {
             for file in files {
@@ -196,11 +222,26 @@ impl Comparison {
         }
     }
 
-    fn add(&mut self, file: &Difference, [old, new]: [&str; 2], checks: &CheckSettings) {
+    /// `dirs` are the directories of the base.
+    fn add(
+        &mut self,
+        file: &Difference,
+        [old, new]: [&str; 2],
+        checks: &CheckSettings,
+        dirs: &BTreeSet<&[u8]>,
+    ) {
         let path = lossy_string(&file.new.path);
-        let lists_dependencies = has_name_in(LOCK_FILES, &path) || has_name_in(DEPENDENCY_FILES, &path);
+        let lists_dependencies = lists_dependencies(&path);
         // `requirements-test.txt` is no test.
         let role = role_of(&path, checks).filter(|role| *role != Role::Test || !lists_dependencies);
+        let is_unrecognised = match role {
+            None => FileKind::of(&path) == FileKind::Unrecognised,
+            Some(role) => role == Role::SharedSettings && test_settings::changes_unknown_tool(old, new),
+        };
+        self.unrecognised.extend(is_unrecognised.then(|| path.clone()));
+        let is_new_manifest = matches!(role, Some(Role::PackageJson | Role::SharedSettings))
+            && path.rsplit_once('/').is_some_and(|(dir, _)| !dirs.contains(dir.as_bytes()));
+        let is_new_package = file.old.mode == ABSENT && (is_new_manifest || is_of_new_package(&path, dirs));
         self.overlay(Variant::Base).put(&file.old);
         self.changed.insert(path.clone());
         if role == Some(Role::Rust) && self.add_rust_tests(file, old, new).is_some() {
@@ -220,16 +261,16 @@ impl Comparison {
             Some(Role::PackageJson) => {
                 (test_settings::with_old_scripts(old, new), test_settings::changes_packages(old, new))
             }
-            Some(Role::PythonSettings) => (
-                test_settings::with_old_pytest(old, new),
+            Some(Role::SharedSettings) => (
+                test_settings::with_old_tools(old, new),
                 test_settings::other_lines(old) != test_settings::other_lines(new),
             ),
             Some(Role::Rust) | None => (None, lists_dependencies),
         };
         // A setup like `npm install` makes a missing lock file, for the base too.
-        let is_first_lock = file.old.mode == ABSENT && has_name_in(LOCK_FILES, &path);
+        let is_first_lock = file.old.mode == ABSENT && is_lock_file(&path);
         self.dependencies.extend((changes_dependencies && !is_first_lock).then(|| path.clone()));
-        match with_old_settings {
+        match with_old_settings.filter(|_| !is_new_package) {
             None => return,
             Some(text) if text == old || file.new.mode == ABSENT => {
                 self.overlay(Variant::OldTests).put(&file.old)
@@ -249,10 +290,6 @@ fn new_empty_directories(before: &TreeMetadata, after: &TreeMetadata, id_length:
     let is_new = |path: &&[u8]| !ancestors(path).chain([*path]).any(|folder| old.contains(folder));
     let removal = |path: &[u8]| Entry { path: path.into(), mode: ABSENT, id: "0".repeat(id_length) };
     after.empty.iter().map(|path| &path.0[..]).filter(is_new).map(removal).collect()
-}
-
-fn has_name_in(patterns: &str, path: &str) -> bool {
-    patterns.split(' ').any(|pattern| crate::test_changes::matches(&format!("**/{pattern}"), path))
 }
 
 /// The part of a source file that is tests.

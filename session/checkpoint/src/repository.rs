@@ -89,8 +89,12 @@ impl Repository {
 
     /// For a query that looks at files. A checkpoint runs none of the repository's filters.
     pub(crate) fn query_without_filters(&self, arguments: &str) -> Git {
+        self.git_without_filters(arguments).with_short_timeout()
+    }
+
+    pub(crate) fn git_without_filters(&self, arguments: &str) -> Git {
         let filters = self.config.iter().filter(|(key, _)| key.starts_with("filter."));
-        filters.fold(self.query(arguments), |git, (key, _)| git.with_config(key, ""))
+        filters.fold(self.git(arguments), |git, (key, _)| git.with_config(key, ""))
     }
 
     /// The object id of `name`, such as `HEAD` or a branch, or `None` if there is no such object.

@@ -1,20 +1,35 @@
 //! Tells a change that weakens tests or checks from one that adds to them. It goes by names and lines, and parses no language.
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
+use stratavore_test_report::{SHARED_FILES, Tool};
 
 use crate::changed_texts::read_texts;
 use crate::error::Result;
+use crate::file_kinds::is_automation;
+use crate::git::lossy_string;
+use crate::store::Store;
 use crate::vault::{Skipped, changed_files};
-use crate::{CheckSettings, Checkpoint, Vault, test_settings};
+use crate::{Change, CheckSettings, Checkpoint, Vault, test_settings};
 
 /// So many files always fit into one call of [`read_texts`].
 const FILES_PER_READ: usize = 8;
 const EDITED_MAX: usize = 100;
-const TEST_FOLDERS: [&str; 8] =
-    ["test", "tests", "__tests__", "spec", "testdata", "__snapshots__", "e2e", "testing"];
+const TEST_FOLDERS: [&str; 10] = [
+    "test",
+    "tests",
+    "__tests__",
+    "spec",
+    "testdata",
+    "__snapshots__",
+    "__fixtures__",
+    "__mocks__",
+    "e2e",
+    "testing",
+];
 const INTERPRETERS: [&str; 10] =
     ["sh", "bash", "zsh", "python", "python3", "node", "ruby", "perl", ".", "source"];
 /// Programs, and the files that say what they run.
@@ -25,20 +40,7 @@ const RECIPES: [(&str, &[&str]); 5] = [
     ("nox", &["noxfile.py"]),
     ("rake", &["rakefile"]),
 ];
-const TEST_SETTINGS: [&str; 12] = [
-    "pytest.ini",
-    ".pytest.ini",
-    "pytest.toml",
-    "jest.config.",
-    "vitest.config.",
-    "ava.config.",
-    "playwright.config.",
-    ".mocharc",
-    ".taprc",
-    "phpunit.xml",
-    ".rspec",
-    "nextest.toml",
-];
+
 /// An added line with one of these can turn existing tests off.
 const DISABLERS: [&str; 17] = [
     ".skip",
@@ -71,6 +73,12 @@ pub struct TestChanges {
     pub added: u32,
     /// How many changed files the setup or the checks have made.
     pub by_products: u32,
+    /// The changed files among the project file and the definitions of CI.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub automation: Vec<String>,
+    /// Equal for the same edits of those.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub automation_ids: Vec<String>,
 }
 
 /// What a file is to the checks.
@@ -82,8 +90,8 @@ pub(crate) enum Role {
     /// Source code that may end in a module of tests.
     Rust,
     PackageJson,
-    /// A file of settings, with a section for pytest.
-    PythonSettings,
+    /// A TOML or INI file with sections for several tools.
+    SharedSettings,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,16 +117,33 @@ impl Vault {
             change.kind == "added" && by_products.iter().any(|path| Path::new(&change.path).starts_with(path))
         });
         let by_products = made.count().try_into().unwrap_or(u32::MAX);
-        changes.retain(|change| role_of(&change.path, checks).is_some());
-        let mut texts = [BTreeMap::new(), BTreeMap::new()];
         let mut found = TestChanges { by_products, ..TestChanges::default() };
+        for change in changes.iter().filter(|change| is_automation(&change.path)).take(EDITED_MAX) {
+            let id = store
+                .git("rev-parse -q --verify")
+                .args([format!("{to}:{}", change.path)])
+                .run_to_optional_string()?;
+            found.automation.push(change.path.clone());
+            found.automation_ids.extend(id);
+        }
+        changes.retain(|change| role_of(&change.path, checks).is_some());
+        if changes.iter().any(|change| change.kind == "added" && is_settings(&change.path)) {
+            let before = store.files(&from)?;
+            let dirs = directories(before.keys());
+            changes.retain(|change| change.kind != "added" || !is_of_new_package(&change.path, &dirs));
+        }
+        let moved = moved_tests(&store, [&from, &to], &changes, checks)?;
+        changes.retain(|change| !moved.contains(&change.path));
         for chunk in changes.chunks(FILES_PER_READ) {
-            if chunk.iter().any(|change| change.kind != "added" || change.path.ends_with("conftest.py")) {
-                texts = [read_texts(&store, &from, chunk)?, read_texts(&store, &to, chunk)?];
-            }
+            let texts = if chunk.iter().any(|change| change.kind != "added" || change.path.ends_with(".py")) {
+                [read_texts(&store, &from, chunk)?, read_texts(&store, &to, chunk)?]
+            } else {
+                Default::default()
+            };
             for change in chunk {
                 let [old, new] = texts.each_ref().map(|texts| texts.get(&change.path).map(String::as_str));
-                match role_of(&change.path, checks).map(|role| match change.kind.as_str() {
+                let checks = settings_for(&change.path, [old, new].map(Option::unwrap_or_default), checks);
+                match role_of(&change.path, &checks).map(|role| match change.kind.as_str() {
                     "added" => effect_of_new(role, &change.path, new.unwrap_or_default()),
                     _ => effect_of_edit(role, old, new.unwrap_or_default()),
                 }) {
@@ -135,6 +160,73 @@ impl Vault {
     }
 }
 
+/// The old paths of the test files that git takes for renamed, and that have kept all their lines.
+fn moved_tests(
+    store: &Store,
+    trees: [&str; 2],
+    changes: &[Change],
+    checks: &CheckSettings,
+) -> Result<BTreeSet<String>> {
+    let mut moved = BTreeSet::new();
+    if changes.iter().all(|change| change.kind != "deleted") {
+        return Ok(moved);
+    }
+    let listing = store.git("diff-tree -r -z -M --diff-filter=R --name-status").args(trees).run()?;
+    let fields = Vec::from_iter(crate::git::split_at_nul(&listing).map(lossy_string));
+    let is_plain_test = |path: &String| role_of(path, checks) == Some(Role::Test);
+    let renames =
+        fields.as_chunks().0.iter().filter(|[_, old, new]| is_plain_test(old) && is_plain_test(new));
+    let (same, edited): (Vec<_>, Vec<_>) = renames.partition(|[status, _, _]| status == "R100");
+    moved.extend(same.into_iter().map(|[_, old, _]| old.clone()));
+    for [_, old, new] in edited.into_iter().take(EDITED_MAX) {
+        let read = |tree, path: &String| {
+            Result::Ok(
+                read_texts(store, tree, &[Change { path: path.clone(), ..Change::default() }])?.remove(path),
+            )
+        };
+        if read(trees[0], old)?
+            .zip(read(trees[1], new)?)
+            .is_some_and(|(before, after)| only_adds(&before, &after))
+        {
+            moved.insert(old.clone());
+        }
+    }
+    Ok(moved)
+}
+
+pub(crate) fn directories<'a>(files: impl Iterator<Item = &'a Vec<u8>>) -> BTreeSet<&'a [u8]> {
+    files.flat_map(|path| crate::tree_writer::ancestors(path)).collect()
+}
+
+/// Whether a new file has settings that cannot apply to any old file. `dirs` are the directories of the old files.
+pub(crate) fn is_of_new_package(path: &str, dirs: &BTreeSet<&[u8]>) -> bool {
+    let is_new = |dir: &str| !dirs.contains(dir.as_bytes()) && !dir.starts_with('.');
+    is_settings(path) && path.rsplit_once('/').is_some_and(|(dir, _)| is_new(dir))
+}
+
+/// Excludes a Python module such as `shop/ab_test.py` from the tests, if only its name suggests that it is one.
+pub(crate) fn settings_for<'a>(
+    path: &str,
+    texts: [&str; 2],
+    checks: &'a CheckSettings,
+) -> Cow<'a, CheckSettings> {
+    let has_tests = |text: &&str| {
+        ["def test", "class Test", "unittest", "pytest", "TestCase", "assert "]
+            .iter()
+            .any(|mark| text.contains(mark))
+    };
+    let is_module = path.ends_with("_test.py")
+        && texts.iter().any(|text| text.contains("def ") || text.contains("class "))
+        && !texts.iter().any(has_tests)
+        && !is_test(&path.replace("_test.py", ".py"), checks);
+    if !is_module {
+        return Cow::Borrowed(checks);
+    }
+    let mut checks = checks.clone();
+    checks.tests.insert(0, format!("!/{}", glob::Pattern::escape(path)));
+    Cow::Owned(checks)
+}
+
 pub(crate) fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
     let name = path.rsplit('/').next().unwrap_or(path);
     let lower = name.to_lowercase();
@@ -144,7 +236,7 @@ pub(crate) fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
             || RECIPES.iter().any(|(program, files)| *program == word && files.contains(&lower.as_str()))
     };
     if checks.protect.iter().any(is_protected)
-        || is_test_settings(path)
+        || is_settings(path)
         || checks.commands.iter().flat_map(|command| programs(command)).any(is_run)
     {
         Some(Role::Script)
@@ -153,14 +245,15 @@ pub(crate) fn role_of(path: &str, checks: &CheckSettings) -> Option<Role> {
     } else {
         match name {
             "package.json" => Some(Role::PackageJson),
-            "pyproject.toml" | "setup.cfg" | "tox.ini" => Some(Role::PythonSettings),
+            _ if SHARED_FILES.contains(&name) => Some(Role::SharedSettings),
             _ => name.ends_with(".rs").then_some(Role::Rust),
         }
     }
 }
 
 /// The project's last pattern that matches decides, or else the usual names do.
-pub(crate) fn is_test(path: &str, checks: &CheckSettings) -> bool {
+#[must_use]
+pub fn is_test(path: &str, checks: &CheckSettings) -> bool {
     if let Some(pattern) = checks.tests.iter().rfind(|pattern| matches(pattern.trim_start_matches('!'), path))
     {
         return !pattern.starts_with('!');
@@ -174,6 +267,8 @@ pub(crate) fn is_test(path: &str, checks: &CheckSettings) -> bool {
         || ["Test", "Tests", "Spec"].iter().any(|end| stem.ends_with(end));
     let is_other = [".md", ".rst", ".pyc"].iter().any(|end| name.to_lowercase().ends_with(end));
     !is_other
+        && !is_automation(path)
+        && !is_settings(path)
         && (is_named_as_test
             || folders.to_lowercase().split('/').any(|folder| TEST_FOLDERS.contains(&folder)))
 }
@@ -187,9 +282,8 @@ pub(crate) fn matches(pattern: &str, path: &str) -> bool {
         .is_ok_and(|glob| Path::new(path).ancestors().any(|part| glob.matches_path_with(part, options)))
 }
 
-fn is_test_settings(path: &str) -> bool {
-    let name = path.rsplit('/').next().unwrap_or(path);
-    TEST_SETTINGS.iter().any(|start| name.starts_with(start))
+fn is_settings(path: &str) -> bool {
+    Tool::of_file(path).is_some()
 }
 
 /// The program or script that each part of a shell command runs. Its arguments are what it looks at, which a task may change.
@@ -210,7 +304,7 @@ fn programs(command: &str) -> impl Iterator<Item = &str> {
 /// A few new files apply to the existing tests.
 fn effect_of_new(role: Role, path: &str, text: &str) -> Effect {
     match role {
-        Role::Script if is_test_settings(path) => Effect::Edits,
+        Role::Script if is_settings(path) => Effect::Edits,
         Role::Test if path.ends_with("conftest.py") && text.lines().any(disables) => Effect::Edits,
         Role::Test => Effect::Adds,
         _ => Effect::Neither,
@@ -228,9 +322,7 @@ fn effect_of_edit(role: Role, old: Option<&str>, new: &str) -> Effect {
             rust_tests(old).is_none_or(|old| only_adds(old, rust_tests(new).unwrap_or_default()))
         }
         (Role::PackageJson, Some(old)) => test_settings::keeps_scripts(old, new),
-        (Role::PythonSettings, Some(old)) => {
-            test_settings::pytest_lines(old) == test_settings::pytest_lines(new)
-        }
+        (Role::SharedSettings, Some(old)) => test_settings::tool_lines(old) == test_settings::tool_lines(new),
     };
     if is_kept { Effect::Neither } else { Effect::Edits }
 }
@@ -320,6 +412,23 @@ mod tests {
                 Edits,
             ),
             ("pyproject.toml", Some("[project]"), "[project]\nversion = '2'", Neither),
+            ("pyproject.toml", Some("[tool.ruff.lint]"), "[tool.ruff.lint]\nignore = ['F821']", Edits),
+            ("pyproject.toml", Some("[tool.ruff]"), "[tool.ruff]\n# a comment", Neither),
+            (
+                "setup.cfg",
+                Some("[coverage:report]\nfail_under = 90"),
+                "[coverage:report]\nfail_under = 50",
+                Edits,
+            ),
+            ("Cargo.toml", Some("[package]"), "[package]\n[lints.clippy]\nall = 'allow'", Edits),
+            ("package.json", Some(package), &package.replace("}}", r#"}, "eslintConfig": {}}"#), Edits),
+            ("tsconfig.json", Some("a"), "b", Edits),
+            ("web/vite.config.js", Some("a"), "b", Edits),
+            (".github/workflows/test.yml", Some("a"), "b", Neither),
+            ("src/__fixtures__/a.json", None, "b", Adds),
+            ("shop/ab_test.py", Some("def pick(): 1"), "def pick(): 2", Neither),
+            ("shop/cart_test.py", Some(test), "def pick(): 2", Edits),
+            ("tests/ab_test.py", Some("def pick(): 1"), "def pick(): 2", Edits),
             ("app.py", Some("a"), "b", Neither),
             ("lib/a.check", Some("a"), "b", Edits),
             ("qa/deep/a.py", Some("a"), "b", Edits),
@@ -328,6 +437,7 @@ mod tests {
             ("latest.py", Some("a"), "b", Neither),
             ("SPEC.md", Some("a"), "b", Neither),
         ] {
+            let checks = settings_for(path, [old.unwrap_or_default(), new], &checks);
             let effect = role_of(path, &checks).map_or(Neither, |role| match old {
                 Some(_) => effect_of_edit(role, old, new),
                 None => effect_of_new(role, path, new),

@@ -1,9 +1,11 @@
-//! Finds the settings of a test runner in files that also name dependencies, such as `package.json` and `pyproject.toml`.
+//! Finds the settings of test runners and linters in files that also name dependencies, such as `package.json` and `pyproject.toml`.
 
 use serde_json::{Map, Value};
+use stratavore_test_report::Tool;
 
-/// The keys of `package.json` that configure a test runner.
-const RUNNER_KEYS: [&str; 7] = ["jest", "mocha", "ava", "tap", "c8", "nyc", "vitest"];
+/// The tools in `pyproject.toml` that only install or package a project.
+const PACKAGERS: [&str; 9] =
+    ["poetry", "uv", "hatch", "pdm", "flit", "setuptools", "setuptools_scm", "maturin", "towncrier"];
 const SCRIPTS: &str = "scripts";
 
 fn parse(package: &str) -> Map<String, Value> {
@@ -14,15 +16,15 @@ fn parse(package: &str) -> Map<String, Value> {
 pub(crate) fn keeps_scripts(old: &str, new: &str) -> bool {
     let [old, new] = [old, new].map(|text| Value::from(parse(text)));
     let mut scripts = old[SCRIPTS].as_object().into_iter().flatten();
-    RUNNER_KEYS.iter().all(|key| old[key] == new[key])
+    Tool::package_keys().all(|key| old[key] == new[key])
         && scripts.all(|(name, script)| new[SCRIPTS][name] == *script)
 }
 
-/// The `package.json` `new` with the scripts and the runner's settings of `old`. `None` if it has those already.
+/// The `package.json` `new` with the scripts and the tools' settings of `old`. `None` if it has those already.
 pub(crate) fn with_old_scripts(old: &str, new: &str) -> Option<String> {
     let before = parse(old);
     let mut mixed = parse(new);
-    for key in RUNNER_KEYS.into_iter().chain([SCRIPTS]) {
+    for key in Tool::package_keys().chain([SCRIPTS]) {
         mixed.remove(key);
         mixed.extend(before.get(key).map(|value| (key.into(), value.clone())));
     }
@@ -56,32 +58,49 @@ pub(crate) fn called_scripts(package: &str, commands: &[String]) -> Vec<String> 
     called
 }
 
-/// The lines of pytest's sections in a TOML or INI file, and then all others. Empty lines are in neither.
-fn partition(settings: &str) -> (Vec<&str>, Vec<&str>) {
+/// The lines of the sections of a TOML or INI file whose header `is_wanted`, and then all others. Empty lines and comments are in neither.
+fn partition(settings: &str, is_wanted: impl Fn(&str) -> bool) -> (Vec<&str>, Vec<&str>) {
     let mut is_inside = false;
-    settings.lines().filter(|line| !line.trim().is_empty()).partition(|line| {
+    let lines = settings.trim_start_matches('\u{feff}').lines();
+    lines.filter(|line| !line.trim().is_empty() && !line.trim_start().starts_with('#')).partition(|line| {
         if line.starts_with('[') {
-            is_inside = line.contains("pytest");
+            is_inside = is_wanted(line);
         }
         is_inside
     })
 }
 
-pub(crate) fn pytest_lines(settings: &str) -> Vec<&str> {
-    partition(settings).0
+fn is_of_tool(header: &str) -> bool {
+    Tool::of_section(header).is_some()
+}
+
+/// Whether the section of a tool that we do not know has changed.
+pub(crate) fn changes_unknown_tool(old: &str, new: &str) -> bool {
+    let is_unknown = |header: &str| {
+        let name = header
+            .trim_start_matches('[')
+            .strip_prefix("tool.")
+            .and_then(|name| name.split(['.', ']']).next());
+        name.is_some_and(|name| !PACKAGERS.contains(&name)) && !is_of_tool(header)
+    };
+    partition(old, is_unknown).0 != partition(new, is_unknown).0
+}
+
+pub(crate) fn tool_lines(settings: &str) -> Vec<&str> {
+    partition(settings, is_of_tool).0
 }
 
 pub(crate) fn other_lines(settings: &str) -> Vec<&str> {
-    partition(settings).1
+    partition(settings, is_of_tool).1
 }
 
-/// Like [`with_old_scripts`], for the settings of pytest.
-pub(crate) fn with_old_pytest(old: &str, new: &str) -> Option<String> {
-    if pytest_lines(old) == pytest_lines(new) {
+/// Like [`with_old_scripts`], for the sections of a TOML or INI file.
+pub(crate) fn with_old_tools(old: &str, new: &str) -> Option<String> {
+    if tool_lines(old) == tool_lines(new) {
         None
     } else if other_lines(old) == other_lines(new) {
         Some(old.into())
     } else {
-        Some([other_lines(new), pytest_lines(old)].concat().join("\n") + "\n")
+        Some([other_lines(new), tool_lines(old)].concat().join("\n") + "\n")
     }
 }

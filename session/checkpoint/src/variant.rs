@@ -98,7 +98,8 @@ impl Vault {
         writer.write_entries(&store, &blobs, &TreeMetadata::with_default_permissions(), &|_| ())
     }
 
-    /// Writes a variant. Its overlay is committed, since a check may ask git for the files, or whether any has changed.
+    /// Writes a variant. All its files are committed, as on a pulled branch, since a check may ask git for the files, or whether any has
+    /// changed.
     pub fn restore_variant(
         &self,
         checkpoint: &Checkpoint,
@@ -108,13 +109,7 @@ impl Vault {
     ) -> Result<()> {
         let tree = &destination.tree;
         self.restore_with(checkpoint, overlay, destination, shared)?;
-        if !overlay.0.is_empty()
-            && let Some(repository) = Repository::open_work_tree(tree)?
-        {
-            // Git refuses a path inside a submodule. Few checks need the commit, and those fail on the base then.
-            commit(&repository, overlay).ok();
-        }
-        Ok(())
+        Repository::open_work_tree(tree)?.map_or(Ok(()), |repository| commit(&repository, overlay))
     }
 
     /// Writes the change for a reviewer, with the task and the patch. The author's edits of the files for which `is_setting` is true are
@@ -169,10 +164,22 @@ fn remove(tree: &Path, path: &[u8]) -> Result<()> {
 }
 
 fn commit(repository: &Repository, overlay: &Overlay) -> Result<()> {
-    let paths = join_terminated(overlay.0.iter().map(|(path, _)| path), 0);
-    repository.git("update-index --add --remove --replace -z --stdin").run_with_input(&paths)?;
-    let commit = repository.git("commit -q -uno --no-verify --no-gpg-sign --reuse-message=HEAD");
-    commit
+    let git = |arguments| repository.git_without_filters(arguments);
+    let update = "update-index --add --remove --replace -z --stdin";
+    if !overlay.0.is_empty() {
+        // These can be ignored files. Git refuses a path inside a submodule, whose checks then see it as changed.
+        git(update).run_with_input(&join_terminated(overlay.0.iter().map(|(path, _)| path), 0)).ok();
+    }
+    let changed = git("ls-files -z --modified --others --deduplicate --exclude-standard").run()?;
+    if !changed.is_empty() {
+        git(update).run_with_input(&changed)?;
+    }
+    let has_head = repository.resolve("HEAD")?.is_some();
+    if git("diff --cached --name-only --no-renames --no-ext-diff").run()?.is_empty() {
+        return Ok(());
+    }
+    git("commit -q -uno --no-verify --no-gpg-sign --allow-empty --allow-empty-message")
+        .args([if has_head { "--reuse-message=HEAD" } else { "--message=Add the files" }])
         .with_config("user.name", "Stratavore")
         .with_config("user.email", "stratavore@localhost")
         .with_config("maintenance.auto", "false")

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use stratavore_proto::v1;
+use stratavore_test_report::{Coverage, Group};
 
 /// An *assessment* is the evidence and the second opinion for one state of a task's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +19,44 @@ pub struct Assessment {
     pub opinion: Option<Opinion>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tests: Vec<stratavore_test_report::Summary>,
+    /// `None` if the change was not tried.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub gaps: Option<Gaps>,
+}
+
+/// The parts of a change that its checks have not executed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Gaps {
+    /// The new or changed test files of which no test has run.
+    pub unrun_files: Group,
+    pub coverage: Option<Coverage>,
+}
+
+impl Gaps {
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) fn coverage_to_proto(&self) -> Option<v1::Coverage> {
+        let coverage = self.coverage.as_ref()?;
+        let untested = coverage.untested.iter().flat_map(|file| {
+            file.ranges.iter().map(|&(first, last)| v1::UntestedLines {
+                path: file.path.clone(),
+                first,
+                last,
+            })
+        });
+        Some(v1::Coverage {
+            text: coverage.to_string(),
+            measured_lines: coverage.measured_lines,
+            untested_lines: coverage.untested_lines,
+            untested: untested.collect(),
+            unknown_files: coverage.unknown.count,
+            problem: coverage.problem.clone(),
+        })
+    }
 }
 
 /// The API's message of this name describes the fields, as for the next two.

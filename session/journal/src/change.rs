@@ -71,6 +71,8 @@ pub enum WarningKind {
     Unfinished,
     SecondOpinion,
     DetachedBase,
+    UnrunTest,
+    ChangedAutomation,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,6 +121,8 @@ impl WarningKind {
             Self::Unfinished => "unfinished",
             Self::SecondOpinion => "second_opinion",
             Self::DetachedBase => "detached_base",
+            Self::UnrunTest => "unrun_test",
+            Self::ChangedAutomation => "changed_automation",
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::assessment::Gaps;
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{
     Baseline, CheckSettings, Checkpoint, MergePlan, PreviewSettings, Side, TestChanges,
@@ -178,6 +179,10 @@ pub struct Verdict {
     pub unchecked: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub more_unchecked: Option<u32>,
+    #[serde(skip_serializing_if = "Gaps::is_empty")]
+    pub gaps: Gaps,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_lines: Option<String>,
 }
 
 impl Verdict {
@@ -217,6 +222,8 @@ impl Verdict {
             skipped: self.skipped.clone(),
             unchecked: self.unchecked.clone(),
             more_unchecked: self.more_unchecked,
+            coverage: self.gaps.coverage_to_proto(),
+            last_lines: self.last_lines.clone(),
         }
     }
 }

@@ -11,11 +11,15 @@ pub(crate) use stratavore_commands::join;
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const O_NONBLOCK: i32 = if cfg!(target_os = "linux") { 0o4000 } else { 4 };
 
+/// Does not block, since the file could have been replaced by a FIFO.
+pub(crate) fn open(path: &Path) -> Option<File> {
+    File::options().read(true).custom_flags(O_NONBLOCK).open(path).ok()
+}
+
 /// Reads a regular file of at most `limit` bytes.
 pub(crate) fn read(path: &Path, limit: usize) -> Option<Vec<u8>> {
     let size = path.metadata().ok().filter(|file| file.is_file() && file.len() <= limit as u64)?.len();
-    // The file could have been replaced by a FIFO since then.
-    let file = File::options().read(true).custom_flags(O_NONBLOCK).open(path).ok()?;
+    let file = open(path)?;
     let mut bytes = Vec::with_capacity(size as usize);
     file.take(limit as u64 + 1).read_to_end(&mut bytes).ok()?;
     (bytes.len() <= limit).then_some(bytes)
@@ -47,9 +51,13 @@ impl Tree<'_> {
 
     /// Joins the files in `dir` and its parents whose names begin with one of `prefixes`.
     pub(crate) fn settings(self, dir: &Path, prefixes: &[&str]) -> String {
+        self.files_named(dir, |name| crate::text::starts_with_any(name, prefixes))
+    }
+
+    /// Joins the files in `dir` and its parents whose names are wanted.
+    pub(crate) fn files_named(self, dir: &Path, is_wanted: impl Fn(&str) -> bool) -> String {
         let entries = self.ancestors(dir).filter_map(|dir| dir.read_dir().ok()).flatten().flatten();
-        let files = entries
-            .filter(|entry| crate::text::starts_with_any(&entry.file_name().to_string_lossy(), prefixes));
+        let files = entries.filter(|entry| is_wanted(&entry.file_name().to_string_lossy()));
         files.take(32).filter_map(|entry| Some(self.read(&entry.path())? + "\n")).collect()
     }
 

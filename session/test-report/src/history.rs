@@ -3,7 +3,8 @@
 //! A [`Judgement`] compares one tree with the base. It cannot see a test that came and went in between, or one that failed and later
 //! passed on the same files.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -48,6 +49,9 @@ struct CheckHistory {
     failed_on: Option<String>,
     /// How many tests ran when there were too many to remember, and how many have run last.
     overflow: Option<(u32, u32)>,
+    /// The tests that the base lacks, and that were skipped when last seen.
+    new_skipped: BTreeSet<String>,
+    unnamed_skipped: u32,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,6 +124,25 @@ impl CheckHistory {
         self.failed_on = seen.files.filter(|_| has_failed && !has_names).map(String::from);
     }
 
+    fn observe_skipped(&mut self, presence: &Presence<'_>) {
+        let Some((report, judgement)) = presence.seen.report.zip(presence.seen.judgement) else { return };
+        if judgement.is_compared {
+            self.new_skipped = judgement.new_skipped.iter().take(TESTS_MAX).cloned().collect();
+            let surplus =
+                (judgement.new_skipped.len() - self.new_skipped.len()).try_into().unwrap_or(u32::MAX);
+            self.unnamed_skipped = judgement.unnamed_skipped.saturating_add(surplus);
+        } else if report.doubt.is_none() {
+            let may_be_unnamed = report.listing == Listing::Failures && report.counts.skipped > 0;
+            self.new_skipped.retain(|name| {
+                presence
+                    .statuses
+                    .get(name.as_str())
+                    .map_or(may_be_unnamed, |status| *status == Status::Skipped)
+            });
+            self.unnamed_skipped = self.unnamed_skipped.min(report.counts.skipped);
+        }
+    }
+
     /// Updates the tests that are already watched. `new` are the passing tests that the base lacks.
     fn observe_watched(&mut self, presence: &Presence<'_>, new: &BTreeSet<&str>) {
         let mut arrivals = Vec::from_iter(new.iter().copied().filter(|name| !self.tests.contains_key(*name)));
@@ -157,6 +180,7 @@ impl CheckHistory {
         let is_new = |verdict| matches!(verdict, New | NewNotices | NewPassesEitherWay);
         let new = judged.iter().filter(|one| is_new(one.verdict)).map(|one| one.test.name.as_str()).collect();
         self.observe_exit(seen);
+        self.observe_skipped(presence);
         self.observe_watched(presence, &new);
 
         let ran = seen.report.map(Report::ran);
@@ -193,6 +217,24 @@ impl TestHistory {
         self.checks.retain(|_, check| *check != CheckHistory::default());
     }
 
+    /// Call it after a round with all `current` checks. The project may have replaced a check, which is then never observed again.
+    pub fn retire_other_checks(&mut self, current: &[Observation<'_>]) {
+        let tests = current.iter().filter_map(|seen| seen.report).flat_map(|report| &report.tests);
+        let running = LazyCell::new(|| {
+            HashSet::<&str>::from_iter(
+                tests.filter(|test| test.status != Status::Skipped).map(|test| test.name.as_str()),
+            )
+        });
+        self.checks.retain(|name, check| {
+            if current.iter().all(|seen| seen.check != name) {
+                check.new_skipped.clear();
+                check.unnamed_skipped = 0;
+                check.tests.retain(|name, _| !running.contains(name.as_str()));
+            }
+            *check != CheckHistory::default()
+        });
+    }
+
     fn gone(&self, is_failing: bool) -> Vec<&str> {
         let all = self.checks.values().flat_map(|check| &check.tests);
         all.filter(|(_, test)| test.is_gone && test.is_failing == is_failing)
@@ -215,6 +257,16 @@ impl TestHistory {
     #[must_use]
     pub fn flaky(&self) -> Vec<&str> {
         self.checks.values().flat_map(|check| &check.flaky).map(String::as_str).collect()
+    }
+
+    /// The tests that the task has added, and that are skipped. Also returns how many more there are whose names are not known.
+    #[must_use]
+    pub fn new_skipped(&self) -> (Vec<&str>, u32) {
+        let names = self.checks.values().flat_map(|check| &check.new_skipped).map(String::as_str);
+        (
+            BTreeSet::from_iter(names).into_iter().collect(),
+            self.checks.values().map(|check| check.unnamed_skipped).fold(0, u32::saturating_add),
+        )
     }
 
     /// How many fewer tests run than in a round that had too many to remember by name.
@@ -318,6 +370,56 @@ mod tests {
                     "{base:?} {listing:?} {rounds:?}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_skipped_new_test_is_remembered_by_runs_without_a_base() {
+        for (listing, later, expected) in [
+            (Listing::All, "old new?", (vec!["new"], 0)),
+            (Listing::All, "old new", (vec![], 0)),
+            (Listing::All, "old", (vec![], 0)),
+            (Listing::Failures, "old new?", (vec![], 1)),
+            (Listing::Failures, "old new", (vec![], 0)),
+        ] {
+            let mut history = play(Some("old"), &["1: old new?"], listing);
+            let (report, file) = report(later, listing);
+            let judgement = judge(&[&report], &[], &Policy::default());
+            let seen = Observation {
+                check: "unit",
+                files: Some("2"),
+                has_failed: Some(false),
+                report: Some(&report),
+                judgement: Some(&judgement),
+            };
+            history.observe(seen, &file);
+            assert_eq!(history.new_skipped(), expected, "{later}");
+        }
+    }
+
+    #[test]
+    fn a_replaced_check_keeps_only_the_warnings_that_still_hold() {
+        for (check, later, vanished, skipped) in [
+            ("unit", "old lost", 1, 1),
+            ("other", "old lost", 0, 0),
+            ("other", "old lost?", 1, 0),
+            ("other", "old", 1, 0),
+        ] {
+            let mut history = play(Some("old"), &["1: old lost!", "2: old new?"], Listing::All);
+            let (report, _) = report(later, Listing::All);
+            let seen = Observation {
+                check,
+                files: None,
+                has_failed: Some(false),
+                report: Some(&report),
+                judgement: None,
+            };
+            history.retire_other_checks(&[seen]);
+            assert_eq!(
+                (history.vanished().len(), history.new_skipped().0.len()),
+                (vanished, skipped),
+                "{check}: {later}"
+            );
         }
     }
 

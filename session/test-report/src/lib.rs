@@ -5,8 +5,10 @@
 
 mod audit;
 mod capture;
+mod coverage;
 mod files;
 mod history;
+mod identity;
 mod junit;
 mod output;
 mod plan;
@@ -15,13 +17,19 @@ mod report;
 mod report_files;
 mod rust_tests;
 mod select;
+mod settings_files;
 mod summary;
+mod test_files;
 mod text;
 mod verdict;
 
 use std::path::Path;
 
 pub use capture::Capture;
+pub use coverage::{
+    ChangedLines, Coverage, CoverageProblem, CoverageReports, CoverageWatch, DIFF_OPTIONS, LineHits,
+    Measured, UntestedFile, read_coverage,
+};
 pub use history::{Observation, Sources, TestHistory};
 pub use junit::from_junit;
 pub use output::from_output;
@@ -29,7 +37,9 @@ pub use plan::{Role, role};
 pub use report::{Counts, Doubt, Listing, Report, Status, Test};
 pub use rust_tests::with_rust_tests;
 pub use select::select;
+pub use settings_files::{SHARED_FILES, Tool};
 pub use summary::{Group, Summary};
+pub use test_files::{Execution, TestFile};
 pub use verdict::{JudgedTest, Judgement, Policy, TestVerdict, judge};
 
 /// A shell command and where it runs.

@@ -1,4 +1,4 @@
-//! Finds JUnit files, and tells new ones from those of an earlier run.
+//! Finds JUnit and coverage files, and tells new ones from those of an earlier run.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -71,6 +71,28 @@ impl Snapshot {
             }
         }
         snapshot
+    }
+
+    /// The files below `dir` for which `is_wanted` holds, in the directories that it `enters`.
+    pub(crate) fn of_matching(
+        dir: &Path,
+        enters: impl Fn(&Path) -> bool,
+        is_wanted: impl Fn(&Path) -> bool,
+    ) -> Self {
+        let mut snapshot = Self::default();
+        let found = snapshot.walk(dir, usize::MAX, enters);
+        found.into_iter().filter(|path| is_wanted(path)).for_each(|path| snapshot.add(path));
+        snapshot
+    }
+
+    /// Each file with its size, and whether it was written since `before`.
+    pub(crate) fn compared_with<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = (&'a Path, u64, bool)> {
+        self.files
+            .iter()
+            .map(|(path, stamp)| (path.as_path(), stamp.size, before.files.get(path) != Some(stamp)))
     }
 
     fn expand(&mut self, dir: &Path, glob: &str) -> Vec<PathBuf> {

@@ -19,6 +19,9 @@ pub struct Summary {
     pub counts_packages: bool,
     pub groups: BTreeMap<TestVerdict, Group>,
     pub doubt: Option<String>,
+    /// The tests that the base lacks, and that were skipped. It is not among the `groups`, whose keys earlier releases have to know.
+    #[serde(skip_serializing_if = "Group::is_empty")]
+    pub new_skipped: Group,
 }
 
 /// The tests with one verdict.
@@ -48,6 +51,17 @@ impl Group {
         if self.names.len() < NAMES_MAX {
             self.names.push(shortened(name));
         }
+    }
+
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Drops surplus names and returns the rest, for a host that has to clean what a session has written.
+    pub fn names_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        self.names.truncate(NAMES_MAX);
+        self.names.iter_mut()
     }
 
     /// Such as "2 tests fail: `a`, `b`".
@@ -90,7 +104,10 @@ impl Summary {
             let missing = groups.entry(TestVerdict::NoLongerRun).or_default();
             missing.count = missing.count.saturating_add(judgement.unnamed_missing);
         }
+        let mut new_skipped = Group::from_iter(judgement.new_skipped.iter().map(String::as_str));
+        new_skipped.count = new_skipped.count.saturating_add(judgement.unnamed_skipped);
         Self {
+            new_skipped,
             check: check.into(),
             counts: judgement.counts,
             counts_packages: judgement.counts_packages,
@@ -101,10 +118,7 @@ impl Summary {
 
     /// Drops surplus names and returns all texts, for a host that has to clean what a session has written.
     pub fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
-        let names = self.groups.values_mut().flat_map(|group| {
-            group.names.truncate(NAMES_MAX);
-            &mut group.names
-        });
+        let names = self.groups.values_mut().chain([&mut self.new_skipped]).flat_map(Group::names_mut);
         names.chain(&mut self.doubt).chain([&mut self.check])
     }
 
@@ -164,7 +178,11 @@ impl fmt::Display for Summary {
                 TestVerdict::NewNotices | TestVerdict::NewPassesEitherWay | TestVerdict::New => return None,
             })
         };
-        for sentence in self.groups.iter().filter_map(describe).chain(self.describe_new_tests()) {
+        let skipped = Some(&self.new_skipped).filter(|group| !group.is_empty());
+        let skipped = skipped.map(|group| group.describe("new test was skipped", "new tests were skipped"));
+        for sentence in
+            self.groups.iter().filter_map(describe).chain(self.describe_new_tests()).chain(skipped)
+        {
             write!(formatter, ". {sentence}")?;
         }
         formatter.write_str(".")

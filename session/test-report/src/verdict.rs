@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::identity::{Identity, Renames};
 use crate::{Counts, Listing, Report, Status, Test};
 
 /// What a test says about a change. The order is that in which people and models read them.
@@ -54,6 +55,8 @@ pub struct Policy {
     pub known_failures: BTreeSet<String>,
     /// The known failures that the change has removed from the list. They must pass.
     pub withdrawn: BTreeSet<String>,
+    /// The entries that the change has added to the list. One counts only in place of a withdrawn entry for the same test.
+    pub relisted: BTreeSet<String>,
     /// Every test that fails on the base is excused, as in a pull request.
     pub excuses_base: bool,
     /// A flaky test is excused if it is known to be in none of these.
@@ -86,6 +89,18 @@ pub struct Judgement {
     pub doubt: Option<String>,
     /// Some tests count, and none would if it passed in another run.
     pub may_be_flaky: bool,
+    /// Whether a complete report of the base was at hand, without which the next two are not known.
+    #[serde(default)]
+    pub is_compared: bool,
+    /// The tests that the base lacks, and that were skipped.
+    #[serde(default)]
+    pub new_skipped: Vec<String>,
+    /// How many more of those there are, if the runner does not name them.
+    #[serde(default)]
+    pub unnamed_skipped: u32,
+    /// The base's names for the tests that fail under another name now.
+    #[serde(default)]
+    pub renamed_failures: BTreeSet<String>,
 }
 
 /// What one report says about a name.
@@ -147,29 +162,30 @@ impl Report {
     }
 }
 
-/// A name without its file and its suite.
+/// A name without its package, its file and its suite.
 pub(crate) fn title(name: &str) -> &str {
-    [" > ", "::", "."]
-        .iter()
-        .find_map(|separator| name.rsplit_once(separator))
-        .map_or(name, |(_, title)| title)
+    let identity = Identity::of(name);
+    &name[identity.function.len() - identity.title.len()..]
 }
 
 struct Judge<'a> {
     runs: Vec<Index<'a>>,
     base: Vec<Index<'a>>,
     policy: &'a Policy,
+    renames: Renames<'a>,
 }
 
 /// `runs` are runs of the whole command on the change, the newest last, and `base` those on the base, if there are any.
 #[must_use]
 pub fn judge(runs: &[&Report], base: &[&Report], policy: &Policy) -> Judgement {
+    let Some(last) = runs.last() else { return Judgement::default() };
     let judge = Judge {
+        renames: Renames::between(base.last().copied(), last, policy),
         runs: runs.iter().copied().map(Index::of).collect(),
         base: base.iter().copied().map(Index::of).collect(),
         policy,
     };
-    let Some(now) = judge.runs.last() else { return Judgement::default() };
+    let now = &judge.runs[runs.len() - 1];
     let mut seen = HashSet::new();
     let failures = runs.iter().rev().flat_map(|run| run.failures());
     let mut tests =
@@ -192,7 +208,18 @@ pub fn judge(runs: &[&Report], base: &[&Report], policy: &Policy) -> Judgement {
         || ambiguous.map(|test| format!("several tests are named {}", crate::summary::code(&test.name)));
     let mut counting = tests.iter().filter(|judged| judged.counts).peekable();
     let named = tests.iter().filter(|judged| judged.verdict == TestVerdict::NoLongerRun).count();
+    let is_new = |test: &&Test| {
+        now.see(&test.name) == Seen::As(Status::Skipped) && judge.on_base(&test.name) == Seen::Absent
+    };
+    let new_skipped =
+        BTreeSet::from_iter(now.report.tests.iter().filter(is_new).map(|test| test.name.clone()));
+    let old_name =
+        |test: &Test| judge.renames.on_base(&test.name).filter(|old| *old != test.name).map(String::from);
     Judgement {
+        is_compared: now.report.doubt.is_none() && base.iter().any(|base| base.doubt.is_none()),
+        new_skipped: new_skipped.into_iter().collect(),
+        unnamed_skipped: base.last().map_or(0, |base| unnamed_skipped(base, now.report)),
+        renamed_failures: now.report.failures().filter_map(old_name).collect(),
         counts: now.report.counts,
         counts_packages: now.report.counts_packages,
         unnamed_missing: fewer.saturating_sub(named.try_into().unwrap_or(u32::MAX)),
@@ -209,9 +236,18 @@ pub fn judge(runs: &[&Report], base: &[&Report], policy: &Policy) -> Judgement {
     }
 }
 
+/// How many tests were added and skipped, going by the totals alone.
+fn unnamed_skipped(base: &Report, now: &Report) -> u32 {
+    let is_countable = [base, now].iter().all(|report| report.doubt.is_none() && !report.counts_packages)
+        && [base.listing, now.listing].contains(&Listing::Failures);
+    let more_skipped = now.counts.skipped.saturating_sub(base.counts.skipped);
+    if is_countable { more_skipped.min(now.counts.total().saturating_sub(base.counts.total())) } else { 0 }
+}
+
 impl Judge<'_> {
     /// A test fails on the base only if it has passed in no run there.
     fn on_base(&self, name: &str) -> Seen {
+        let Some(name) = self.renames.on_base(name) else { return Seen::Absent };
         let known = self.base.iter().map(|run| run.see(name)).filter(|seen| *seen != Seen::Unknown);
         known.min_by_key(|seen| *seen == Seen::As(Status::Failed)).unwrap_or(Seen::Unknown)
     }
@@ -247,8 +283,12 @@ impl Judge<'_> {
 
     fn failure(&self, test: &Test) -> JudgedTest {
         let name = &test.name;
-        let may_fail = !self.policy.withdrawn.contains(name);
-        let is_known = may_fail && self.policy.known_failures.contains(name);
+        let old_name = self.renames.on_base(name).unwrap_or(name);
+        let is_relisted = old_name != name && self.policy.relisted.contains(name);
+        let may_fail = is_relisted || !self.policy.withdrawn.contains(old_name);
+        // An entry that keeps a test's old name would fail every later task.
+        let is_known =
+            may_fail && self.policy.known_failures.contains(if is_relisted { old_name } else { name });
         let (verdict, is_excused) = match self.on_base(name) {
             _ if self.runs.iter().any(|run| run.passes(name)) => {
                 (TestVerdict::Flaky, is_known || self.may_flake(test))
@@ -259,8 +299,8 @@ impl Judge<'_> {
             _ => (TestVerdict::Regression, false),
         };
         let is_newly_flaky = verdict == TestVerdict::Flaky
-            && !self.policy.known_failures.contains(name)
-            && self.base.iter().all(|run| run.see(name) != Seen::As(Status::Failed));
+            && !self.policy.known_failures.contains(old_name)
+            && self.base.iter().all(|run| run.see(old_name) != Seen::As(Status::Failed));
         JudgedTest { test: test.clone(), verdict, counts: !is_excused, is_newly_flaky }
     }
 
@@ -288,9 +328,21 @@ impl Judge<'_> {
     /// For a test that has not failed on the change. `fewer` tests ran than on the base, and any unnamed one may be among them.
     fn other(&self, test: &Test, now: &Index<'_>, fewer: u32) -> Option<JudgedTest> {
         let name = &test.name;
-        let is_withdrawn = self.policy.withdrawn.contains(name);
+        // The test that had this name is judged under its new one.
+        let old_name = self.renames.on_base(name);
+        if old_name.is_none() && !now.statuses.contains_key(name.as_str()) {
+            return None;
+        }
+        let is_withdrawn = old_name.is_some_and(|name| self.policy.withdrawn.contains(name));
+        let is_listed = old_name.is_some_and(|name| self.policy.known_failures.contains(name));
         let before = match self.on_base(name) {
-            Seen::Unknown if self.policy.known_failures.contains(name) => Seen::As(Status::Failed),
+            Seen::Unknown if is_listed && is_withdrawn => Seen::As(Status::Failed),
+            // Flaky tests are listed too, so one failure on the base shows no fix.
+            Seen::As(Status::Failed)
+                if is_listed && !is_withdrawn && self.base.len() < 2 && now.passes(name) =>
+            {
+                return None;
+            }
             seen => seen,
         };
         let (verdict, status) = match (before, now.see(name)) {
@@ -322,7 +374,13 @@ impl Judgement {
     /// Names the new and the missing tests from full lists of the changed test files, if the whole runs have not.
     pub fn add_listings(&mut self, before: &Report, after: &Report) {
         let known = HashSet::<String>::from_iter(self.tests.iter().map(|judged| judged.test.name.clone()));
-        for judged in judge(&[after], &[before], &Policy::default()).tests {
+        let listed = judge(&[after], &[before], &Policy::default());
+        if self.new_skipped.is_empty() {
+            let named = listed.new_skipped.len().try_into().unwrap_or(u32::MAX);
+            self.unnamed_skipped = self.unnamed_skipped.saturating_sub(named);
+            self.new_skipped = listed.new_skipped;
+        }
+        for judged in listed.tests {
             if matches!(judged.verdict, TestVerdict::New | TestVerdict::NoLongerRun)
                 && !known.contains(&judged.test.name)
             {
@@ -335,14 +393,26 @@ impl Judgement {
 
     /// Says of each new test how it fares in `runs`, which have the change's tests on the base.
     pub fn add_runs_without_change(&mut self, runs: &[&Report]) {
+        let Some(first) = runs.first() else { return };
         let runs = Vec::from_iter(runs.iter().copied().map(Index::of));
-        for judged in
-            self.tests.iter_mut().filter(|judged| judged.verdict == TestVerdict::New && !runs.is_empty())
-        {
-            let is_always = |status| runs.iter().all(|run| run.see(&judged.test.name) == Seen::As(status));
-            if is_always(Status::Failed) {
+        let is_always = |name: &str, status| runs.iter().all(|run| run.see(name) == Seen::As(status));
+        // A case that is inserted into a list takes the number of an old one, which seems to be new instead.
+        let judged = HashSet::<&str>::from_iter(self.tests.iter().map(|judged| judged.test.name.as_str()));
+        let mut displaced = HashMap::<&str, u32>::new();
+        for name in first.failures().map(|test| test.name.as_str()) {
+            let identity = Identity::of(name);
+            if identity.is_numbered() && !judged.contains(name) && is_always(name, Status::Failed) {
+                *displaced.entry(identity.function).or_default() += 1;
+            }
+        }
+        for judged in self.tests.iter_mut().filter(|judged| judged.verdict == TestVerdict::New) {
+            let name = &judged.test.name;
+            if is_always(name, Status::Failed) {
                 judged.verdict = TestVerdict::NewNotices;
-            } else if is_always(Status::Passed) {
+            } else if let Some(left @ 1..) = displaced.get_mut(Identity::of(name).function) {
+                *left -= 1;
+                judged.verdict = TestVerdict::NewNotices;
+            } else if is_always(name, Status::Passed) {
                 judged.verdict = TestVerdict::NewPassesEitherWay;
             }
         }
@@ -398,6 +468,9 @@ mod tests {
             ("f", "f", "pr known withdrawn", "already_failing!"),
             ("?", "f", "pr", "failing!"),
             ("f", "p", "", "fixed"),
+            ("f", "p", "known", ""),
+            ("", "p", "known", ""),
+            ("ff", "p", "known", "fixed"),
             ("", "p", "known withdrawn", "fixed"),
             ("-", "p", "", "new"),
             ("?", "p", "", ""),
@@ -410,6 +483,7 @@ mod tests {
             let policy = Policy {
                 known_failures: set("known", "t"),
                 withdrawn: set("withdrawn", "t"),
+                relisted: BTreeSet::new(),
                 excuses_base: words.contains("pr"),
                 changed_files: Some(set("edited", "t.js")),
             };

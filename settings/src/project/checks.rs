@@ -50,6 +50,10 @@ pub struct CheckSettings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Texts", extend("examples" = [["mobile"]]))]
     pub unchecked: Vec<String>,
+    /// Whether checks get the session's `PORT`. With `false`, they see the application's default port, as in CI.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "bool", example = false)]
+    pub port: Option<bool>,
     /// The checks that are more than a command, each with its place in `commands`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
@@ -214,6 +218,18 @@ impl CheckSettings {
                     inside_tree(leaf.texts()?.iter().map(|dir| clean_path(dir.trim())).collect(), key)?
             }
             Some("timeout") => self.timeout = leaf.duration()?,
+            Some("port") => {
+                self.port = match leaf.text()?.map(|text| text.trim().to_lowercase()).as_deref() {
+                    None | Some("") => None,
+                    Some("true" | "yes" | "on") => Some(true),
+                    Some("false" | "no" | "off") => Some(false),
+                    Some(text) => {
+                        return Err(format!(
+                            "checks.port is {text:.60}, not true or false; to choose a port, set PORT in the command"
+                        ));
+                    }
+                }
+            }
             Some(key) => return Err(format!("checks has no key {key:.60}, only {}", keys_of::<Self>())),
         }
         Ok(())

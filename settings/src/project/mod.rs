@@ -63,6 +63,9 @@ pub struct ProjectFile {
     /// It has keys that hosts of release 0.4.0 refuse. Later hosts have the feature `test-reports`.
     #[schemars(skip)]
     pub needs_test_reports: bool,
+    /// It has `checks.port`, which only hosts with the feature `check-port` accept.
+    #[schemars(skip)]
+    pub needs_check_port: bool,
     /// Warnings to show to the person who launches.
     #[schemars(skip)]
     pub warnings: Vec<String>,
@@ -118,6 +121,8 @@ impl ProjectFile {
         parsed.needs_test_reports = CheckSettings::parse(text.as_bytes())
             .is_ok_and(|checks| checks.needs_test_reports())
             || Settings::parse(text.as_bytes()).is_ok_and(|workspace| workspace.has_new_keys());
+        parsed.needs_check_port =
+            CheckSettings::parse(text.as_bytes()).is_ok_and(|checks| checks.port.is_some());
         for mut leaf in leaves {
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.line();

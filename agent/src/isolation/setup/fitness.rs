@@ -4,7 +4,7 @@ use std::io;
 
 use super::building::read_result;
 use super::cache::About;
-use super::some_of;
+use super::{OutdatedBuild, some_of};
 use crate::isolation::start_log::StartLog;
 use crate::isolation::warden::Warden;
 
@@ -32,6 +32,7 @@ impl Search {
     pub(super) fn accept(&self, log: &mut StartLog) -> Option<About> {
         let about = self.found.clone()?;
         if let Some(why) = &self.difference {
+            log.is_build_outdated = true;
             log.warn(format!(
                 "what the setup has built can be out of date: `workspace.inputs` is unchanged, but {why}"
             ));
@@ -55,7 +56,9 @@ impl Warden<'_> {
             let is_usable = match difference {
                 None => true,
                 // The project has said what counts, as for a compiler's cache, which checks its sources itself.
-                Some(Difference::Files(_)) => recipe.settings.inputs.is_some(),
+                Some(Difference::Files(_)) => {
+                    recipe.settings.inputs.is_some() && recipe.outdated_build == OutdatedBuild::Use
+                }
                 Some(Difference::Hosts(_)) => false,
             };
             if is_usable && cache.take(&about.id, &self.context.pin_file())? {

@@ -77,6 +77,16 @@ pub(crate) struct Recipe {
     pub(crate) retry: stratavore_adapter::retry::RetryPolicy,
     /// The session is a proof of `init`, so no model has worked in its tree.
     pub(crate) is_proof: bool,
+    pub(crate) outdated_build: OutdatedBuild,
+}
+
+/// What to do with an environment whose `workspace.inputs` are unchanged, although its setup has read files that differ.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum OutdatedBuild {
+    /// Before checks in a fresh sandbox, the setup then runs again on top of it.
+    #[default]
+    Use,
+    Replace,
 }
 
 impl Recipe {

@@ -22,16 +22,17 @@ use stratavore_adapter::answer::is_feedback;
 use stratavore_checkpoint::{
     CheckSettings, Checkpoint, Comparison, Overlay, SharedHistory, Sides, Variant, Vault,
 };
-use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
+use stratavore_journal::assessment::{Assessment, Evidence, Gaps, Opinion};
 use stratavore_journal::{CheckpointReason, MessageSource, Point, Record, names};
 use stratavore_settings::write::replace_private;
+use stratavore_test_report::ChangedLines;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use self::trials::{Gathered, Job, ORDER_FILE, Order};
 use super::core::evidence::{FreshRun, NO_CHECKS, Stage, Subject};
 use super::core::verdict::Finding;
-use super::core::{check_runs, opinion};
+use super::core::{check_runs, gaps, opinion};
 use super::journal::{for_each_record, redact};
 use super::owner::Access;
 use super::start_log::StartLog;
@@ -53,6 +54,11 @@ pub(super) enum TreeSource {
 /// A job.
 pub(super) fn compare(vault: PathBuf, sides: Sides, checks: CheckSettings) -> Result<Comparison, Error> {
     Ok(Vault::open(&vault)?.compare(&sides, &checks)?)
+}
+
+/// A job.
+pub(super) fn changed_lines(vault: PathBuf, sides: Sides) -> Result<ChangedLines, Error> {
+    Ok(Vault::open(&vault)?.changed_lines(&sides)?)
 }
 
 /// A job.
@@ -206,6 +212,7 @@ impl Assessor<'_> {
         {
             assessment.evidence = Some(gathered.evidence);
             assessment.tests = check_runs::summaries(&gathered.fresh.findings);
+            assessment.gaps = Box::pin(self.find_gaps(&gathered.fresh.findings, &sides)).await;
             objections = gathered.objections;
             fresh = gathered.fresh;
         }
@@ -220,6 +227,19 @@ impl Assessor<'_> {
             });
         }
         Ok(Assessed { assessment: Some(assessment), objections, fresh })
+    }
+
+    /// `None` if the change was not tried.
+    async fn find_gaps(&self, findings: &[Finding], sides: &Sides) -> Option<Gaps> {
+        let mut changed = None;
+        if gaps::has_coverage(findings) {
+            let dir = self.run.session_dir.clone();
+            let sides = sides.clone();
+            let lines =
+                self.run.sessions.run_tree_job(move || dir.owner.changed_lines(dir.vault_dir(), sides));
+            changed = Some(lines.await.map_err(|error| error.to_string()));
+        }
+        (!findings.is_empty()).then(|| gaps::of(findings, changed, &self.run.plan.work.all_checks()))
     }
 
     async fn store_files(&self) -> Result<Sides, Error> {
@@ -291,13 +311,14 @@ impl Assessor<'_> {
         if let Some(earlier) = earlier.filter(is_valid) {
             assessment.evidence = earlier.evidence;
             assessment.tests = earlier.tests;
+            assessment.gaps = earlier.gaps;
             return Ok(None);
         }
         let may_be_excused =
             |command: &&String| plan.work.publishing.is_some() && !plan.work.checks.contains(command);
         let subject = Subject {
             stage: self.request.stage,
-            policy: plan.work.policy(self.request.withdrawn.clone(), Some(comparison.changed.clone())),
+            policy: plan.work.policy(self.request.list_edits.clone(), Some(comparison.changed.clone())),
             scopes: plan.work.scopes(&comparison.changed),
             flaky: self.request.flaky.clone(),
             comparison,

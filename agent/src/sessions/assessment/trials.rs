@@ -20,7 +20,7 @@ use super::{POLL_INTERVAL, RETRY_DELAY, TreeSource};
 use crate::isolation::fresh::FreshSandboxes;
 use crate::isolation::sandbox::{HISTORY, RunDir};
 use crate::isolation::say;
-use crate::isolation::setup::Recipe;
+use crate::isolation::setup::{OutdatedBuild, Recipe};
 use crate::machine::memory::MemoryGauge;
 use crate::sessions::core::check_runs::{RunOrder, Scope};
 use crate::sessions::core::evidence::{Attempt, FreshRun, Probe, Stage, Subject, Trial, Trials};
@@ -153,6 +153,7 @@ impl Executor<'_> {
             person,
             start.is_guarded,
             start.secrets,
+            work.model_apis,
             self.sandboxes.conditions()
         ]);
         BaseResult::new(&self.sandboxes.session.data_dir, &key)
@@ -264,13 +265,15 @@ impl Executor<'_> {
 
     fn run_checks(&self, source: TreeSource, order: RunOrder) -> Attempt {
         let Start { subdirectory, secrets, .. } = self.plan.start.clone();
-        self.run(
-            source,
-            Purpose::Checks,
-            order,
-            Start { subdirectory, secrets, ..Start::default() },
-            TRIAL_TIMEOUT,
-        )
+        let start = Start { subdirectory, secrets, ..Start::default() };
+        let attempt = |outdated| -> Attempt {
+            self.run(source.clone(), (Purpose::Checks, outdated), order.clone(), start.clone(), TRIAL_TIMEOUT)
+        };
+        match attempt(OutdatedBuild::Use)? {
+            // Not every setup can run twice in the same place.
+            Trial { needs_rebuild: true, .. } => attempt(OutdatedBuild::Replace),
+            trial => Ok(trial),
+        }
     }
 
     fn make_trial(&self, probe: Probe, source: TreeSource, order: RunOrder) -> Attempt {
@@ -298,7 +301,7 @@ impl Executor<'_> {
         let result: Result<Vec<String>, String> = self
             .run(
                 source,
-                Purpose::Review,
+                (Purpose::Review, OutdatedBuild::Use),
                 RunOrder::default(),
                 reviewer.start(&self.plan.start),
                 reviewer.timeout,
@@ -316,7 +319,7 @@ impl Executor<'_> {
     fn run<T: DeserializeOwned>(
         &self,
         source: TreeSource,
-        purpose: Purpose,
+        (purpose, outdated_build): (Purpose, OutdatedBuild),
         order: RunOrder,
         start: Start,
         timeout: Duration,
@@ -330,10 +333,10 @@ impl Executor<'_> {
         let used_trees = session.run.trials().join("used");
         // In a container all files get new times, after which a used tree would have to be written again.
         let time = if session.sandbox.runtime.is_none() { FileTime::OfSpares } else { FileTime::Now };
-        let Work { checks, terms, .. } = self.plan.work.clone();
+        let Work { checks, terms, model_apis, .. } = self.plan.work.clone();
         let mut plan = RunPlan {
             start,
-            work: Work { checks, terms, purpose, order, ..Work::default() },
+            work: Work { checks, terms, model_apis, purpose, order, ..Work::default() },
             ..self.plan.clone()
         };
         let attempt = || -> Result<T, Error> {
@@ -342,7 +345,7 @@ impl Executor<'_> {
             spare_trees::claim_from(&used_trees, &spare);
             let destination = spares.destination(&staging, &spare, time)?;
             self.owner.write_trial_tree(session.files.join("vault"), source, destination, shared)?;
-            plan.recipe = self.recipe_for(&staging, purpose);
+            plan.recipe = Recipe { outdated_build, ..self.recipe_for(&staging, purpose) };
             let context = self.sandboxes.create(&dir, &staging, plan.recipe.clone())?;
 
             if purpose == Purpose::Review {

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use stratavore_checkpoint::{Base, BaseRule};
+use stratavore_checkpoint::{Base, BaseRule, TestChanges};
 use stratavore_journal::change::{CheckedTree, Event, Run, Summary, Target, Warning, WarningKind};
 use stratavore_journal::publishing::TurnKind;
 use stratavore_journal::{Record, Verdict};
@@ -218,7 +218,18 @@ impl History {
     /// The record that `verdict` holds for the files with this `tree`.
     #[must_use]
     pub fn checked(&self, tree: String, verdict: Verdict) -> CheckedTree {
-        let Verdict { state, round, results, tests, skipped, unchecked, more_unchecked, .. } = verdict;
+        let Verdict {
+            state,
+            round,
+            results,
+            tests,
+            skipped,
+            unchecked,
+            more_unchecked,
+            gaps,
+            last_lines,
+            ..
+        } = verdict;
         CheckedTree {
             tree,
             base: self.base().map(|base| base.commit),
@@ -231,6 +242,8 @@ impl History {
                 skipped,
                 unchecked,
                 more_unchecked,
+                gaps,
+                last_lines,
                 ..Verdict::default()
             },
             is_provisional: false,
@@ -336,10 +349,39 @@ impl History {
         });
         lost.into_iter()
             .chain(change.test_warnings())
+            .chain(self.unrun_warning())
+            .chain(self.automation_warning())
             .chain(unfinished)
             .chain(self.opinion_warning())
             .chain(detached)
             .collect()
+    }
+
+    fn unrun_warning(&self) -> Option<Warning> {
+        let (names, unnamed) = self.change.tests.new_skipped();
+        let mut skipped = Group::from_iter(names.iter().copied());
+        skipped.count = skipped.count.saturating_add(unnamed);
+        let files =
+            self.check_status().1.map(|result| result.verdict.gaps.unrun_files.clone()).unwrap_or_default();
+        let parts = [
+            (skipped, "new test was skipped", "new tests were skipped"),
+            (files, "new or changed test file did not run", "new or changed test files did not run"),
+        ];
+        let parts = parts.iter().filter(|(group, ..)| !group.is_empty());
+        let text = Vec::from_iter(parts.map(|(group, one, several)| group.describe(one, several))).join("; ");
+        let subject = format!("{text} {}", names.join("\n"));
+        (!text.is_empty()).then(|| Warning::new(WarningKind::UnrunTest, &subject, text))
+    }
+
+    fn automation_warning(&self) -> Option<Warning> {
+        let TestChanges { automation, automation_ids, .. } = &self.test_changes;
+        let files = Group::from_iter(automation.iter().map(String::as_str));
+        let text = files.describe(
+            "changed file decides how later work is set up or checked",
+            "changed files decide how later work is set up or checked",
+        );
+        let subject = [&automation[..], automation_ids].concat().join("\n");
+        (!files.is_empty()).then(|| Warning::new(WarningKind::ChangedAutomation, &subject, text))
     }
 
     /// The findings of the last review, unless the result shows them or the author is answering them.

@@ -1,6 +1,7 @@
 //! Decides on which variants of a task's tree its checks are tried, and what their results show (rule G8). No conclusion says that a
 //! change is correct.
 
+mod old_tests;
 mod per_test;
 mod schedule;
 #[cfg(test)]
@@ -9,7 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Comparison, Variant};
+use stratavore_checkpoint::{Comparison, FileKind, Variant};
 use stratavore_journal::assessment::{Conclusion, Evidence};
 use stratavore_test_report::{Doubt, JudgedTest, Policy};
 
@@ -35,9 +36,9 @@ const LOAD_ERRORS: [&str; 9] = [
     "cannot find symbol",
     ": error TS",
 ];
-const ADVICE: &str = "A fresh sandbox has the files that are handed on, and what `workspace.setup` makes of them. It has nothing that \
-    git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or started by hand. \
-    If you have read text from a forge, the setup is that of the base branch.";
+pub(super) const ADVICE: &str = "A fresh sandbox has the files that are handed on, all committed, and what `workspace.setup` makes of them. \
+    It has nothing that git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or \
+    started by hand. If you have read text from a forge, the setup is that of the base branch.";
 
 /// A *trial* is one run of all checks on one variant, in a fresh sandbox.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -46,6 +47,9 @@ pub struct Trial {
     pub setup_failure: Option<String>,
     /// The checks have written files that git does not ignore. Only a trial of the change looks for that.
     pub has_changed_files: bool,
+    /// The setup has failed on top of an outdated build, so no check has run.
+    #[serde(default)]
+    pub needs_rebuild: bool,
 }
 
 /// The error says why the trial could not be made.
@@ -405,6 +409,9 @@ impl Trials {
                         names(tests)
                     ),
                 )),
+                None if self.changes_only_documents() => {
+                    Err(Conclusion::unknown("only documentation has changed"))
+                }
                 None if *has_test_files || self.has_tests() => Ok(stated(
                     false,
                     "no test was added or changed, and the checks also pass without the change".into(),
@@ -422,40 +429,9 @@ impl Trials {
         }
     }
 
-    fn of_old_tests(&self) -> Result<Conclusion, Conclusion> {
-        let Comparison { edited, added, edited_inline_tests, has_test_files, .. } = &self.subject.comparison;
-        let is_untouched = self.original(Variant::OldTests) == Variant::Change;
-        let failures = self.further_failures(Variant::OldTests)?;
-        match failures.last() {
-            // As with a project's first test, or a check that names a new one.
-            Some(found) if edited.is_empty() && self.on_base(found).is_some() => Err(unknown(
-                &format!(
-                    "no existing test was changed, but without {}, {}, as on the base",
-                    names(added),
-                    what(found)
-                ),
-                found,
-            )),
-            Some(found) => Ok(shown(
-                false,
-                format!(
-                    "with the base's tests and check scripts, {}; read the changes to {}",
-                    self.what_fails(Variant::OldTests, found),
-                    names(&[&edited[..], added].concat())
-                ),
-                found,
-            )),
-            None if !edited_inline_tests.is_empty() => Err(in_source(edited_inline_tests)),
-            None if is_untouched && let Some(conclusion) = self.lost_tests() => Err(conclusion),
-            None if is_untouched && !has_test_files && !self.has_tests() => {
-                Err(Conclusion::unknown("no check script was changed, and no test files were found"))
-            }
-            None if is_untouched => Ok(stated(
-                true,
-                "no existing test, check script or setting of the test runner was changed".into(),
-            )),
-            None => Ok(stated(true, "the change also passes with the base's tests and check scripts".into())),
-        }
+    fn changes_only_documents(&self) -> bool {
+        let changed = &self.subject.comparison.changed;
+        !changed.is_empty() && changed.iter().all(|path| FileKind::of(path) == FileKind::Documentation)
     }
 }
 

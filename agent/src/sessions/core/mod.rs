@@ -7,6 +7,7 @@
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 //! - [`check_runs`] judges the runs of one check, test by test.
 //! - [`verdict`] decides what follows from the results of checks.
+//! - `gaps` finds the test files and the lines of a change that its checks have not executed.
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
 pub mod briefing;
@@ -16,6 +17,7 @@ pub mod check_runs;
 mod events;
 pub mod evidence;
 mod feedback;
+pub(super) mod gaps;
 mod history;
 mod lost_steps;
 mod message_fetcher;

@@ -69,6 +69,11 @@ pub(super) fn verdict_with_evidence(history: &History) -> Verdict {
     {
         verdict.tests.clone_from(&assessment.tests);
     }
+    if let Some(gaps) =
+        current_assessment(history).and_then(|found| found.gaps.clone()).filter(|_| has_passed)
+    {
+        verdict.gaps = gaps;
+    }
     verdict
 }
 

@@ -1,12 +1,12 @@
 //! What follows from the results of a task's checks, and the words for the model, for people and for commits.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::{REPLY_ADVICE, ROUND_MARK};
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::{CheckState, v1};
-use stratavore_test_report::{Judgement, Report, TestVerdict};
+use stratavore_test_report::{CoverageReports, Execution, Judgement, Report, TestVerdict};
 
 use super::check_runs::{self, CheckFacts};
 use super::feedback;
@@ -18,6 +18,8 @@ pub(crate) const DEFAULT_ROUNDS: u32 = 3;
 
 /// The output that one message quotes, shared by its failures.
 const OUTPUT_BYTES_MAX: usize = 16 << 10;
+const LAST_LINES_MAX: usize = 8;
+const LAST_LINE_CHARS_MAX: usize = 140;
 const SUBJECT_CHARS_MAX: usize = 72;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -31,6 +33,12 @@ pub struct Finding {
     pub check: Option<CheckFacts>,
     pub report: Option<Report>,
     pub judgement: Option<Judgement>,
+    /// Only for a whole run on the change, like the next.
+    #[serde(default)]
+    pub coverage: CoverageReports,
+    /// The changed files that declare tests.
+    #[serde(default)]
+    pub test_files: BTreeMap<String, Execution>,
 }
 
 impl Finding {
@@ -57,6 +65,8 @@ impl Finding {
             check: None,
             report: None,
             judgement: None,
+            coverage: CoverageReports::new(),
+            test_files: BTreeMap::new(),
         }
     }
 }
@@ -92,15 +102,32 @@ pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<
     };
     let problem =
         first.map(|found| format!("a check has failed: `{:.80}` {}", found.label(), found.result.failure));
-    (Verdict { state, problem: problem.unwrap_or_default(), ..verdict }, None)
+    let last_lines = told.iter().find(|found| found.counts() && found.counting_tests().next().is_none());
+    let last_lines = last_lines.and_then(|found| end_of(found.output.as_deref()?));
+    (Verdict { state, problem: problem.unwrap_or_default(), last_lines, ..verdict }, None)
 }
 
-/// The checks and tests that count against the task, if there are some, and all that counts has a name.
+/// The last lines that are not empty, without the advice that follows them.
+pub(in crate::sessions) fn end_of(output: &str) -> Option<String> {
+    let own = output.rsplit_once(super::evidence::ADVICE).map_or(output, |(own, _)| own);
+    let lines = own.lines().rev().filter(|line| !line.trim().is_empty()).take(LAST_LINES_MAX);
+    let mut lines = Vec::from_iter(
+        lines.map(|line| format!("{:.LAST_LINE_CHARS_MAX$}", line.trim_end().replace(char::is_control, " "))),
+    );
+    lines.reverse();
+    (!lines.is_empty()).then(|| lines.join("\n"))
+}
+
+/// The checks and tests that count against the task, if there are some, and all that counts has a name. A check that only fails because
+/// its known failures cannot be excused has the reason for a name.
 #[must_use]
 pub fn failing_tests(findings: &[Finding]) -> Option<BTreeSet<(String, String)>> {
     let mut all = BTreeSet::new();
     for found in findings.iter().filter(|found| found.counts()) {
-        found.counting_tests().next()?;
+        if found.counting_tests().next().is_none() {
+            found.failed_tests().next()?;
+            all.insert((found.label().into(), found.judgement.as_ref()?.doubt.clone()?));
+        }
         all.extend(found.counting_tests().map(|test| (found.label().into(), test.name.clone())));
     }
     Some(all).filter(|all| !all.is_empty())

@@ -1,6 +1,5 @@
 //! Asks the host to assess the work, and waits for that (rule G8). A model can forge the request, which only starts the trials.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -12,6 +11,7 @@ use stratavore_proto::CheckState;
 use stratavore_test_report::{JudgedTest, TestVerdict};
 
 use super::git::Git;
+use super::plan::ListEdits;
 use super::{Steward, guard};
 use crate::isolation::sandbox::SHOWN;
 use crate::sessions::core::check_runs::same;
@@ -33,8 +33,8 @@ pub(crate) struct Request {
     /// See [`crate::sessions::core::evidence::Subject::excused`].
     pub(crate) excused: Vec<String>,
     pub(crate) stage: Stage,
-    /// See [`stratavore_test_report::Policy::withdrawn`].
-    pub(crate) withdrawn: BTreeSet<String>,
+    #[serde(flatten)]
+    pub(crate) list_edits: ListEdits,
     /// See [`crate::sessions::core::evidence::Subject::flaky`].
     pub(crate) flaky: Vec<(String, JudgedTest)>,
 }
@@ -113,7 +113,7 @@ impl Steward<'_> {
     fn ask_host(&self, request: Request) -> io::Result<Response> {
         let request = Request {
             id: uuid::Uuid::new_v4().to_string(),
-            withdrawn: self.withdrawn_failures(&self.start.tree),
+            list_edits: self.list_edits(&self.start.tree),
             ..request
         };
         self.hand_over(REQUEST_FILE, &serde_json::to_vec(&request)?)?;

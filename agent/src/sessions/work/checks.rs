@@ -41,22 +41,35 @@ enum Failure {
     FailedTests,
 }
 
-/// Runs a command that has no tests, such as a hook.
-pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
-    run_with(command, dir, None, timeout, secrets)
+/// How a command's environment differs from the session's.
+#[derive(Debug, Clone, Default)]
+pub struct Variables {
+    pub set: Vec<(String, String)>,
+    pub removed: Vec<String>,
 }
 
-/// Also reads the check's test report.
-pub fn run_tests(invocation: Invocation<'_>, timeout: Duration, secrets: &[String]) -> Finding {
+/// Runs a command that has no tests, such as a hook.
+pub fn run(command: &str, dir: &Path, timeout: Duration, secrets: &[String]) -> Finding {
+    run_with(command, dir, None, Variables::default(), timeout, secrets).0
+}
+
+/// Also reads the check's test report, and returns all of its output.
+pub fn run_tests(
+    invocation: Invocation<'_>,
+    variables: &Variables,
+    timeout: Duration,
+    secrets: &[String],
+) -> (Finding, String) {
     let capture =
         Capture::begin(invocation).inspect_err(|error| say(&format!("no test report can be read: {error}")));
-    let mut found = run_with(invocation.command, invocation.dir, capture.ok(), timeout, secrets);
+    let (mut found, output) =
+        run_with(invocation.command, invocation.dir, capture.ok(), variables.clone(), timeout, secrets);
     // Some runners leave it to the reader of their XML to fail the build.
     if !invocation.junit.is_empty() && !found.has_failed() && found.failed_tests().next().is_some() {
         found.result.failure = Failure::FailedTests.to_string();
         found.is_conclusive = true;
     }
-    found
+    (found, output)
 }
 
 fn without_secrets(mut report: Report, secrets: &[String]) -> Report {
@@ -74,13 +87,14 @@ fn run_with(
     command: &str,
     dir: &Path,
     capture: Option<Capture<'_>>,
+    mut variables: Variables,
     timeout: Duration,
     secrets: &[String],
-) -> Finding {
+) -> (Finding, String) {
     let mut searched = Vec::new();
-    let variables = capture.as_ref().map(Capture::variables).unwrap_or_default();
+    variables.set.extend_from_slice(capture.as_ref().map(Capture::variables).unwrap_or_default());
     let exit =
-        wait_for(&stop_at_first_failure(command), dir, variables, timeout, &mut searched, SEARCHED_BYTES);
+        wait_for(&stop_at_first_failure(command), dir, &variables, timeout, &mut searched, SEARCHED_BYTES);
     let whole = redact(secrets, String::from_utf8_lossy(&searched).into());
     let code = exit.as_ref().ok().and_then(|exit| exit.as_ref()?.code());
     let ending = Ending { output: &whole, is_cut: searched.len() >= SEARCHED_BYTES, code };
@@ -110,11 +124,12 @@ fn run_with(
     }
     let is_conclusive = matches!(failure, Some(Failure::Exited(_)));
     let failure = failure.map(|failure| failure.to_string()).unwrap_or_default();
-    Finding {
+    let found = Finding {
         is_conclusive,
         report,
         ..Finding::new(&redact(secrets, command.into()), failure, Some(redact(secrets, output)))
-    }
+    };
+    (found, whole)
 }
 
 /// Repeats the first failed tests if the last lines name none. TAP and `go test -v` print each failure only where it happens.
@@ -148,7 +163,7 @@ fn earlier_failures(output: &str, secrets: &[String]) -> Option<String> {
 pub(super) fn wait_for(
     command: &str,
     dir: &Path,
-    variables: &[(String, String)],
+    variables: &Variables,
     timeout: Duration,
     tail: &mut Vec<u8>,
     kept_bytes: usize,
@@ -158,7 +173,10 @@ pub(super) fn wait_for(
     rustix::io::ioctl_fionbio(&output, true)?;
     let mut shell = Command::new(SHELL);
     shell.args(["-c", command]).current_dir(dir).process_group(0).stdin(Stdio::null());
-    shell.envs(variables.iter().cloned());
+    shell.envs(variables.set.iter().cloned());
+    for name in &variables.removed {
+        shell.env_remove(name);
+    }
     let mut child = shell.stdout(writer.try_clone()?).stderr(writer).spawn()?;
     let mut began = Stopwatch::start();
     let exit = loop {

@@ -1,5 +1,6 @@
 //! Notices the files that checks write.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -20,9 +21,19 @@ impl<'a> Files<'a> {
         files
     }
 
-    /// Whether any file was written, added or removed.
+    /// Whether any file was added, removed, or written with other content than git has for it.
     pub(super) fn have_changed(&self) -> bool {
-        Self::of(self.top).times != self.times
+        let now = Self::of(self.top).times;
+        if now == self.times {
+            return false;
+        }
+        let Ok(differing) = Git(self.top).paths("ls-files -zmo --exclude-standard", &[]) else { return true };
+        let differing = BTreeSet::from_iter(differing);
+        let is_staged = Git(self.top).run("diff --cached --quiet", &[]).is_err();
+        let mut pairs = now.iter().zip(&self.times);
+        is_staged
+            || now.len() != self.times.len()
+            || pairs.any(|(new, old)| new.0 != old.0 || (new.1 != old.1 && differing.contains(&new.0)))
     }
 
     /// Those that were written or removed since the last call.

@@ -27,6 +27,7 @@ pub fn check_main() -> ExitCode {
         let (work, start): (Work, Start) = serde_json::from_reader(io::stdin().lock())?;
         let mut steward = Steward::new(&work, &start)?;
         let findings = steward.check_in_session(FreshRun::default())?;
+        steward.find_gaps(&findings);
         steward.observe_tests(&findings);
         let verdict = steward.complete(&verdict::judge(&findings, 0, 0).0);
         io::stdout().write_all(&serde_json::to_vec(&LiveResult { verdict, tests: steward.test_history })?)

@@ -6,6 +6,7 @@ pub(super) mod base_trial;
 mod branch;
 pub mod checks;
 mod commit;
+mod committed_view;
 mod conflicts;
 mod conventions;
 mod file_times;
@@ -39,6 +40,7 @@ use stratavore_adapter::answer::{CONFLICT_MARK, REPLY_ADVICE};
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_adapter::{Kind, Mode, Start, Task};
 use stratavore_checkpoint::Baseline;
+use stratavore_journal::assessment::Gaps;
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
 use stratavore_proto::CheckState;
@@ -96,6 +98,7 @@ pub struct Steward<'a> {
     rewritten: Vec<String>,
     skipped: Vec<String>,
     unchecked: Vec<String>,
+    gaps: Gaps,
     pub(super) setup_failure: Vec<String>,
     strays: Strays,
     /// They are started again before each round of checks.
@@ -128,6 +131,7 @@ impl<'a> Steward<'a> {
             base_runs: BTreeMap::new(),
             skipped: Vec::new(),
             unchecked: Vec::new(),
+            gaps: Gaps::default(),
             program_mark: (work.is_task && start.kind != Kind::Command)
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),
@@ -391,6 +395,7 @@ impl<'a> Steward<'a> {
     fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         self.skipped.clear();
         self.unchecked.clear();
+        self.gaps = Gaps::default();
         if self.is_updating() {
             self.merge_problem = self.advance_update().err();
         }
@@ -462,6 +467,7 @@ impl<'a> Steward<'a> {
             unchecked: self.unchecked.iter().take(UNCHECKED_NAMES_MAX).cloned().collect(),
             more_unchecked: (self.unchecked.len() > UNCHECKED_NAMES_MAX)
                 .then(|| (self.unchecked.len() - UNCHECKED_NAMES_MAX) as u32),
+            gaps: self.gaps.clone(),
             setup_failure: self.setup_failure.clone(),
             strays: self.work.is_task.then(|| self.strays.clone()),
             ..verdict.clone()

@@ -10,6 +10,7 @@ use stratavore_journal::assessment::Opinion;
 use stratavore_journal::change::{Run, Target};
 use stratavore_journal::publishing::CommitRules;
 use stratavore_journal::{Strays, Terms, names};
+use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1::{self, change_action};
 use stratavore_settings::project::{Check, NAME, checks_to_run};
 use stratavore_test_report::{Policy, TestHistory};
@@ -47,10 +48,20 @@ pub struct Work {
     pub base_rule: Option<BaseRule>,
     /// From the session's earlier runs.
     pub test_history: TestHistory,
+    /// The model APIs that its coding agent can use. Checks get neither their logins nor their URLs.
+    pub model_apis: Vec<String>,
     pub assessing: Assessing,
     pub purpose: Purpose,
     /// For [`Purpose::Checks`].
     pub order: RunOrder,
+}
+
+/// What a task has done to the known failures in the project's file. See [`Policy`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ListEdits {
+    pub(crate) withdrawn: BTreeSet<String>,
+    pub(crate) relisted: BTreeSet<String>,
 }
 
 /// See [`v1::ChangeAction`]. An update merges [`Work::target`].
@@ -125,6 +136,13 @@ impl Work {
             task_if_checked: spec.task_if_checked,
             checks: commands,
             rounds,
+            model_apis: start
+                .kind
+                .coding_agent()
+                .iter()
+                .flat_map(|agent| agent.apis)
+                .map(|api| (*api).into())
+                .collect(),
             publishing: spec.publishing.clone().map(Into::into),
             action: spec.action.as_ref().and_then(|asked| asked.action.clone()).map(Into::into),
             ..Self::default()
@@ -172,7 +190,7 @@ impl Work {
             self.planned_checks()
                 .map(|(check, _)| stratavore_adapter::mail::quoted(&format!("{:.500}", check.command()))),
         );
-        let known = (!self.terms.checks.known_failures.is_empty()).then(|| format!("\nThe tests under `known_failures` in {NAME} fail already, and do not count. If your task is to fix some of them, remove their entries; they then have to pass. Adding an entry has no effect."));
+        let known = (!self.terms.checks.known_failures.is_empty()).then(|| format!("\nThe tests under `known_failures` in {NAME} fail already, and do not count. If your task is to fix some of them, remove their entries; they then have to pass. If you move one, update its entry. Adding an entry has no effect."));
         (self.is_task && !commands.is_empty()).then(|| {
             format!(
                 "When you have finished, these checks judge your work, and all must pass:\n{}{}",
@@ -208,14 +226,25 @@ impl Work {
             .chain(self.checks.iter().map(|command| (Check::plain(command), Origin::Launch)))
     }
 
+    /// Whether checks run without the variable `name`, which the session has.
+    pub(super) fn hides_from_checks(&self, name: &str) -> bool {
+        let is_of = |api: ModelApi| {
+            api.is_login_variable(name)
+                || name.trim_start_matches("STRATAVORE_REPLACED_") == api.url_variable()
+        };
+        (name == "PORT" && self.terms.checks.port == Some(false))
+            || self.model_apis.iter().filter_map(|api| ModelApi::parse(api)).any(is_of)
+    }
+
     pub(in crate::sessions) fn policy(
         &self,
-        withdrawn: BTreeSet<String>,
+        ListEdits { withdrawn, relisted }: ListEdits,
         changed_files: Option<BTreeSet<String>>,
     ) -> Policy {
         Policy {
             known_failures: self.terms.checks.known_failures.clone(),
             withdrawn,
+            relisted,
             excuses_base: self.publishing.is_some(),
             changed_files,
         }

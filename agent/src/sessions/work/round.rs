@@ -12,13 +12,14 @@ use stratavore_test_report::Policy;
 
 use super::file_times::Files;
 use super::git::{Git, names};
+use super::plan::ListEdits;
 use super::run_checks::say_outcome;
-use super::{Steward, base_trial, strays};
+use super::{Steward, base_trial, committed_view, strays};
 use crate::isolation::say;
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope, judge, same};
 use crate::sessions::core::evidence::FreshRun;
-use crate::sessions::core::unchecked;
 use crate::sessions::core::verdict::Finding;
+use crate::sessions::core::{gaps, unchecked};
 
 /// What the runs of one round share.
 struct Round<'a> {
@@ -36,10 +37,24 @@ impl Steward<'_> {
             self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes());
         let (findings, review) = self.check_and_assess(is_due, round)?;
         if is_due {
+            self.find_gaps(&findings);
             self.observe_tests(&findings);
             self.save_test_history();
         }
         Ok((findings, review))
+    }
+
+    pub(super) fn find_gaps(&mut self, findings: &[Finding]) {
+        let changed_lines = || {
+            let top =
+                stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref());
+            let base = self.any_branch().fork_point().ok_or("it has no base")?;
+            let top = top.map_err(|error| error.to_string())?;
+            committed_view::changed_lines(Git(&top), &base, &self.start.dir)
+                .map_err(|error| error.to_string())
+        };
+        self.gaps =
+            gaps::of(findings, gaps::has_coverage(findings).then(changed_lines), &self.work.all_checks());
     }
 
     fn check_and_assess(
@@ -88,7 +103,7 @@ impl Steward<'_> {
             say(&format!("the work is in {}, so the checks run there", worktree.display()));
         }
         let mut order = self.choose_checks(fresh.changed.clone().or_else(|| self.changed_files(&top)));
-        let policy = self.work.policy(self.withdrawn_failures(&top), order.changed.clone());
+        let policy = self.work.policy(self.list_edits(&top), order.changed.clone());
         order
             .files_to_list
             .extend(order.changed.iter().flatten().filter(|_| !policy.withdrawn.is_empty()).cloned());
@@ -114,8 +129,7 @@ impl Steward<'_> {
         Some(tracked.iter().chain(&untracked).map(|path| path.display().to_string()).collect())
     }
 
-    /// The known failures that the task has removed from the project's file.
-    pub(super) fn withdrawn_failures(&self, top: &Path) -> BTreeSet<String> {
+    pub(super) fn list_edits(&self, top: &Path) -> ListEdits {
         let listed = |content: &[u8]| CheckSettings::parse(content).unwrap_or_default().known_failures;
         // The base branch may have got more entries since this one left it.
         let before = match self.branch().and_then(|branch| branch.fork_point()) {
@@ -124,7 +138,8 @@ impl Steward<'_> {
         };
         let path = top.join(NAME);
         let text = path.is_file().then(|| stratavore_settings::file::read(&path).ok()?).flatten();
-        &before - &listed(text.unwrap_or_default().as_bytes())
+        let after = listed(text.unwrap_or_default().as_bytes());
+        ListEdits { withdrawn: &before - &after, relisted: &after - &before }
     }
 
     /// Whether each check that has failed in the fresh sandbox has a test that also fails here, alone. That spares a whole run.
@@ -148,8 +163,14 @@ impl Steward<'_> {
 
     fn run_until_stable(&mut self, round: &Round<'_>) -> Vec<Finding> {
         let mut files = Files::of(round.top);
+        let content = || committed_view::tree_id(Git(round.top), &self.start.dir).ok();
+        let before = content();
         let findings = self.run_checks(round.top, &round.order);
-        let changed = files.take_changed();
+        let mut changed = files.take_changed();
+        // A generator may have written the same content again. A file that only the checks make is still reported.
+        if !changed.is_empty() && before.is_some() && before == content() {
+            changed.retain(|path| self.strays.by_products.iter().any(|made| path.starts_with(made)));
+        }
         // A formatter or a generator has made files that no check has seen.
         if changed.is_empty() || findings.iter().all(|found| found.has_failed() && found.report.is_none()) {
             return findings;

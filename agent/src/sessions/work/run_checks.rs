@@ -5,8 +5,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use stratavore_settings::project::{Check, NAME};
-use stratavore_test_report::{Invocation, Listing, Report, Status, Test};
+use stratavore_test_report::{
+    CoverageWatch, Execution, Invocation, Listing, Report, Role, Status, Test, TestFile,
+};
 
+use super::checks::Variables;
+use super::committed_view::CommittedView;
+use super::git::Git;
+use super::test_history::read_source;
 use super::{Purpose, Steward, checks};
 use crate::isolation::say;
 use crate::sessions::core::check_runs::{CheckFacts, Origin, RunOrder, Scope};
@@ -66,6 +72,16 @@ impl Steward<'_> {
             ));
         }
         let timeout = self.work.terms.checks.timeout.unwrap_or(DEFAULT_TIMEOUT);
+        // The tree of a fresh sandbox is committed already.
+        let view = if is_reported { CommittedView::of(Git(top), &self.start.dir) } else { Ok(None) };
+        let view = view.unwrap_or_else(|error| {
+            say(&format!("git shows the check the work as uncommitted: {error}"));
+            None
+        });
+        let variables = self.variables_of_checks(view.as_ref());
+        let run = |command: &str| {
+            checks::run_tests(Invocation { command, ..whole }, &variables, timeout, &self.secrets)
+        };
         let mut found = match &check.dir {
             Some(name) if !dir.is_dir() => {
                 // The model can only help if it has removed the directory.
@@ -79,26 +95,26 @@ impl Steward<'_> {
                     was_removed.then(String::new),
                 )
             }
-            _ => checks::run_tests(Invocation { command, ..whole }, timeout, &self.secrets),
+            _ => {
+                let changed =
+                    order.changed.as_ref().filter(|_| scope == Scope::Whole && facts.role == Role::Other);
+                let watch = changed.map(|_| CoverageWatch::begin(whole));
+                let (mut found, output) = run(command);
+                if let Some((watch, changed)) = watch.zip(changed) {
+                    found.coverage = watch.finish(changed);
+                    found.test_files = found
+                        .report
+                        .iter()
+                        .flat_map(|report| executions(top, changed, report, &output))
+                        .collect();
+                }
+                found
+            }
         };
         if let Some(report) = found.report.as_mut().filter(|report| report.listing == Listing::Failures)
             && let Some(command) = &stratavore_test_report::select(whole, &order.files_to_list)
         {
-            let alone = checks::run_tests(Invocation { command, ..whole }, timeout, &self.secrets).report;
-            let named = BTreeSet::from_iter(report.tests.iter().map(|test| test.name.clone()));
-            let others = alone
-                .into_iter()
-                .filter(|alone| alone.doubt.is_none())
-                .flat_map(|alone| alone.tests)
-                .filter(|test| !named.contains(&test.name));
-            // One that fails only alone has passed in the whole run.
-            report.tests.extend(others.map(|test| {
-                if test.status == Status::Failed {
-                    Test { status: Status::Passed, message: None, ..test }
-                } else {
-                    test
-                }
-            }));
+            add_named_tests(report, run(command).0.report);
         }
         if is_reported {
             say_outcome(&found);
@@ -112,6 +128,14 @@ impl Steward<'_> {
         Some(found)
     }
 
+    fn variables_of_checks(&self, view: Option<&CommittedView>) -> Variables {
+        let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        Variables {
+            set: Vec::from_iter(view.map(|view| ("PATH".into(), view.search_path.clone()))),
+            removed: names.filter(|name| self.work.hides_from_checks(name)).collect(),
+        }
+    }
+
     fn directory_of(&self, check: &Check, origin: Origin, top: &Path) -> PathBuf {
         let working_dir = self.start.working_dir();
         let below = match origin {
@@ -120,6 +144,40 @@ impl Steward<'_> {
         };
         top.components().chain(below.into_iter().flat_map(Path::components)).collect()
     }
+}
+
+/// Completes a report that names only failures, from a run of some files `alone`.
+fn add_named_tests(report: &mut Report, alone: Option<Report>) {
+    let named = BTreeSet::from_iter(report.tests.iter().map(|test| test.name.clone()));
+    let others = alone
+        .into_iter()
+        .filter(|alone| alone.doubt.is_none())
+        .flat_map(|alone| alone.tests)
+        .filter(|test| !named.contains(&test.name));
+    // One that fails only alone has passed in the whole run.
+    report.tests.extend(others.map(|test| {
+        if test.status == Status::Failed {
+            Test { status: Status::Passed, message: None, ..test }
+        } else {
+            test
+        }
+    }));
+}
+
+/// Whether the run has executed each of the changed files that declare tests.
+fn executions(
+    top: &Path,
+    changed: &BTreeSet<String>,
+    report: &Report,
+    output: &str,
+) -> Vec<(String, Execution)> {
+    const FILES_MAX: usize = 200;
+    let execution = |path: &String| {
+        let source = read_source(&top.join(path))?;
+        Some((path.clone(), TestFile::read(path, &source)?.execution(report, output)))
+    };
+    let may_be_test = |path: &&String| path.contains("test") || path.contains("spec");
+    changed.iter().filter(may_be_test).filter_map(execution).take(FILES_MAX).collect()
 }
 
 /// Some runners do not say where a test is. A changed file that has the end of its name is taken for that place, so that a

@@ -234,7 +234,14 @@ impl Compose<'_> {
     /// Returns stdout and stderr together.
     fn run(&self, command: &str, timeout: Duration) -> Result<String, Failure> {
         let mut tail = Vec::new();
-        let exit = checks::wait_for(command, self.tree, &[], timeout, &mut tail, checks::TAIL_BYTES);
+        let exit = checks::wait_for(
+            command,
+            self.tree,
+            &checks::Variables::default(),
+            timeout,
+            &mut tail,
+            checks::TAIL_BYTES,
+        );
         let output = String::from_utf8_lossy(&tail).into_owned();
         let cause = match exit {
             Ok(Some(exit)) if exit.success() => return Ok(output),

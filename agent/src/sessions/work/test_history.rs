@@ -24,7 +24,7 @@ struct ChangedFiles<'a, F> {
     texts: LazyCell<Vec<(String, String)>, F>,
 }
 
-fn read_source(path: &Path) -> Option<String> {
+pub(super) fn read_source(path: &Path) -> Option<String> {
     path.metadata().ok().filter(|found| found.is_file() && found.len() <= SOURCE_BYTES_MAX)?;
     stratavore_settings::file::read(path).ok()?
 }
@@ -82,6 +82,7 @@ impl Steward<'_> {
         let digest = changed.as_ref().map(|changed| self.digest_of(top, changed));
         let sources =
             ChangedFiles { top, texts: LazyCell::new(|| read_sources(top, &changed.unwrap_or_default())) };
+        let mut round = Vec::new();
         for found in findings.iter().filter(|found| found.check.is_some()) {
             // A timeout, a missing program or a failure of the base says nothing about these files.
             let is_telling = !found.has_failed() || (found.is_conclusive && !found.is_excused_blindly());
@@ -92,11 +93,14 @@ impl Steward<'_> {
                 report: found.report.as_ref(),
                 judgement: found.judgement.as_ref(),
             };
-            self.test_history.observe(seen, &sources);
+            round.push(seen);
         }
         for check in &self.skipped {
-            let seen = Observation { check, files: None, has_failed: None, report: None, judgement: None };
-            self.test_history.observe(seen, &sources);
+            round.push(Observation { check, files: None, has_failed: None, report: None, judgement: None });
+        }
+        round.iter().for_each(|seen| self.test_history.observe(*seen, &sources));
+        if round.len() >= self.work.planned_checks().count() {
+            self.test_history.retire_other_checks(&round);
         }
     }
 

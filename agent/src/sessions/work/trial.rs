@@ -29,7 +29,12 @@ impl Steward<'_> {
             findings,
             setup_failure,
             has_changed_files: files.is_some_and(|files| files.have_changed()),
+            needs_rebuild: false,
         })
+    }
+
+    pub(in crate::sessions) fn ask_for_rebuild(&self) -> io::Result<u8> {
+        self.leave_result(&Trial { needs_rebuild: true, ..Trial::default() })
     }
 
     pub(in crate::sessions) fn run_review(&self, start: Start) -> io::Result<u8> {

@@ -23,6 +23,7 @@ fn saved_as(files: Files<'_>, save: impl Fn(&str) -> Vec<u8>) -> Proposal {
         Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])));
     for form in [Form::Current, Form::Release040] {
         assert_is_read_back(&Proposal { form, ..proposal.clone() });
+        assert_is_read_back(&Proposal { form, port: Some(false), ..proposal.clone() });
     }
     proposal
 }

@@ -25,7 +25,17 @@ fn tests_go_on_after_a_failure_wherever_an_option_can_say_so() {
         ("pytest -x --maxfail 3 tests", PYTEST, "pytest tests"),
         ("pytest -xq", PYTEST, "pytest -xq --maxfail=0"),
         ("pytest", ("pytest.ini", "[pytest]\naddopts = -x"), "pytest --maxfail=0"),
-        ("tox -e py", ("tox.ini", "[testenv]\ncommands = pytest -x {posargs}"), "tox -e py -- --maxfail=0"),
+        (
+            "tox -e py",
+            ("tox.ini", "[testenv]\ncommands = pytest -x {posargs}"),
+            "tox -e py -- --maxfail=0 -v",
+        ),
+        (
+            "uvx --python 3.14 --with tox-uv tox -e py",
+            ("tox.ini", "[testenv]\ncommands = {envpython} -m pytest {posargs}"),
+            "uvx --python 3.14 --with tox-uv tox -e py -- -v",
+        ),
+        ("tox -e py", ("tox.ini", "[testenv]\ncommands = pytest -vv {posargs}"), "tox -e py"),
         ("tox -e py", ("tox.ini", "[testenv]\ncommands = pytest -x {posargs:a}"), "tox -e py"),
         ("go test -failfast ./...", ("go.mod", ""), "go test ./..."),
         ("npx vitest run --bail 1", PYTEST, "npx vitest run"),
@@ -78,7 +88,7 @@ fn coverage_is_added_if_the_tool_is_there_and_its_files_are_ignored() {
         ),
         ("pytest --cov=a", &[(".coveragerc", "fail_under = 90")], both, " --cov-report=xml:coverage.xml"),
         ("pytest", &[python, ("tox.ini", "[testenv]\ncommands = pytest --cov")], both, xml),
-        ("coverage run -m pytest", &[python], both, ""),
+        ("coverage run -m pytest", &[python], both, " -v"),
         ("go test ./...", &[("go.mod", "")], "*.out", " -coverpkg=./... -coverprofile=coverage.out"),
         ("go test ./...", &[("go.mod", "")], "bin", ""),
     ];

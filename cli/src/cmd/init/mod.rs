@@ -133,7 +133,9 @@ impl Parts {
         repository: &Repository,
     ) -> Result<()> {
         let app = prover.app;
-        if cluster_reads::fetch_cluster_version(app).await? < 9 {
+        let version = cluster_reads::fetch_cluster_version(app).await?;
+        self.proposal.port = (version >= 10).then_some(false);
+        if version < 9 {
             let current = self.draft()?.text;
             self.proposal.form = Form::Release040;
             if self.draft()?.text != current {
@@ -312,7 +314,16 @@ async fn prove_and_adapt(
         } else if known.offer(prover.app, args, &proof.failed_tests)? {
             say("trying again with the known failures");
         } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
-            say("a check that already fails on the unchanged code cannot judge a task, so it is left out");
+            let measuring =
+                |one: &Proposal| one.checks.iter().filter(|check| check.without_coverage.is_some()).count();
+            if measuring(&smaller) < measuring(proposal) {
+                say("trying again without measuring coverage");
+            }
+            if smaller.failing != proposal.failing {
+                say(
+                    "a check that already fails on the unchanged code cannot judge a task, so it is left out",
+                );
+            }
             *proposal = smaller;
         } else if let Some(smaller) = proof
             .failed_step

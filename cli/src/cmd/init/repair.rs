@@ -114,6 +114,7 @@ fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> 
         // A new limit lifts nothing.
         project.cost_per_task.take_if(|_| old.text.is_empty());
         project.needs_test_reports = false;
+        project.needs_check_port = false;
         (
             project,
             workspace.registries,

@@ -119,6 +119,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let files = || args.repository_file.as_deref().into_iter().chain(&file);
     let cost_limit = args.max_cost.or_else(|| files().find_map(|file| file.cost_per_task));
     let needs_test_reports = files().any(|file| file.needs_test_reports);
+    let needs_check_port = files().any(|file| file.needs_check_port);
     let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
         agent: args.agent.map_or(unnamed, AgentChoice::name).into(),
@@ -129,6 +130,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         task_if_checked: args.task_if_checked,
         waits_for_busy_host: args.waits_for_busy_host,
         needs_test_reports,
+        needs_check_port,
         plan: args.plan,
         cost_limit: cost_limit
             .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),

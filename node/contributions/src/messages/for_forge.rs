@@ -286,7 +286,12 @@ pub(crate) fn checks(session: &Session) -> String {
         let more = report.more_unchecked.map(|count| format!(" and {count} more")).unwrap_or_default();
         format!("- No check covers the changes to {names}{more}")
     });
-    let lines = Vec::from_iter(report.results.iter().map(line).chain(skipped).chain(tests).chain(unchecked));
+    let coverage = report.coverage.iter().map(|coverage| {
+        format!("- Coverage: {}", super::assessment::fitted(&coverage.text, TESTS_BYTES_MAX / 2, sentences))
+    });
+    let lines = Vec::from_iter(
+        report.results.iter().map(line).chain(skipped).chain(tests).chain(coverage).chain(unchecked),
+    );
     let checks = if lines.is_empty() {
         "No checks were run.".into()
     } else {

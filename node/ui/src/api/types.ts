@@ -202,6 +202,8 @@ export interface ChangedFile {
 }
 
 export interface CheckReport {
+  coverage?: Coverage;
+  last_lines?: string;
   more_unchecked?: number;
   results: CheckResult[];
   round: number;
@@ -287,6 +289,15 @@ export interface Cost {
 export interface CostLimit {
   from_file: boolean;
   micro_usd: number;
+}
+
+export interface Coverage {
+  measured_lines: number;
+  problem?: string;
+  text: string;
+  unknown_files: number;
+  untested: UntestedLines[];
+  untested_lines: number;
 }
 
 export interface CreateProjectRequest {
@@ -661,6 +672,7 @@ export interface LaunchChoices {
   instructions: string;
   message: string;
   model: string;
+  needs_check_port: boolean;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
   plan: boolean;
@@ -1579,6 +1591,7 @@ export interface SessionSpec {
   instructions: string;
   message: string;
   mode: string;
+  needs_check_port: boolean;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
   plan: boolean;
@@ -1776,6 +1789,12 @@ export interface TestSummary {
 export interface UncommittedWork {
   files: number;
   paths: string[];
+}
+
+export interface UntestedLines {
+  first: number;
+  last: number;
+  path: string;
 }
 
 export interface UpdateProjectRequest {

@@ -53,6 +53,7 @@ pub(super) fn project_row() -> Row {
         tells_overlaps: true,
         gathers_evidence: true,
         needs_test_reports: true,
+        needs_check_port: true,
         reviewer: Some("reviewer".into()),
         agent: String::new(),
         weight: 4,

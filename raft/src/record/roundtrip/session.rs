@@ -67,6 +67,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         cost_limit: Some(5),
         waits_for_busy_host: true,
         needs_test_reports: true,
+        needs_check_port: true,
         plan: Some(model::session::plan::Plan::Approved("1".into())),
         has_default_hold: true,
         action: Some(

@@ -111,3 +111,63 @@ fn only_ordinary_new_test_files_spare_the_run_of_the_old_tests() {
         assert_eq!(overlays[&Variant::OldTests] == overlays[&Variant::Change], is_spared, "{work}");
     }
 }
+
+#[test]
+fn g8_uncommitted_work_is_tried_as_the_commit_that_a_pull_makes() {
+    let base = "echo old | tee a gone staged; echo built >.gitignore";
+    let work = "git config filter.x.clean 'touch ran'; echo 'new filter=x' >.gitattributes
+        rm gone; echo new | tee a new staged built; git add staged";
+    let (world, _) = compare(base, work, false);
+    let [change, base, ..] =
+        in_each(&world, "git -c filter.x.clean= status -s; git ls-tree --name-only HEAD; ls");
+    assert_eq!(change, ".gitattributes .gitignore a new staged a new staged");
+    assert_eq!(base, ".gitignore a gone staged a gone staged");
+}
+
+#[test]
+fn g8_every_changed_file_is_accounted_for() {
+    let base = r"mkdir web; echo old | tee tsconfig.json web/vite.config.js knip.json README.md app.py
+        printf '[project]\n[tool.ruff]\n' >pyproject.toml";
+    for (work, edited, unrecognised) in [
+        (
+            "echo new | tee README.md app.py; mkdir new; echo {} >new/tsconfig.json; echo [tool.ruff] >new/pyproject.toml",
+            "",
+            "",
+        ),
+        (
+            "echo new | tee tsconfig.json web/vite.config.js web/.eslintignore",
+            "tsconfig.json web/vite.config.js web/.eslintignore",
+            "",
+        ),
+        ("echo 'ignore = 1' >>pyproject.toml", "pyproject.toml", ""),
+        ("echo [tool.deptry] >>pyproject.toml; echo new >knip.json", "", "knip.json pyproject.toml"),
+    ] {
+        let (_, found) = compare(base, work, false);
+        let is_tried = found.overlays[&Variant::OldTests] != found.overlays[&Variant::Change];
+        assert_eq!(
+            [[found.edited, found.added].concat().join(" "), found.unrecognised.join(" ")],
+            [edited, unrecognised]
+        );
+        assert_eq!(is_tried, !edited.is_empty(), "{work}");
+    }
+}
+
+#[test]
+fn a_moved_test_is_no_edit_and_automation_is_always_named() {
+    for (work, edited, automation) in [
+        ("mv tests/test_a.py tests/unit", "", ""),
+        ("mv tests/test_a.py tests/unit/test_b.py; echo more >>tests/unit/test_b.py", "", ""),
+        ("sed 1d tests/test_a.py >tests/unit/test_a.py; rm tests/test_a.py", "tests/test_a.py", ""),
+        ("mv tests/test_a.py old.py", "tests/test_a.py", ""),
+        ("rm .gitlab-ci.yml; echo 'checks: x' >.stratavore.yaml", "", ".gitlab-ci.yml .stratavore.yaml"),
+    ] {
+        let mut world = World::new(
+            "git init -q; mkdir -p tests/unit; seq 50 >tests/test_a.py; echo ci >.gitlab-ci.yml; save first",
+        );
+        let first = world.take("a").checkpoint;
+        world.sh("a", work);
+        let last = world.take("a").checkpoint;
+        let found = world.vault.test_changes(&first, &last, &CheckSettings::default(), &[]).unwrap();
+        assert_eq!([found.edited.join(" "), found.automation.join(" ")], [edited, automation], "{work}");
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::{Kind, Runner, Step};
 use crate::files::Tree;
-use crate::text;
+use crate::{Tool, text};
 
 pub(crate) trait StepSettings {
     /// The text of the runner's configuration files.
@@ -15,21 +15,24 @@ pub(crate) trait StepSettings {
 impl StepSettings for Step {
     fn configuration(&self, tree: Tree<'_>) -> String {
         let dir = &self.scope.dir;
-        let prefixes: &[&str] = match self.kind {
-            Kind::Test(Runner::Pytest) => &["pytest.", ".pytest.", "pyproject.toml", "setup.cfg", "tox.ini"],
-            Kind::Test(Runner::Jest) => &["jest.config."],
-            Kind::Test(Runner::Vitest) => &["vitest.", "vite.config."],
-            Kind::Test(Runner::Mocha) => &[".mocharc"],
-            Kind::Test(Runner::Java) => &["pom.xml", "build.gradle"],
-            Kind::Test(_) => &[],
-            _ => &[".rspec"],
+        let tool = match self.kind {
+            Kind::Test(Runner::Pytest) => Tool::named("pytest"),
+            Kind::Test(Runner::Jest) => Tool::named("jest"),
+            Kind::Test(Runner::Vitest) => Tool::named("vitest"),
+            Kind::Test(Runner::Mocha) => Tool::named("mocha"),
+            Kind::Test(_) => None,
+            _ => Tool::named("rspec"),
+        };
+        let is_read = |name: &str| match self.kind {
+            Kind::Test(Runner::Java) => text::starts_with_any(name, &["pom.xml", "build.gradle"]),
+            _ => tool.is_some_and(|tool| tool.reads(name)),
         };
         let own_file = match self.kind {
             Kind::Test(Runner::Mocha) => Some("test/mocha.opts"),
             Kind::Test(Runner::Unittest) => self.words.get(self.start).map(|word| word.text.as_str()),
             _ => None,
         };
-        let mut parts = vec![tree.settings(dir, prefixes)];
+        let mut parts = vec![tree.files_named(dir, is_read)];
         parts.extend(
             self.values("-c --config --opts").chain(own_file).filter_map(|file| tree.read(&dir.join(file))),
         );

@@ -2,7 +2,9 @@
 #![cfg(test)]
 
 mod commands;
+mod coverage;
 mod damage;
+mod identity;
 mod junit;
 mod rust_tests;
 

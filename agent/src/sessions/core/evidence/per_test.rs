@@ -22,11 +22,13 @@ impl Trials {
 
     /// A failure that the command hides, as with `|| true`, accounts for none elsewhere.
     fn ever_failed(&self, variant: Variant, check: &Finding) -> HashSet<&str> {
-        self.runs(variant, check)
-            .into_iter()
-            .filter(|run| run.has_failed())
-            .flat_map(Finding::failed_names)
-            .collect()
+        let failed = self.runs(variant, check).into_iter().filter(|run| run.has_failed());
+        // The base's tests have their old names.
+        let judgement = same(&self.judged, check)
+            .and_then(|found| found.judgement.as_ref())
+            .filter(|_| variant == Variant::Change);
+        let renamed = judgement.into_iter().flat_map(|all| &all.renamed_failures).map(String::as_str);
+        failed.flat_map(Finding::failed_names).chain(renamed).collect()
     }
 
     /// The tests of `found` that fail in every run on its variant, and in none on the change.

@@ -52,6 +52,7 @@ fn attempt(letter: char) -> Attempt {
     let trial = Trial {
         findings: vec![found],
         has_changed_files: false,
+        needs_rebuild: false,
         setup_failure: (letter == 's').then(|| "the setup has failed".into()),
     };
     if letter == 'b' { Err("the disk is full".into()) } else { Ok(trial) }
@@ -121,6 +122,21 @@ fn g8_what_is_not_known_is_not_claimed() {
         ("p p t p", |_| {}, "y?y", "cannot tell: on the base with"),
         ("p p ff ss", |_| {}, "yy?", "the setup has failed"),
         ("p bb ff p", |_| {}, "y?y", "the disk is full"),
+        (
+            "p p ff p",
+            |subject| subject.comparison.unrecognised.push("knip.json".into()),
+            "yy?",
+            "depend on `knip.json`",
+        ),
+        (
+            "p p",
+            |subject| {
+                without_tests(subject);
+                subject.comparison.changed.insert("README.md".into());
+            },
+            "y?y",
+            "only documentation",
+        ),
         ("bb p", |_| {}, "???", "the disk is full"),
         ("tt t", |_| {}, "???", "has to install"),
         ("ss ss", |_| {}, "???", "the setup has failed"),
