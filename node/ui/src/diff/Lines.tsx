@@ -2,6 +2,7 @@
 
 import { Fragment, type ComponentChildren } from "preact";
 import { useMemo } from "preact/hooks";
+import type { UntestedLines } from "../api/types";
 import { number } from "../format";
 import { Pieces } from "../text/Code";
 import { hasColours, languageOf } from "../text/colours";
@@ -24,6 +25,8 @@ interface Props {
   whole?: Line[];
   split?: boolean;
   commenting?: Commenting;
+  /** The ranges of new lines that no test has run. */
+  untested?: UntestedLines[];
 }
 
 export function Sums({ added, removed }: { added: number; removed: number }) {
@@ -49,7 +52,7 @@ function chooseSide({ target, currentTarget }: PointerEvent): void {
   (currentTarget as HTMLElement).dataset.side = half ? (half.previousSibling ? "after" : "before") : "";
 }
 
-export function Lines({ path, lines, whole, split, commenting }: Props) {
+export function Lines({ path, lines, whole, split, commenting, untested }: Props) {
   const ready = hasColours();
   const pieces = useMemo(() => piecesOf(lines, languageOf(path), whole), [lines, whole, path, ready]);
   return useMemo(() => {
@@ -68,8 +71,10 @@ export function Lines({ path, lines, whole, split, commenting }: Props) {
           <span data-number={line.after} data-before={line.before} />
         </>
       );
+      const isUntested =
+        line.kind === "added" && untested?.some(({ first, last }) => first <= line.after! && line.after! <= last);
       return (
-        <div class={`${line.kind} ${commenting?.selected.has(at) ? "selected" : ""}`}>
+        <div class={`${line.kind} ${commenting?.selected.has(at) ? "selected" : ""} ${isUntested ? "untested" : ""}`}>
           {commenting ? (
             <button
               class="gutter"
@@ -90,6 +95,7 @@ export function Lines({ path, lines, whole, split, commenting }: Props) {
           <code>
             <Pieces pieces={pieces[at]!} />
           </code>
+          {isUntested && <span class="never-ran" role="img" aria-label="never ran" />}
         </div>
       );
     };
@@ -119,5 +125,5 @@ export function Lines({ path, lines, whole, split, commenting }: Props) {
             ))}
       </div>
     );
-  }, [pieces, split, commenting]);
+  }, [pieces, split, commenting, JSON.stringify(untested)]);
 }

@@ -2,7 +2,7 @@
 
 import { useState } from "preact/hooks";
 import type { CheckReport, CheckResult, Session, TestResult } from "../../api/types";
-import { count, number, revealed } from "../../format";
+import { count, number, revealed, sentence } from "../../format";
 import { Badge, Problem, Prose } from "../../parts/small";
 import { useQuery } from "../../state/query";
 import { checksOf } from "./change";
@@ -31,9 +31,11 @@ export function KnownFailures({ checks }: { checks?: CheckReport }) {
 }
 
 export function TestSummaries({ checks }: { checks?: CheckReport }) {
-  const { tests = [], skipped = [], unchecked = [], more_unchecked } = checks ?? {};
+  const { tests = [], skipped = [], unchecked = [], more_unchecked, coverage, last_lines } = checks ?? {};
+  const marked = coverage?.untested.reduce((sum, { first, last }) => sum + last - first + 1, 0) ?? 0;
   return (
     <>
+      {last_lines && <pre class="last-lines">{revealed(last_lines)}</pre>}
       {tests.map(({ check, text }) => (
         <p>
           {tests.length > 1 && (
@@ -44,6 +46,12 @@ export function TestSummaries({ checks }: { checks?: CheckReport }) {
           <Prose text={revealed(text)} />
         </p>
       ))}
+      {coverage && (
+        <p>
+          <Prose text={sentence(revealed(coverage.text))} />
+          {marked < coverage.untested_lines && ` The diff marks only the first ${number(marked)}.`}
+        </p>
+      )}
       {skipped.map((check) => (
         <p class="quiet">
           <code>{revealed(check)}</code> was skipped, because none of its paths changed.
@@ -102,7 +110,7 @@ function TestList({ session, skip }: { session: string; skip: number }) {
 
 export function Tests({ session }: { session?: Session }) {
   const checks = checksOf(session);
-  if (!checks?.tests?.length && !checks?.skipped?.length) return null;
+  if (!checks?.tests?.length && !checks?.skipped?.length && !checks?.coverage && !checks?.last_lines) return null;
   return (
     <section class="card padded assessment">
       <h2>Tests</h2>

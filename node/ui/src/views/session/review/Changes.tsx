@@ -8,6 +8,7 @@ import { Icon } from "../../../parts/Icon";
 import { Age, Choice, Empty, Loaded } from "../../../parts/small";
 import type { Item } from "../../../state/live";
 import { parameter, setParameter } from "../../../state/route";
+import { checksOf } from "../change";
 import { TurnActions } from "../TurnActions";
 import { Unkept } from "../Writing";
 import { CommentBox } from "./CommentBox";
@@ -34,6 +35,8 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
   const files = useFiles(row.id, turn, query, all);
   const unplaced = all.filter((comment) => !files.some(({ placed }) => placed.some(([it]) => it === comment)));
   const talks = session && session.spec?.session?.agent !== "command";
+  // The line numbers are those of the files that were checked.
+  const untested = turn === 0 && !row.live ? checksOf(session)?.coverage?.untested : undefined;
   const [hasAside, setAside] = useState(true);
   const [sending, setSending] = useState(false);
   // The number of turns that had ended when a review was sent.
@@ -132,6 +135,7 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                     turn={turn}
                     split={isSplit.value}
                     comments={talks ? comments : undefined}
+                    untested={untested?.filter(({ path }) => path === it.file.path)}
                   />
                 ))}
                 {files.length > 0 && <FilePages diff={diff} />}

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { uuid, type Failure } from "../../../api/http";
+import type { UntestedLines } from "../../../api/types";
 import { Lines, Sums, type Commenting } from "../../../diff/Lines";
 import type { File, Line } from "../../../diff/patch";
 import { count, fileName } from "../../../format";
@@ -41,6 +42,7 @@ interface Props extends Reviewed {
   split: boolean;
   /** Absent where nobody would read them. */
   comments?: Comments;
+  untested?: UntestedLines[];
 }
 
 function begin({ file, turn }: Props, comments: Comments, at: number, extend: boolean): void {
@@ -105,6 +107,7 @@ export function FileDiff(props: Props) {
           lines={lines}
           whole={whole}
           commenting={commenting}
+          untested={props.untested}
           split={split && !file.notes.some((note) => note === "new" || note === "deleted")}
         />
       )}

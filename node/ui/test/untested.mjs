@@ -1,0 +1,17 @@
+// The diff marks the changed lines that no test has run.
+// Argument: the id of a task that has added the untested function `refund`.
+
+import assert from "node:assert/strict";
+import { go, inspect, scenario, sees, serve, texts, visit } from "./browser.mjs";
+
+await scenario(async () => {
+  const page = await visit(await serve().link());
+  await go(page, `#/sessions/${process.argv[2]}/changes`);
+  await sees(page, "2 of 4 changed lines never ran");
+  await page.getByRole("img", { name: "never ran" }).first().waitFor();
+  assert.deepEqual(
+    (await texts(page, ".untested code")).map((line) => line.trim()),
+    ["share = amount / 0", "return share"],
+  );
+  await inspect(page, "untested");
+});
