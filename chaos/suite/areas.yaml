@@ -201,6 +201,7 @@ reports:
     - "test-report/verdicts::"
     - "test-report/workspaces::"
     - "test-report/wrappers::"
+    - "programs/verdicts::"
 
 runners:
   gate:

@@ -2,16 +2,16 @@
 # Installs the test runners whose reports we read into ~/.cache/stratavore/reports. Does nothing when they are there.
 #   bin/           Go, just and the current Node.js
 #   node20/bin/    the last Node.js that writes TAP to a pipe
-#   python/bin/    pytest, Django and tox
-#   node_modules/  Jest, Vitest, Mocha, tape, Turborepo and the usual wrappers
+#   python/bin/    pytest, Django, tox, Ruff and pre-commit
+#   node_modules/  Jest, Vitest, Mocha, tape, TypeScript, Turborepo and the usual wrappers
 #   pnpm*/bin/     pnpm 12, and pnpm 10, which is a different program
 set -euo pipefail
 
 conda=(go-nocgo=1.26.3 nodejs=24.16.0 just=1.48.1)
 old_node=nodejs=20.20.2
-python=(pytest==9.2.0 pytest-cov==7.1.0 pytest-xdist==3.9.0 django==5.2.20 tox==4.71.1)
+python=(pytest==9.2.0 pytest-cov==7.1.0 pytest-xdist==3.9.0 django==5.2.20 tox==4.71.1 ruff==0.14.0 pre-commit==4.3.0)
 node=(jest@30.5.2 vitest@5.1.2 mocha@12.0.3 tape@5.12.0 c8@10.1.3 cross-env@7.0.3
-  @vitest/coverage-v8@5.1.2 nyc@17.1.0 turbo@2.11.19)
+  @vitest/coverage-v8@5.1.2 nyc@17.1.0 turbo@2.11.19 typescript@5.9.3)
 pnpm=(10.34.11 12.31.0)
 prefix=$HOME/.cache/stratavore/reports
 stamp="${conda[*]} $old_node ${python[*]} ${node[*]} ${pnpm[*]}"

@@ -91,4 +91,5 @@ mod trial;
 mod unattended;
 mod unprivileged;
 mod unread;
+mod verdicts;
 mod wrong_clocks;
