@@ -107,6 +107,17 @@ fn commands_are_adapted_or_left_out() {
 }
 
 #[test]
+fn a_script_that_names_no_interpreter_gets_the_shell_of_ci() {
+    for (command, script, expected) in [
+        ("./ci/test.sh a", "pytest {a,b}", "- bash ./ci/test.sh a"),
+        ("ci/test.sh", "#!/bin/sh\npytest", "- ci/test.sh"),
+        ("sh ci/test.sh", "pytest", "- sh ci/test.sh"),
+    ] {
+        assert_shows(&of(&[("ci/test.sh", script), (WORKFLOW, &workflow(&[command]))]), &[expected]);
+    }
+}
+
+#[test]
 fn conditions_are_evaluated_for_a_pull_request_on_linux() {
     for (condition, runs) in [
         ("github.event_name == 'PULL_REQUEST'", true),

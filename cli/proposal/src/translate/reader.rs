@@ -145,6 +145,7 @@ impl<'a> Reader<'a> {
         if !self.state.has_variable("TOXENV") {
             text = rewrite::one_tox_environment(&text).unwrap_or(text);
         }
+        text = rewrite::script_for_bash(self.tree, dir, &text).unwrap_or(text);
         let mut effects = Effects::of(self.tree, self.layout, dir, &self.state.expand(&text));
         if effects.kind() == Kind::Network && effects.runs("pre-commit|prek run") {
             for command in rewrite::pre_commit_hooks(self.tree.top(), &mut self.plan.helpers) {

@@ -6,7 +6,7 @@ use crate::pattern::{file_name, is_command, is_in};
 use crate::script::WORKSPACE;
 use crate::shell::{self, unquote};
 use crate::stacks::node::Manager;
-use crate::tree::{Dir, items, text_of};
+use crate::tree::{Dir, Tree, items, resolve_path, text_of};
 
 pub(super) const ADD_NODE_PACKAGES: &str = "npm install --no-save";
 const SHARD_OPTIONS: &str = "--shard --shard-id --num-shards --splits --splitting-algorithm --partition \
@@ -169,6 +169,14 @@ fn cargo(words: &mut Vec<String>) {
         words.retain(|word| !is_in(word, "-y --no-confirm"));
         words[1] = "install".into();
     }
+}
+
+/// A script without a `#!` line runs in the shell that calls it. That is bash in CI, and `sh` in a check.
+pub(super) fn script_for_bash(tree: &Tree<'_>, dir: &str, text: &str) -> Option<String> {
+    let program = shell::simple_words(text)?.into_iter().next()?;
+    let path = resolve_path(dir, program).filter(|_| program.contains('/') && program.ends_with(".sh"))?;
+    let script = tree.top().text(&path);
+    (!script.is_empty() && !script.starts_with("#!")).then(|| format!("bash {text}"))
 }
 
 /// Without a choice, tox would try every Python version that the project supports.
