@@ -1,6 +1,11 @@
 //! Going back from an upgrade, restoring and uninstalling.
 
+use stratavore_chaos::binaries::Binaries;
+use stratavore_chaos::sessions::{KEY, TIMEOUT};
+use stratavore_stub::Stub;
+
 use super::*;
+use crate::roles::words;
 
 fn with_node(names: &[&str]) -> Machines {
     let machines = Machines::start(LocalFarm::empty(), names);
@@ -33,6 +38,46 @@ fn an_upgrade_goes_back_from_a_program_that_starts_but_never_serves() {
 }
 
 #[test]
+fn a_failed_upgrade_of_its_host_agent_does_not_interrupt_a_task() {
+    needs::require_programs(&["bwrap"]);
+    let machines = with_node(&["old", "one"]);
+    std::os::unix::fs::symlink(Binaries::scripted(), machines.root.join("bin/claude")).unwrap();
+    machines.bare(&["hosts", "add", "one"]).ok();
+    let stub = Stub::start().unwrap();
+    for (name, value) in stub.environment().into_iter().chain([("ANTHROPIC_API_KEY".into(), KEY.into())]) {
+        let file = machines.root.join("secret");
+        fs::write(&file, value).unwrap();
+        let mut command = machines.farm.bare_command(&["secrets", "set", &name]);
+        assert!(command.stdin(fs::File::open(file).unwrap()).output().unwrap().status.success());
+    }
+    machines.bare(&["new", "web", "--path", "/"]).ok();
+    let launch =
+        "launch web -d --name task --workspace scratch --isolation sandbox --unattended --hold 45s --task";
+    let task = "run: echo once >>starts; until [ -e go ]; do sleep 1; done";
+    machines.bare(&[&words(launch)[..], &[task]].concat()).ok();
+    let starts = || machines.bare(&words("exec task -- cat starts")).stdout;
+    eventually_true("the task's command", TIMEOUT, || starts() == "once\n");
+    let runner = || machines.bare(&words("runners -o json")).items("RunnerList").remove(0);
+    let before = runner();
+
+    // The host is without an agent for longer than the task's hold.
+    let release = machines.release("1.0.1", r#"case "$0 $1" in *agent" run") exec sleep 200 ;; esac"#);
+    machines
+        .bare(&["cluster", "upgrade", "--release", release.to_str().unwrap(), "--timeout", "60s"])
+        .exits(8)
+        .says(&["put back"]);
+    eventually_true("the host to be back", SOON, || starts() == "once\n");
+    let after = runner();
+    for field in ["id", "state", "epoch"] {
+        assert_eq!(after[field], before[field], "{after}");
+    }
+    machines.bare(&words("exec task -- touch go")).ok();
+    let shown = machines.bare(&words("wait task")).ok().stdout;
+    assert!(shown.contains("succeeded") && !shown.contains("warning"), "{shown}");
+    assert_eq!(stub.requests().len(), 2, "the model was not asked to continue");
+}
+
+#[test]
 fn a_backup_is_restored_at_a_new_address() {
     let machines = with_node(&["old", "new"]);
     let file = |name: &str, text: &str| {
@@ -60,13 +105,13 @@ fn a_backup_is_restored_at_a_new_address() {
         &variables,
     ];
     let restore = |more: &[&str]| machines.bare(&[&start[..], more].concat());
-    for (from, code, words) in [
+    for (from, code, message) in [
         (file("damaged", "no backup"), 1, "cannot restore"),
         (file("encrypted", "stratavore sealed 1\n"), 2, "other files"),
         ("newest".to_owned(), 1, "backup.to"),
         ("'; touch \"$HOME/ran\"; '".to_owned(), 1, "is no file here"),
     ] {
-        restore(&["--from", &from]).exits(code).says(&[words]);
+        restore(&["--from", &from]).exits(code).says(&[message]);
         machines.is_left_as_it_was("new");
     }
     restore(&["--from", "newest", "--trial"]).exits(1);
