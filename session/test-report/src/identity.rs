@@ -51,6 +51,13 @@ impl<'a> Identity<'a> {
     }
 }
 
+/// The name that one of cargo's integration tests has while no other package has a test of that name. Release 0.5.0 always used it.
+pub(crate) fn without_crate(name: &str) -> Option<String> {
+    let (target, function) = name.split_once(") > ")?;
+    let (owner, source) = target.split_once(" (")?;
+    (source.ends_with(".rs") && !owner.contains(' ')).then(|| format!("{source} > {function}"))
+}
+
 /// The tests whose names differ between the base and the change.
 #[derive(Debug, Default)]
 pub(crate) struct Renames<'a> {
@@ -61,6 +68,8 @@ pub(crate) struct Renames<'a> {
 /// What two tests can have in common, the strictest first.
 #[derive(Debug, Clone, Copy)]
 enum Likeness {
+    /// Only the crate is added or left out.
+    Crate,
     /// Only the file differs.
     Suite,
     Title,
@@ -76,6 +85,10 @@ impl Likeness {
     fn key(self, test: &Test) -> Option<String> {
         let identity = Identity::of(&test.name);
         match self {
+            Self::Crate => {
+                let name = without_crate(&test.name).unwrap_or_else(|| test.name.clone());
+                Some(format!("{} {name}", test.file.as_ref()?))
+            }
             Self::Suite => Some(test.name.split_once(text::base_name(test.file.as_ref()?))?.1.into()),
             Self::Title => Some([identity.title, identity.parameter].concat()),
             Self::Function => (!identity.parameter.is_empty()).then(|| identity.function.into()),
@@ -87,6 +100,7 @@ impl Likeness {
     /// `is_edited` is `None` if the test's file is not known.
     const fn may_pair(self, old: &Test, is_edited: Option<bool>) -> bool {
         match self {
+            Self::Crate => true,
             Self::Suite | Self::Title => !matches!(is_edited, Some(false)),
             // Otherwise a new case that fails could take the excuse of an old one.
             Self::Function => !matches!(old.status, Status::Failed) || matches!(is_edited, Some(false)),
@@ -118,9 +132,14 @@ impl<'a> Renames<'a> {
             gone.retain(has_moved);
             arrived.retain(has_moved);
         }
-        for likeness in
-            [Likeness::Suite, Likeness::Title, Likeness::Function, Likeness::MovedFunction, Likeness::Words]
-        {
+        for likeness in [
+            Likeness::Crate,
+            Likeness::Suite,
+            Likeness::Title,
+            Likeness::Function,
+            Likeness::MovedFunction,
+            Likeness::Words,
+        ] {
             let mut candidates = HashMap::<String, VecDeque<&str>>::new();
             for test in gone
                 .iter()

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{Identity, Renames};
+use crate::identity::{Identity, Renames, without_crate};
 use crate::{Counts, Listing, Report, Status, Test};
 
 /// What a test says about a change. The order is that in which people and models read them.
@@ -287,8 +287,8 @@ impl Judge<'_> {
         let is_relisted = old_name != name && self.policy.relisted.contains(name);
         let may_fail = is_relisted || !self.policy.withdrawn.contains(old_name);
         // An entry that keeps a test's old name would fail every later task.
-        let is_known =
-            may_fail && self.policy.known_failures.contains(if is_relisted { old_name } else { name });
+        let is_listed = self.policy.known_failures.contains(if is_relisted { old_name } else { name });
+        let is_known = may_fail && (is_listed || self.is_listed_without_crate(name));
         let (verdict, is_excused) = match self.on_base(name) {
             _ if self.runs.iter().any(|run| run.passes(name)) => {
                 (TestVerdict::Flaky, is_known || self.may_flake(test))
@@ -302,6 +302,14 @@ impl Judge<'_> {
             && !self.policy.known_failures.contains(old_name)
             && self.base.iter().all(|run| run.see(old_name) != Seen::As(Status::Failed));
         JudgedTest { test: test.clone(), verdict, counts: !is_excused, is_newly_flaky }
+    }
+
+    /// Such an entry fits tests in several packages, so it only counts for one that was seen to fail on the base.
+    fn is_listed_without_crate(&self, name: &str) -> bool {
+        let Policy { known_failures, withdrawn, .. } = self.policy;
+        without_crate(name)
+            .is_some_and(|entry| known_failures.contains(&entry) && !withdrawn.contains(&entry))
+            && self.on_base(name) == Seen::As(Status::Failed)
     }
 
     /// For a test that a report of failures does not name. If that names any other tests, they are all those of the changed files.

@@ -1,6 +1,6 @@
 //! `cargo test` with Rust's own harness, which prints one summary for each test binary.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use super::{Collector, Run, Runner, following};
 use crate::{Counts, Doubt, Status, Test, text};
@@ -112,12 +112,28 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
         }
     }
     let mut run = tests.finish(Runner::Cargo)?;
+    add_crates_to_shared_names(&mut run.report.tests);
     // The audit may withdraw this doubt, so it must not hide another one.
     if awaits_list && run.report.doubt.is_none() {
         run.report.add_doubt(Doubt::StoppedEarly);
     }
     run.summaries = vec![run.report.counts.failed];
     Some(run)
+}
+
+/// The integration tests of two packages can have the same file and function. Their names then get the crate, like those of unit tests.
+fn add_crates_to_shared_names(tests: &mut [Test]) {
+    let mut files = HashMap::<String, HashSet<String>>::new();
+    for test in tests.iter() {
+        files.entry(test.name.clone()).or_default().extend(test.file.clone());
+    }
+    for test in tests.iter_mut().filter(|test| files[&test.name].len() > 1) {
+        if let Some((owner, source)) = test.file.as_ref().and_then(|file| file.split_once(' '))
+            && let Some(rest) = test.name.strip_prefix(source)
+        {
+            test.name = text::name(&format!("{owner} ({source}){rest}"));
+        }
+    }
 }
 
 fn totals(line: &str) -> Option<Counts> {

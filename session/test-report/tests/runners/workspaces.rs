@@ -204,8 +204,8 @@ fn the_files_of_a_cargo_workspace_are_found_in_their_packages() {
     assert_eq!(
         tests,
         [
-            ("tests/x.rs > same", Some("crates/shop-a/tests/x.rs")),
-            ("tests/x.rs > same", Some("crates/shop-b/tests/x.rs"))
+            ("shop_a (tests/x.rs) > same", Some("crates/shop-a/tests/x.rs")),
+            ("shop_b (tests/x.rs) > same", Some("crates/shop-b/tests/x.rs"))
         ]
     );
     assert_eq!(report.doubt, None);

@@ -161,3 +161,34 @@ fn a_test_file_has_run_if_the_report_or_the_output_shows_it() {
         assert_eq!(found, expected, "{path} {output}");
     }
 }
+
+#[test]
+fn a_rust_test_keeps_its_identity_and_its_entry_when_another_package_gets_its_name() {
+    // Each package has the test `tests/x.rs > t`.
+    let run = |packages: &str| {
+        let all = Vec::from_iter(packages.split(' '));
+        let name = |package: &&str| match all.len() {
+            1 => format!("tests/x.rs > t{}", &package[1..]),
+            _ => format!("{} (tests/x.rs) > t{}", &package[..1], &package[1..]),
+        };
+        let mut report = report(&Vec::from_iter(all.iter().map(name)).join(", "));
+        for (test, package) in report.tests.iter_mut().zip(all) {
+            test.file = Some(format!("{}/tests/x.rs", &package[..1]));
+        }
+        report
+    };
+    let policy = Policy {
+        known_failures: ["tests/x.rs > t".into()].into(),
+        changed_files: Some(set("b/tests/x.rs")),
+        ..Policy::default()
+    };
+    for (base, now, expected) in [
+        ("a", "a b", "1 new test: `b (tests/x.rs) > t`."),
+        ("a b", "a", "1 no longer runs: `b (tests/x.rs) > t`."),
+        ("a! b", "a! b", "1 known failure: `a (tests/x.rs) > t`."),
+        ("a!", "a! b!", "1 regression: `b (tests/x.rs) > t`. 1 known failure: `a (tests/x.rs) > t`.!"),
+        ("a! b", "a! b!", "1 regression: `b (tests/x.rs) > t`. 1 known failure: `a (tests/x.rs) > t`.!"),
+    ] {
+        assert_eq!(verdicts(&run(base), &run(now), &policy), expected, "{base} to {now}");
+    }
+}
