@@ -26,11 +26,12 @@ use stratavore_settings::project::ProjectFile;
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
-use super::work::{Compose, Purpose, Steward, Work, strays};
+use super::work::{Build, Compose, Purpose, Steward, Work, strays};
 use crate::isolation::SESSION;
 use crate::isolation::exec_socket::STARTING_FILE;
 use crate::isolation::setup::Recipe;
 use crate::isolation::setup::command::{Output, describe, run_command, with_retries};
+use crate::isolation::setup::reads::{self, Watcher};
 use crate::machine::memory::{COMMAND_SCORE, set_oom_score};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -156,7 +157,12 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     {
         start.subdirectory = dir;
     }
-    commands.chain(setup).for_each(|step| set_up(&mut log, step));
+    let steps_here = Vec::from_iter(commands.chain(setup));
+    let watcher = (follows_build(&work, &recipe) && !steps_here.is_empty()).then(|| Watcher::start(&tree));
+    steps_here.into_iter().for_each(|step| set_up(&mut log, step));
+    if recipe.is_due {
+        record_build(&work, &recipe, &start, watcher, &log);
+    }
     recipe.is_due.then(|| strays::warn_of_many(&tree)).flatten().into_iter().for_each(|text| log.warn(text));
     // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
     let launched = start.clone();
@@ -197,6 +203,29 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
 /// Whether the setup runs again on top of the environment. A check must not pass on the build of other files (rule G8).
 fn updates_build(work: &Work, log: &StartLog) -> bool {
     work.purpose == Purpose::Checks && log.is_build_outdated && log.setup_failure.is_none()
+}
+
+/// Whether the checks run in the session, on top of what the setup has built there.
+fn follows_build(work: &Work, recipe: &Recipe) -> bool {
+    recipe.is_due
+        && recipe.settings.setup.is_some()
+        && !recipe.is_proof
+        && work.purpose == Purpose::Session
+        && work.has_check_commands()
+        && !work.assessing.gathers_evidence
+}
+
+/// `watcher` has seen the setup, unless the session has got an environment.
+fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Watcher>, log: &StartLog) {
+    Build::forget(&start.dir);
+    if !follows_build(work, recipe) || log.setup_failure.is_some() {
+        return;
+    }
+    let read = watcher.map(|watcher| watcher.into_paths(&start.tree)).or_else(reads::of_environment);
+    if let Some(mut build) = read.and_then(|read| Build::new(recipe, start, read)) {
+        build.sources.take_if(|_| log.is_build_outdated);
+        build.save(&start.dir).ok();
+    }
 }
 
 fn services_without_docker(project: &str) -> String {

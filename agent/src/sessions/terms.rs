@@ -285,7 +285,7 @@ pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict
     let texts = texts.chain(verdict.tests.iter_mut().flat_map(Summary::texts_mut));
     verdict.last_lines =
         verdict.last_lines.take().and_then(|text| super::core::verdict::end_of(&redact(secrets, text)));
-    let texts = texts.chain(verdict.gaps.unrun_files.names_mut());
+    let texts = texts.chain(verdict.gaps.unrun_files.names_mut()).chain(&mut verdict.gaps.outdated_build);
     let texts =
         texts.chain(verdict.gaps.coverage.iter_mut().flat_map(stratavore_test_report::Coverage::texts_mut));
     let strays = verdict.strays.iter_mut().flat_map(|strays| {

@@ -236,6 +236,25 @@ fn an_untested_function_beside_a_tested_fix_is_named() {
 }
 
 #[test]
+fn a_line_that_an_unmeasured_suite_may_have_run_is_not_called_untested() {
+    let measured = "- run: pytest --cov=shop --cov-report=xml --cov-fail-under=0";
+    let farm = farm(
+        PYTHON,
+        &format!("checks:\n{measured}\n- name: smoke\n  run: python -m shop.ab_test\nworkspace: {{}}"),
+    );
+    let work = r"sh fix; printf '\n\ndef refund(amount):\n    return amount\n' >>shop/__init__.py";
+    let parts = &[
+        "1 of 3 changed lines did not run in the measured tests",
+        "may have run them: `smoke`",
+        "!never ran",
+    ];
+    play(
+        &farm,
+        &[("refund", work, 0, parts), ("tested", "sh fix", 0, &["1 of 1 changed line ran", "!may have run"])],
+    );
+}
+
+#[test]
 fn excluded_tests_and_weakened_settings_are_named_in_typescript() {
     let farm = farm(
         NODE,
@@ -350,6 +369,45 @@ fn checks_lose_the_models_login_and_keep_the_projects_secrets() {
                 )],
             );
         }
+    }
+}
+
+#[test]
+fn without_evidence_the_setup_runs_again_or_the_result_warns() {
+    let rebuilt: [Case<'_>; 3] = [
+        ("regression", "echo bad >src/app", 10, &["!warning"]),
+        ("new-file", "mkdir src/more; echo bad >src/more/app", 10, &["!warning"]),
+        ("unread", "echo bad >docs/app", 0, &["succeeded\n"]),
+    ];
+    let warned: [Case<'_>; 2] = [
+        (
+            "regression",
+            "echo bad >src/app",
+            0,
+            &["with 1 warning", "outdated build, because the setup exited with 1"],
+        ),
+        ("unread", "echo bad >docs/app", 0, &["succeeded\n"]),
+    ];
+    for (setup, cases) in
+        [("mkdir -p dist; cp -r src/* dist", &rebuilt[..]), ("mkdir dist && cp src/* dist", &warned)]
+    {
+        let farm = farm(
+            "mkdir src docs; echo good | tee src/app docs/app; echo dist >.gitignore",
+            &format!("checks:\n- run: test -z \"$(grep -r bad dist)\"\nworkspace:\n  setup: {setup}"),
+        );
+        farm.cli(&words("projects set web --evidence=false")).ok();
+        play(&farm, cases);
+        assert!(!farm.cli(&words("logs unread")).to_string().contains("running the setup again"));
+
+        // Without a sandbox, the setup has run in the session's own tree.
+        farm.cli(&words("projects set web --isolation none")).ok();
+        let launch = words("launch web -d --name plain --from . -- sh -c");
+        farm.cli(&[&launch[..], &["echo bad >src/app"]].concat()).ok();
+        let ran = farm.cli(&words("wait plain"));
+        assert!(
+            ran.stdout.contains(if cases.len() == 3 { "checks failed" } else { "outdated build" }),
+            "{ran}"
+        );
     }
 }
 

@@ -31,6 +31,9 @@ pub struct Gaps {
     /// The new or changed test files of which no test has run.
     pub unrun_files: Group,
     pub coverage: Option<Coverage>,
+    /// Says that the checks may have used a build of other files, and why.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outdated_build: Option<String>,
 }
 
 impl Gaps {

@@ -73,6 +73,7 @@ pub enum WarningKind {
     DetachedBase,
     UnrunTest,
     ChangedAutomation,
+    OutdatedBuild,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +123,7 @@ impl WarningKind {
             Self::SecondOpinion => "second_opinion",
             Self::DetachedBase => "detached_base",
             Self::UnrunTest => "unrun_test",
+            Self::OutdatedBuild => "outdated_build",
             Self::ChangedAutomation => "changed_automation",
         }
     }

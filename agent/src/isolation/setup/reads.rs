@@ -20,6 +20,8 @@ use rustix::io::Errno;
 use stratavore_checkpoint::{LAYER_MARKER, Sources, file_hash};
 use stratavore_journal::names;
 
+use super::ENVIRONMENT;
+use super::builder::{Contents, RESULT_FILE};
 use super::delivery::walk;
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
@@ -34,7 +36,7 @@ const INDEXED_PREFIX: &str = "blob ";
 /// The state of each path in the tree. Paths are percent-encoded, since not every name is UTF-8.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
 
-pub(super) struct Watcher {
+pub(crate) struct Watcher {
     /// All that the tree had at first, without git's own files.
     paths: BTreeSet<PathBuf>,
     /// Closing the pipe ends the thread. It is an error at the kernel's limit of watches.
@@ -42,7 +44,7 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn start(tree: &Path) -> Self {
+    pub(crate) fn start(tree: &Path) -> Self {
         let mut paths = BTreeSet::new();
         let mut dirs = Vec::new();
         walk(tree, &mut |path, found| {
@@ -62,8 +64,8 @@ impl Watcher {
         Self { paths, running: watch() }
     }
 
-    /// `source` is the tree as it was before the setup.
-    pub(super) fn finish(self, tree: &Path, source: &Path, sources: &Sources) -> Fingerprints {
+    /// The paths that the setup has read, or may have read.
+    pub(crate) fn into_paths(self, tree: &Path) -> BTreeSet<PathBuf> {
         let seen = self.running.ok().and_then(|(stop, thread)| {
             drop(stop);
             thread.join().ok()?.ok()
@@ -76,8 +78,13 @@ impl Watcher {
                 .is_ok_and(|found| found.is_dir() || (found.is_file() && found.nlink() == 1))
         };
         let counts =
-            |path: &&PathBuf| seen.as_ref().is_none_or(|seen| seen.contains(*path)) || is_unwatched(path);
-        let counted = Vec::from_iter(self.paths.iter().filter(counts));
+            |path: &PathBuf| seen.as_ref().is_none_or(|seen| seen.contains(path)) || is_unwatched(path);
+        self.paths.into_iter().filter(counts).collect()
+    }
+
+    /// `source` is the tree as it was before the setup.
+    pub(super) fn finish(self, tree: &Path, source: &Path, sources: &Sources) -> Fingerprints {
+        let counted = self.into_paths(tree);
         let sources = Some(sources).filter(|_| counted.len() >= INDEXED_FILES_MIN);
         let describe = |path: &PathBuf| {
             (
@@ -87,7 +94,7 @@ impl Watcher {
                     .or_else(|| fingerprint(&source.join(path))),
             )
         };
-        let mut read = Fingerprints::from_iter(counted.into_iter().map(describe));
+        let mut read = Fingerprints::from_iter(counted.iter().map(describe));
         // `git lfs pull` learns from git, and not from the directories, which files there are.
         if read.keys().any(|path| path.ends_with(".gitattributes")) {
             read.extend([describe(&GIT_DIR.into())]);
@@ -151,11 +158,22 @@ fn fingerprint(path: &Path) -> Option<String> {
     Some(names::with_content_hash("directory ", Vec::from_iter(sorted).join(OsStr::new("/")).as_bytes()))
 }
 
+fn decode(name: &str) -> PathBuf {
+    PathBuf::from(OsStr::from_bytes(&Vec::from_iter(percent_decode_str(name))))
+}
+
+/// The paths that the setup of this sandbox's environment has read. `None` without an environment.
+pub(crate) fn of_environment() -> Option<BTreeSet<PathBuf>> {
+    let json = std::fs::read(Path::new(ENVIRONMENT).join("agent").join(RESULT_FILE)).ok()?;
+    let contents = serde_json::from_slice::<Result<Contents, String>>(&json).ok()?.ok()?;
+    Some(contents.read.keys().map(|name| decode(name)).collect())
+}
+
 /// What is different in `tree`, in words for a person. Call it only with the session's rights.
 pub(crate) fn differences(tree: &Path, read: &Fingerprints) -> Vec<String> {
     let sources = std::cell::LazyCell::new(|| Sources::read(tree, &[]).ok());
     let describe = |(name, before): (&String, &Option<String>)| {
-        let path = PathBuf::from(OsStr::from_bytes(&Vec::from_iter(percent_decode_str(name))));
+        let path = decode(name);
         let now = match before {
             Some(before) if before.starts_with(INDEXED_PREFIX) => {
                 sources.as_ref().and_then(|sources| indexed_fingerprint(sources, &path))

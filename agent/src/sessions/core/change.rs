@@ -350,6 +350,7 @@ impl History {
         lost.into_iter()
             .chain(change.test_warnings())
             .chain(self.unrun_warning())
+            .chain(self.build_warning())
             .chain(self.automation_warning())
             .chain(unfinished)
             .chain(self.opinion_warning())
@@ -371,6 +372,11 @@ impl History {
         let text = Vec::from_iter(parts.map(|(group, one, several)| group.describe(one, several))).join("; ");
         let subject = format!("{text} {}", names.join("\n"));
         (!text.is_empty()).then(|| Warning::new(WarningKind::UnrunTest, &subject, text))
+    }
+
+    fn build_warning(&self) -> Option<Warning> {
+        let text = self.check_status().1?.verdict.gaps.outdated_build.clone()?;
+        Some(Warning::new(WarningKind::OutdatedBuild, &text.clone(), text))
     }
 
     fn automation_warning(&self) -> Option<Warning> {

@@ -33,7 +33,15 @@ pub(in crate::sessions) fn of(
         Ok(changed) => Coverage::of(&runs, &changed, is_source),
         Err(why) => Some(Coverage::unknown(format!("the change cannot be read: {why:.200}"))),
     });
-    Gaps { unrun_files: unrun_files(findings), coverage }
+    let coverage = coverage.map(|coverage| Coverage { unmeasured: unmeasured_checks(findings), ..coverage });
+    Gaps { unrun_files: unrun_files(findings), coverage, outdated_build: None }
+}
+
+fn unmeasured_checks(findings: &[Finding]) -> Group {
+    let may_run_code = |found: &&Finding| found.check.is_some_and(|check| check.role == Role::Other);
+    // A later check finds the report of an earlier one, which is stale for it.
+    let is_unmeasured = |found: &&Finding| found.coverage.values().all(Result::is_err);
+    findings.iter().filter(may_run_code).filter(is_unmeasured).map(Finding::label).collect()
 }
 
 fn unrun_files(findings: &[Finding]) -> Group {

@@ -25,7 +25,7 @@ pub(crate) struct LiveResult {
 pub fn check_main() -> ExitCode {
     let check = || {
         let (work, start): (Work, Start) = serde_json::from_reader(io::stdin().lock())?;
-        let mut steward = Steward::new(&work, &start)?;
+        let mut steward = Steward { is_beside_program: true, ..Steward::new(&work, &start)? };
         let findings = steward.check_in_session(FreshRun::default())?;
         steward.find_gaps(&findings);
         steward.observe_tests(&findings);

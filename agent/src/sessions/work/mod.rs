@@ -4,6 +4,7 @@
 mod assessment;
 pub(super) mod base_trial;
 mod branch;
+mod build;
 pub mod checks;
 mod commit;
 mod committed_view;
@@ -31,6 +32,7 @@ mod turn;
 mod update;
 mod worktree;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write};
@@ -48,6 +50,7 @@ use stratavore_test_report::TestHistory;
 
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
+pub(super) use self::build::Build;
 pub(super) use self::git::Git;
 use self::git::names;
 use self::guard::{Guard, PROPOSED};
@@ -99,6 +102,10 @@ pub struct Steward<'a> {
     skipped: Vec<String>,
     unchecked: Vec<String>,
     gaps: Gaps,
+    /// As in [`Gaps`], for the last run of checks.
+    outdated_build: RefCell<Option<String>>,
+    /// The coding agent has the tree open while the checks run.
+    is_beside_program: bool,
     pub(super) setup_failure: Vec<String>,
     strays: Strays,
     /// They are started again before each round of checks.
@@ -132,6 +139,8 @@ impl<'a> Steward<'a> {
             skipped: Vec::new(),
             unchecked: Vec::new(),
             gaps: Gaps::default(),
+            outdated_build: RefCell::default(),
+            is_beside_program: false,
             program_mark: (work.is_task && start.kind != Kind::Command)
                 .then(|| uuid::Uuid::new_v4().to_string()),
             left_running: BTreeSet::new(),

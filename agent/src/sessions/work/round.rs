@@ -55,6 +55,8 @@ impl Steward<'_> {
         };
         self.gaps =
             gaps::of(findings, gaps::has_coverage(findings).then(changed_lines), &self.work.all_checks());
+        self.gaps.outdated_build = self.outdated_build.take();
+        self.notes.extend(self.gaps.outdated_build.clone());
     }
 
     fn check_and_assess(
@@ -261,6 +263,7 @@ impl Steward<'_> {
                 Err(error) => say(&format!("the checks cannot run on the base: {error}")),
             }
             base_trial::recover(git)?;
+            self.update_build();
             if let Err(finding) = self.ensure_services() {
                 self.notes.push(format!("{} {}", finding.result.command, finding.result.failure));
             }

@@ -27,6 +27,7 @@ pub(super) fn say_outcome(found: &Finding) {
 
 impl Steward<'_> {
     pub(super) fn run_checks(&self, top: &Path, order: &RunOrder) -> Vec<Finding> {
+        self.update_build();
         if let Err(finding) = self.ensure_services() {
             return vec![*finding];
         }

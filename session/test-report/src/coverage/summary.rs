@@ -28,6 +28,8 @@ pub struct Coverage {
     pub unknown: Group,
     /// For each source file, the first changed line that excludes code from the reports, as `PATH:LINE`.
     pub excluding: Group,
+    /// The checks that may run tests, and have written no report. A line without a hit may have run in one of them.
+    pub unmeasured: Group,
     /// The likely reason for `unknown`.
     pub hint: Option<String>,
     pub problem: Option<String>,
@@ -130,6 +132,7 @@ impl Coverage {
         paths
             .chain(self.unknown.names_mut())
             .chain(self.excluding.names_mut())
+            .chain(self.unmeasured.names_mut())
             .chain(&mut self.hint)
             .chain(&mut self.problem)
     }
@@ -147,9 +150,16 @@ impl Coverage {
                     1 => " and 1 more file".into(),
                     more => format!(" and {more} more files"),
                 };
+                let named = named.join(", ") + &rest;
+                if self.unmeasured.is_empty() {
+                    return Some(format!("{untested} of {measured} changed {lines} never ran: {named}"));
+                }
+                let others = self.unmeasured.describe(
+                    "other check writes no coverage report, and may have run them",
+                    "other checks write no coverage report, and may have run them",
+                );
                 Some(format!(
-                    "{untested} of {measured} changed {lines} never ran: {}{rest}",
-                    named.join(", ")
+                    "{untested} of {measured} changed {lines} did not run in the measured tests: {named}. {others}"
                 ))
             }
         }
