@@ -52,6 +52,8 @@ RECORDS ?= target/tests
 EMBEDDER = $(if $(findstring sessions,$(AREA))$(filter all,$(AREA)),embedder)
 # So are the toolchains and the image of most stacks.
 STACKS = $(if $(findstring stacks,$(AREA))$(filter all,$(AREA)),stacks)
+# And the database servers that run inside sandboxes.
+SERVERS = $(if $(findstring sandbox,$(AREA))$(filter all,$(AREA)),servers)
 # And the test runners whose reports we read.
 RECORDINGS = $(if $(findstring forge,$(AREA))$(filter all,$(AREA)),recordings)
 REPORTS = $(if $(findstring reports,$(AREA))$(filter all,$(AREA)),reports)
@@ -165,11 +167,11 @@ test test-long test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh required $(EMBEDDER) $(STACKS) $(REPORTS) $(RECORDINGS)
+	@chaos/tools/install.sh required $(EMBEDDER) $(STACKS) $(SERVERS) $(REPORTS) $(RECORDINGS)
 
 optional-tools: packages cargo
 	@chaos/tools/nextest.sh
-	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS) $(REPORTS) $(RECORDINGS)
+	@chaos/tools/install.sh optional $(EMBEDDER) $(STACKS) $(SERVERS) $(REPORTS) $(RECORDINGS)
 
 test-build: packages cargo
 	@$(DEV_BUILD) --bins --tests
@@ -231,11 +233,13 @@ advisories: cargo ## check the dependencies against RustSec's advisories, which 
 doc: cargo ## build the documentation of the code, and fail on a broken link in it
 	$(WITH_ROCKSDB) RUSTDOCFLAGS='-Dwarnings -Arustdoc::private_intra_doc_links' cargo doc --workspace --lib --no-deps --keep-going
 
+lint-python: CONDA_SCRIPT := agent/src/isolation/setup/tools/conda_install.py
 lint-python:
 	@chaos/tools/venv.sh ruff && chaos/tools/venv.sh mypy
-	"$(CACHE)/ruff/bin/ruff" check --quiet --no-cache chaos/forge chaos/tools/site
-	"$(CACHE)/ruff/bin/ruff" format --diff --quiet --no-cache --line-length 120 chaos/tools/site
+	"$(CACHE)/ruff/bin/ruff" check --quiet --no-cache chaos/forge chaos/tools/site $(CONDA_SCRIPT)
+	"$(CACHE)/ruff/bin/ruff" format --diff --quiet --no-cache --line-length 120 chaos/tools/site $(CONDA_SCRIPT)
 	"$(CACHE)/mypy/bin/mypy" --strict --no-error-summary --cache-dir "$(CACHE)/mypy/cache" chaos/tools/site
+	"$(CACHE)/mypy/bin/mypy" --strict --no-error-summary --cache-dir "$(CACHE)/mypy/cache" --ignore-missing-imports $(CONDA_SCRIPT)
 
 lint-rust: packages cargo
 	@test -n "$(HAS_CLIPPY)" || { echo "error: clippy is missing" >&2; echo "next: rustup component add clippy" >&2; exit 2; }
@@ -253,6 +257,7 @@ bench: build ## figures as lines of "name value unit", beside etcd's; ONLY="flee
 	@chaos/tools/unpack.sh etcd etcd-server || echo "going on without etcd" >&2
 	@chaos/tools/unpack.sh docker-registry && chaos/tools/stacks.sh docker || echo "going on without Docker" >&2
 	@chaos/tools/agents.sh claude && chaos/tools/github.sh
+	@chaos/tools/channel.sh servers || echo "going on without database servers" >&2
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-sim
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" bench $(addprefix --only ,$(ONLY))
 

@@ -15,7 +15,7 @@ trap 'rm -rf "$root"' EXIT
 chmod 755 "$root"
 mkdir -p "$root/usr/bin" "$root/etc" "$root/root"
 ln -s usr/bin "$root/bin"
-echo root:x:0:0::/root:/bin/sh >"$root/etc/passwd"
+printf '%s\n' root:x:0:0::/root:/bin/sh nobody:x:65534:65534::/:/bin/sh >"$root/etc/passwd"
 echo root:x:0: >"$root/etc/group"
 # shellcheck disable=SC2086
 printf '%s\n' $programs $libraries | sort -u | xargs cp -L --parents -t "$root"

@@ -74,6 +74,9 @@ fn main() -> ExitCode {
     if command == isolation::CHECK {
         return stratavore_agent::sessions::work::check_main();
     }
+    if command == isolation::TRY {
+        return stratavore_agent::sessions::work::try_main();
+    }
     if command == isolation::PURGE {
         return isolation::purge::main();
     }

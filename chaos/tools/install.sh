@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks] [reports] [recordings]
+# Installs the programs that tests drive. Usage: install.sh required|optional [embedder] [stacks] [servers] [reports] [recordings]
 # With `optional` it asks nothing and succeeds with whatever it can get, and the tests then say what they lack.
 set -euo pipefail
 cd "$(dirname "$0")"
@@ -34,7 +34,8 @@ attempt ./stacks.sh docker
 for extra in "${@:2}"; do
   case $extra in
     embedder) attempt ./venv.sh embedder ;;
-    stacks) attempt ./stacks.sh languages; attempt ./languages.sh ;;
+    stacks) attempt ./stacks.sh languages; attempt ./channel.sh languages ;;
+    servers) attempt ./channel.sh servers ;;
     reports) attempt ./reports.sh ;;
     recordings) attempt ./recordings.sh ;;
   esac

@@ -79,4 +79,7 @@ pub struct ProjectRecord {
     /// Likewise for [`crate::session::checks::CHECK_PORT_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_check_port: bool,
+    /// Likewise for [`crate::session::checks::SERVICES_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_services: bool,
 }

@@ -139,6 +139,9 @@ pub struct SessionSpec {
     /// Its host must have [`checks::CHECK_PORT_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_check_port: bool,
+    /// Its host must have [`checks::SERVICES_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub needs_services: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,

@@ -75,6 +75,8 @@ pub fn is_placeholder_in_sandbox(name: &str) -> bool {
 
 /// The last word of the command of a session with which `init` tries a project file.
 pub const PROOF_MARK: &str = "stratavore-init";
+/// A launch with this variable repairs its `.stratavore.yaml`, so the host neither sets its tree up nor checks it.
+pub const REPAIR_VARIABLE: &str = "SANDBOX_INIT_REPAIR";
 
 /// The recorded reason for a connection that only `agent.egress_private` can allow.
 pub const PRIVATE_ADDRESS_REASON: &str = "private address";

@@ -3,13 +3,13 @@
 
 use std::path::{Path, PathBuf};
 
-use stratavore_checkpoint::Services;
+use stratavore_checkpoint::Settings;
 
 use super::container::root::Account;
 use super::devcontainer::DevContainer;
 use super::docker::SESSION_DIRS;
 use super::sandbox::{EGRESS_PORT, Sandbox, workspace};
-use super::setup::compose_command;
+use super::setup::{compose_command, servers};
 use super::toolchains::Toolchains;
 use crate::egress::rules::Rules;
 
@@ -27,7 +27,7 @@ pub(super) struct Description<'a> {
     pub(super) file: &'a DevContainer,
     /// Set for a container.
     pub(super) account: Option<&'a Account>,
-    pub(super) services: Option<&'a Services>,
+    pub(super) settings: &'a Settings,
 }
 
 /// A stranger may have chosen some of the names, so they are short and on one line.
@@ -46,8 +46,10 @@ fn list<T: std::fmt::Display>(items: impl IntoIterator<Item = T>) -> String {
 impl Description<'_> {
     pub(super) fn text(&self) -> String {
         let place = if self.sandbox.runtime.is_some() { "a container" } else { "a sandbox" };
-        let topics =
-            [self.files(), self.network(), self.tools(), self.docker()].into_iter().chain(self.git());
+        let topics = [self.files(), self.network(), self.tools(), self.docker()]
+            .into_iter()
+            .chain(self.servers())
+            .chain(self.git());
         format!("You work in {place} on a Stratavore host.\n- {}", Vec::from_iter(topics).join("\n- "))
     }
 
@@ -130,11 +132,25 @@ impl Description<'_> {
             text +=
                 &format!(" The devcontainer's services run under these names: {}.", list(sidecars.names()));
         }
-        if let Some(services) = self.services {
+        if let Some(services) = &self.settings.services {
             let command = compose_command(services, "up -d").replace(char::is_control, "?");
             text += &format!(" The project's services are started for you, as by `{command:.500}`.");
         }
         text
+    }
+
+    fn servers(&self) -> Option<String> {
+        let all = Vec::from_iter(
+            self.settings.servers.iter().map(|(engine, server)| servers::describe(*engine, server)),
+        );
+        (!all.is_empty()).then(|| {
+            format!(
+                "Servers: these are started for you: {}. They are emptied, and `workspace.refresh` runs, whenever the session starts \
+                 again and before the checks. Their logs are in {}.",
+                all.join("; "),
+                servers::DATA_DIR
+            )
+        })
     }
 
     fn git(&self) -> Option<String> {

@@ -85,6 +85,8 @@ pub const WARM: &str = "environment-warm";
 pub const COMMIT: &str = "session-commit";
 /// Runs the checks beside a session's program.
 pub const CHECK: &str = "session-check";
+/// Tries the `.stratavore.yaml` of the sandbox in which it runs.
+pub const TRY: &str = "try";
 /// As the first argument, this selects the program that tidies up for `stratavore down --purge`.
 pub const PURGE: &str = "containers-purge";
 /// As the first argument, this selects a worker.

@@ -76,8 +76,10 @@ pub(crate) fn run(
     let services = Vec::from_iter(
         steps.sidecars.iter().chain(&context.recipe.settings.services).filter(|_| steps.has_docker).cloned(),
     );
+    let has_servers = !context.recipe.settings.servers.is_empty();
     let command = match program {
         Program::Command(command) => {
+            has_servers.then(|| say("the session rests, so its database servers are not running"));
             for services in &services {
                 say(&format!(
                     "the session rests, and so do its services; `{}` starts them for one command",
@@ -91,7 +93,7 @@ pub(crate) fn run(
             return Err(Error::NoShell);
         }
         Program::Session { plan, on_start, .. } => {
-            if !services.is_empty()
+            if (!services.is_empty() || has_servers)
                 && let Ok(marker) = File::create_new(context.run.tmp().join(exec_socket::STARTING_FILE))
             {
                 std::os::unix::fs::fchown(marker, context.sandbox.bubblewrap.uid, None)?;
@@ -182,7 +184,7 @@ impl<'a> Warden<'a> {
             git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
         });
         let mut toolchains = match sandbox.runtime {
-            Some(_) if context.recipe.settings.tools.is_empty() => Toolchains::default(),
+            Some(_) if !context.recipe.may_install() => Toolchains::default(),
             Some(_) => Toolchains::for_container(&toolchains::Host::current()),
             None => Toolchains::for_sandbox(&toolchains::Host::current(), &sandbox.bubblewrap),
         };
@@ -251,7 +253,7 @@ impl<'a> Warden<'a> {
             layers: provided.layers.into_iter().map(|layer| layer.to).collect(),
             file,
             account: started.ready.account.as_ref(),
-            services: self.context.recipe.settings.services.as_ref(),
+            settings: &self.context.recipe.settings,
         };
         let description = description.text();
         Ok((

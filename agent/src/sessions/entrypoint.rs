@@ -21,7 +21,7 @@ use stratavore_adapter::{Kind, Start};
 use stratavore_checkpoint::ProgressReport;
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_settings::dirs::CURRENT_EXE;
-use stratavore_settings::project::ProjectFile;
+use stratavore_settings::project::{ProjectFile, Services};
 
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
@@ -139,17 +139,8 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let output = if stays { Output::Captured { secrets: &secrets } } else { Output::Inherited };
     let set_up = |log: &mut StartLog, step| run_setup_step(step, &recipe, &start.dir, output, log);
     let tree = start.tree.clone();
-    let start_services = |log: &mut StartLog, services| {
-        let compose = Compose {
-            services,
-            recipe: &recipe,
-            tree: &tree,
-            secrets: &secrets,
-            container_ids: Default::default(),
-        };
-        log.time(Phase::Services, |_| compose.start()).into_iter().for_each(|text| log.warn(text));
-        compose
-    };
+    let start_services =
+        |log: &mut StartLog, services| start_compose(services, &recipe, &tree, &secrets, log);
     let mut running =
         Vec::from_iter(steps.sidecars.iter().map(|sidecars| start_services(&mut log, sidecars)));
     if let Some(dir) =
@@ -180,10 +171,11 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         None => {}
     }
     steward.services = running;
-    refresh.for_each(|step| set_up(&mut log, step));
+    let may_refresh = steward.start_servers(&recipe, &mut log);
+    refresh.filter(|_| may_refresh).for_each(|step| set_up(&mut log, step));
     untracked.iter().filter(|_| work.is_task).for_each(|before| steward.note_by_products(before));
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
-    steps.has_docker.then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
+    steps.description.is_some().then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     if let Some(preview) = preview {
         return Ok(super::preview::application::run(&preview, log));
     }
@@ -226,6 +218,18 @@ fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Wat
         build.sources.take_if(|_| log.is_build_outdated);
         build.save(&start.dir).ok();
     }
+}
+
+fn start_compose<'a>(
+    services: &'a Services,
+    recipe: &'a Recipe,
+    tree: &'a Path,
+    secrets: &'a [String],
+    log: &mut StartLog,
+) -> Compose<'a> {
+    let compose = Compose { services, recipe, tree, secrets, container_ids: Default::default() };
+    log.time(Phase::Services, |_| compose.start()).into_iter().for_each(|text| log.warn(text));
+    compose
 }
 
 fn services_without_docker(project: &str) -> String {

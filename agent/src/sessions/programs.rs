@@ -56,6 +56,7 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
         "previews",
         "changes",
         "check-port",
+        "services",
         PROVIDERS_FEATURE,
     ]
     .map(str::to_owned)

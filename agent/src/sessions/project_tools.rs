@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::session_dir::RunPlan;
 use super::start_log::{Phase, StartLog};
 use crate::isolation::setup::variables::{self, Places};
-use crate::isolation::setup::{packages, registries, tools};
+use crate::isolation::setup::{packages, registries, servers, tools};
 
 impl RunPlan {
     fn is_inside_sandbox(&self) -> bool {
@@ -67,6 +67,27 @@ impl RunPlan {
                 log.setup_failure = Some(text);
             }
             Err(error) => log.warn(format!("the project's tools are missing too: {error}")),
+        }
+        if self.is_inside_sandbox() {
+            self.provide_servers(&places, &secrets, log);
+        }
+    }
+
+    fn provide_servers(&self, places: &Places, secrets: &[String], log: &mut StartLog) {
+        match servers::install(&self.recipe.settings.servers, places, self.recipe.timeout(), secrets) {
+            Ok(all) => {
+                for installed in all {
+                    match installed.warning() {
+                        Some(text) => log.warn_of_shortfall(text),
+                        None => log.tools.push(installed.name()),
+                    }
+                }
+            }
+            Err(failure) if log.setup_failure.is_none() => {
+                log.warn(failure.to_string());
+                log.setup_failure = Some(failure.to_string());
+            }
+            Err(failure) => log.note(failure.to_string()),
         }
     }
 }

@@ -177,8 +177,8 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     if let Some(rule) = work.base_rule.clone().filter(|_| work.is_update() && !is_guarded) {
         follow_checks(receiver, &mut work.terms, &rule).await?;
     }
-    if plan.preview.is_some() {
-        // A preview runs no checks.
+    if plan.preview.is_some() || plan.recipe.is_repair() {
+        // A preview runs no checks, and those of a file that needs repair would only fail again.
         work.terms.checks = CheckSettings::default();
         work.terms.problem = None;
     }
@@ -286,6 +286,7 @@ pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict
     verdict.last_lines =
         verdict.last_lines.take().and_then(|text| super::core::verdict::end_of(&redact(secrets, text)));
     let texts = texts.chain(verdict.gaps.unrun_files.names_mut()).chain(&mut verdict.gaps.outdated_build);
+    let texts = texts.chain(&mut verdict.gaps.waived);
     let texts =
         texts.chain(verdict.gaps.coverage.iter_mut().flat_map(stratavore_test_report::Coverage::texts_mut));
     let strays = verdict.strays.iter_mut().flat_map(|strays| {

@@ -30,6 +30,7 @@ pub mod reads;
 pub mod rehome;
 pub mod sandbox;
 pub mod scheduler;
+pub mod servers;
 pub mod sessions;
 pub mod sides;
 pub mod slow_suite;
@@ -103,7 +104,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 53] = [
+pub const ALL: [Benchmark; 54] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -126,6 +127,7 @@ pub const ALL: [Benchmark; 53] = [
     Benchmark { name: "test-report", run: |_| test_report::run() },
     Benchmark { name: "container", run: sandbox::container },
     Benchmark { name: "docker", run: docker::start },
+    Benchmark { name: "servers", run: |_| servers::run() },
     Benchmark { name: "egress", run: sandbox::downloads },
     Benchmark { name: "start", run: |_| start::history() },
     Benchmark { name: "large-tree", run: |_| large_tree::run() },

@@ -90,5 +90,7 @@ pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
         .iter()
         .flat_map(|checks| checks.last_lines().lines())
         .map(|line| ("output", line.to_owned()));
-    output.chain(lines(result)).chain(coverage).chain(unchecked).chain(advice).collect()
+    let waived = result.checks.iter().filter(|checks| !checks.waived.is_empty());
+    let waived = waived.map(|checks| ("waived", format!("not run: {}", checks.waived.join("; "))));
+    output.chain(lines(result)).chain(coverage).chain(unchecked).chain(waived).chain(advice).collect()
 }

@@ -32,6 +32,7 @@ pub(super) struct ChecksJson {
     more_unchecked: Option<u32>,
     coverage: Option<CoverageJson>,
     last_lines: Option<String>,
+    waived: Vec<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -78,6 +79,7 @@ impl From<CheckReport> for ChecksJson {
             more_unchecked,
             coverage,
             last_lines,
+            waived,
         }: CheckReport,
     ) -> Self {
         let results = results.into_iter().map(CheckJson::from).collect();
@@ -92,6 +94,7 @@ impl From<CheckReport> for ChecksJson {
             more_unchecked,
             coverage: coverage.map(Into::into),
             last_lines,
+            waived,
         }
     }
 }

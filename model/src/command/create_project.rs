@@ -98,6 +98,7 @@ impl CommandHandler for CreateProject {
             gathers_evidence,
             needs_test_reports: false,
             needs_check_port: false,
+            needs_services: false,
             reviewer: None,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,

@@ -450,6 +450,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             gathers_evidence: false,
             needs_test_reports: false,
             needs_check_port: false,
+            needs_services: false,
             reviewer: None,
             agent: String::new(),
             served_at: crate::Millis(0),

@@ -223,6 +223,7 @@ impl Launch {
         if let Some(session) = &mut spec.session {
             session.needs_test_reports |= project.needs_test_reports && !session.resumes;
             session.needs_check_port |= project.needs_check_port && !session.resumes;
+            session.needs_services |= project.needs_services && !session.resumes;
             // Hosts learned about providers and test reports in the same release.
             session.needs_test_reports |=
                 crate::identity::secret::stored_for(tx.state(), tx.actor, &self.project)

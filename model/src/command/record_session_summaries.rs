@@ -142,13 +142,14 @@ fn note_needs_of_project(tx: &mut Tx<'_>, session: &crate::SessionRecord) {
     {
         tx.put(crate::ProjectRecord { needs_test_reports: true, ..project }.into());
     }
-    let needs_port = session.spec.session.as_ref().is_some_and(|spec| spec.needs_check_port);
-    if let Some(project) = tx
-        .state()
-        .project(&session.project)
-        .filter(|project| needs_port && !project.needs_check_port)
-        .cloned()
-    {
-        tx.put(crate::ProjectRecord { needs_check_port: true, ..project }.into());
+    if let Some((spec, project)) = session.spec.session.as_ref().zip(tx.state().project(&session.project)) {
+        let updated = crate::ProjectRecord {
+            needs_check_port: project.needs_check_port || spec.needs_check_port,
+            needs_services: project.needs_services || spec.needs_services,
+            ..project.clone()
+        };
+        if updated != *project {
+            tx.put(updated.into());
+        }
     }
 }

@@ -12,8 +12,8 @@ use crate::id::HostId;
 use crate::repository::REPOSITORIES_FEATURE;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::change::CHANGES_FEATURE;
-use crate::session::checks::CHECK_PORT_FEATURE;
 use crate::session::checks::TEST_REPORTS_FEATURE;
+use crate::session::checks::{CHECK_PORT_FEATURE, SERVICES_FEATURE};
 
 /// What a runner needs of its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,6 +39,7 @@ pub struct Need<'a> {
     pub has_repository: bool,
     pub needs_test_reports: bool,
     pub needs_check_port: bool,
+    pub needs_services: bool,
     /// Whether the host must have [`CHANGES_FEATURE`].
     pub has_action: bool,
     /// A host with one of these features is preferred.
@@ -86,6 +87,7 @@ impl<'a> Need<'a> {
             needs_docker: spec.needs_docker,
             needs_test_reports: spec.session.as_ref().is_some_and(|session| session.needs_test_reports),
             needs_check_port: spec.session.as_ref().is_some_and(|session| session.needs_check_port),
+            needs_services: spec.session.as_ref().is_some_and(|session| session.needs_services),
             has_action: spec.session.as_ref().is_some_and(|session| session.action.is_some()),
             is_busy_task: is_paced(spec),
             has_repository: spec.session.as_ref().is_some_and(|session| {
@@ -263,6 +265,7 @@ impl Misfit {
                 (need.has_repository && lacks(REPOSITORIES_FEATURE))
                     || (need.needs_test_reports && lacks(TEST_REPORTS_FEATURE))
                     || (need.needs_check_port && lacks(CHECK_PORT_FEATURE))
+                    || (need.needs_services && lacks(SERVICES_FEATURE))
                     || (need.has_action && lacks(CHANGES_FEATURE))
             }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),

@@ -8,6 +8,8 @@ use crate::apply::reply::Rejected;
 
 /// The feature of a host that accepts `checks.port`.
 pub const CHECK_PORT_FEATURE: &str = "check-port";
+/// The feature of a host that runs database servers in a sandbox, and accepts `checks.not_run`.
+pub const SERVICES_FEATURE: &str = "services";
 const UNTESTED_RANGES_MAX: usize = 200;
 const LAST_LINES_BYTES_MAX: usize = 1200;
 const COMMANDS_MAX: usize = 32;
@@ -81,6 +83,8 @@ pub struct CheckReport {
     pub coverage: Option<Coverage>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_lines: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waived: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -181,6 +185,7 @@ impl CheckReport {
     pub(super) fn reset_fields_of_version_10(&mut self) {
         self.coverage = None;
         self.last_lines = None;
+        self.waived.clear();
     }
 
     pub(super) fn truncate(&mut self) {
@@ -199,6 +204,10 @@ impl CheckReport {
             .flat_map(|result| result.name.iter_mut().chain([&mut result.command, &mut result.failure]));
         self.skipped.truncate(COMMANDS_MAX);
         self.unchecked.truncate(COMMANDS_MAX);
+        if self.waived.len() > COMMANDS_MAX {
+            let rest = self.waived.split_off(COMMANDS_MAX - 1);
+            self.waived.push(format!("{} more", rest.len()));
+        }
         self.tests.truncate(COMMANDS_MAX);
         for tests in &mut self.tests {
             super::assessment::shorten(&mut tests.text, SUMMARY_BYTES_MAX);
@@ -210,8 +219,12 @@ impl CheckReport {
         }
         let of_tests =
             self.tests.iter_mut().flat_map(|tests| tests.doubt.iter_mut().chain([&mut tests.check]));
-        for text in
-            texts.chain(of_tests).chain(&mut self.skipped).chain(&mut self.unchecked).chain([&mut self.state])
+        for text in texts
+            .chain(of_tests)
+            .chain(&mut self.skipped)
+            .chain(&mut self.unchecked)
+            .chain(&mut self.waived)
+            .chain([&mut self.state])
         {
             text.truncate(text.floor_char_boundary(super::SHORT_TEXT_BYTES_MAX));
         }

@@ -131,6 +131,7 @@ pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
         more_unchecked,
         coverage,
         last_lines,
+        waived,
     } = report;
     let result = |v1::CheckResult { command, failure, fails_on_base, name, is_explained }| CheckResult {
         command,
@@ -158,6 +159,7 @@ pub(super) fn report_from_proto(report: v1::CheckReport) -> CheckReport {
         more_unchecked,
         coverage: coverage.map(coverage_from_proto),
         last_lines,
+        waived,
     }
 }
 
@@ -199,6 +201,7 @@ pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
         more_unchecked,
         coverage,
         last_lines,
+        waived,
     } = report;
     let result = |CheckResult { command, failure, fails_on_base, name, is_explained }| v1::CheckResult {
         command,
@@ -219,6 +222,7 @@ pub(super) fn report_to_proto(report: CheckReport) -> v1::CheckReport {
     v1::CheckReport {
         coverage: coverage.map(coverage_to_proto),
         last_lines,
+        waived,
         state,
         round,
         results: results.into_iter().map(result).collect(),

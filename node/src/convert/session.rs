@@ -218,6 +218,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
         needs_check_port: spec.needs_check_port,
+        needs_services: spec.needs_services,
         plan: spec.is_planning(),
         // Clients and runners send a spec back to resume it, which must approve nothing.
         approves_plan: None,
@@ -277,6 +278,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
         needs_check_port: spec.needs_check_port,
+        needs_services: spec.needs_services,
         plan: spec.plan.then_some(Plan::Unapproved),
         // A spec that is sent back must not repeat it. A launch request has a field of its own.
         action: None,
@@ -300,6 +302,7 @@ pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
     if let Some(session) = &mut spec.session {
         session.needs_test_reports &= state.is_version_at_least(stratavore_model::VERSION_9);
         session.needs_check_port &= state.is_version_at_least(stratavore_model::VERSION_10);
+        session.needs_services &= state.is_version_at_least(stratavore_model::VERSION_10);
         session.waits_for_busy_host &= state.is_version_at_least(stratavore_model::VERSION_9);
     }
     if let Some(session) =

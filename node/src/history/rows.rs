@@ -202,6 +202,7 @@ mod tests {
             gathers_evidence: false,
             needs_test_reports: false,
             needs_check_port: false,
+            needs_services: false,
             reviewer: None,
             agent: String::new(),
             weight: 0,

@@ -40,7 +40,7 @@ message!(model::command::PullLaunch as PullLaunch { person, launch });
 message!(model::command::PullMessage as PullMessage { id, text });
 message!(checks::Checks as Checks { commands, rounds });
 message!(checks::CheckReport as CheckReport {
-    state, round, results, tests, skipped, unchecked, more_unchecked, coverage, last_lines
+    state, round, results, tests, skipped, unchecked, more_unchecked, coverage, last_lines, waived
 });
 message!(checks::Coverage as Coverage { text, measured_lines, untested_lines, untested, unknown_files, problem });
 message!(checks::UntestedLines as UntestedLines { path, first, last });

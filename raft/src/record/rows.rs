@@ -72,7 +72,8 @@ message!(model::inbox::PolicyRecord as PolicyRow {
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
     max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer,
-    needs_test_reports, needs_check_port
+    needs_test_reports, needs_check_port,
+    needs_services
 });
 
 // `covered` lists the runners that a fence has declared dead.

@@ -34,6 +34,9 @@ pub struct Gaps {
     /// Says that the checks may have used a build of other files, and why.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outdated_build: Option<String>,
+    /// The suites of CI that do not run, and that a person has waived.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub waived: Vec<String>,
 }
 
 impl Gaps {

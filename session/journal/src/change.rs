@@ -74,6 +74,7 @@ pub enum WarningKind {
     UnrunTest,
     ChangedAutomation,
     OutdatedBuild,
+    UnrunSuite,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +124,7 @@ impl WarningKind {
             Self::SecondOpinion => "second_opinion",
             Self::DetachedBase => "detached_base",
             Self::UnrunTest => "unrun_test",
+            Self::UnrunSuite => "unrun_suite",
             Self::OutdatedBuild => "outdated_build",
             Self::ChangedAutomation => "changed_automation",
         }

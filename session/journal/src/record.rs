@@ -224,6 +224,7 @@ impl Verdict {
             more_unchecked: self.more_unchecked,
             coverage: self.gaps.coverage_to_proto(),
             last_lines: self.last_lines.clone(),
+            waived: self.gaps.waived.clone(),
         }
     }
 }

@@ -50,6 +50,13 @@ pub struct CheckSettings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Texts", extend("examples" = [["mobile"]]))]
     pub unchecked: Vec<String>,
+    /// The test suites of CI that no check runs. Every result warns of each until it is waived.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub not_run: Vec<UnrunSuite>,
+    /// The suites under `not_run` that you accept to go without. Results then only mention them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(with = "Texts", extend("examples" = [["ci.yml, job e2e"]]))]
+    pub waived: BTreeSet<String>,
     /// Whether checks get the session's `PORT`. With `false`, they see the application's default port, as in CI.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "bool", example = false)]
@@ -58,6 +65,44 @@ pub struct CheckSettings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(skip)]
     pub details: Vec<(usize, Check)>,
+}
+
+/// A test suite that no check runs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct UnrunSuite {
+    /// Its name.
+    #[schemars(example = &"ci.yml, job e2e")]
+    pub suite: String,
+    /// Why it does not run.
+    #[schemars(example = &"needs Docker")]
+    pub reason: Option<String>,
+}
+
+impl UnrunSuite {
+    fn parse(item: &Value) -> Result<Self, String> {
+        let invalid = || "write each entry under not_run as `- {suite: NAME, reason: TEXT}`".to_owned();
+        let mut suite = item.as_str().map(super::one_line);
+        let mut reason = None;
+        for (key, value) in item.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null()) {
+            let text = Some(super::one_line(value.as_str().ok_or_else(invalid)?));
+            match normalize(key).as_str() {
+                "suite" => suite = text,
+                "reason" => reason = text,
+                _ => return Err(invalid()),
+            }
+        }
+        Ok(Self { suite: suite.filter(|name| !name.is_empty()).ok_or_else(invalid)?, reason })
+    }
+}
+
+impl std::fmt::Display for UnrunSuite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.reason {
+            Some(reason) => write!(f, "`{}` ({reason})", self.suite),
+            None => write!(f, "`{}`", self.suite),
+        }
+    }
 }
 
 /// One check.
@@ -164,6 +209,19 @@ impl CheckSettings {
         })
     }
 
+    /// The suites that do not run, and that nobody has waived.
+    pub fn open_suites(&self) -> impl Iterator<Item = &UnrunSuite> {
+        self.not_run.iter().filter(|entry| !self.is_waived(entry))
+    }
+
+    pub fn waived_suites(&self) -> impl Iterator<Item = &UnrunSuite> {
+        self.not_run.iter().filter(|entry| self.is_waived(entry))
+    }
+
+    fn is_waived(&self, entry: &UnrunSuite) -> bool {
+        self.waived.iter().any(|name| name.eq_ignore_ascii_case(&entry.suite))
+    }
+
     /// Whether it has keys that hosts of release 0.4.0 refuse.
     #[must_use]
     pub fn needs_test_reports(&self) -> bool {
@@ -217,6 +275,15 @@ impl CheckSettings {
                 self.unchecked =
                     inside_tree(leaf.texts()?.iter().map(|dir| clean_path(dir.trim())).collect(), key)?
             }
+            Some("not_run") => match &items(&leaf.typed)[..] {
+                all if all.len() > PATTERNS_MAX => {
+                    return Err(format!("not_run has more than {PATTERNS_MAX} entries"));
+                }
+                all => {
+                    self.not_run = all.iter().map(|item| UnrunSuite::parse(item)).collect::<Result<_, _>>()?
+                }
+            },
+            Some("waived") => self.waived.extend(leaf.texts()?.iter().map(|name| super::one_line(name))),
             Some("timeout") => self.timeout = leaf.duration()?,
             Some("port") => {
                 self.port = match leaf.text()?.map(|text| text.trim().to_lowercase()).as_deref() {

@@ -6,6 +6,7 @@ mod document;
 mod preview;
 mod registries;
 mod schema;
+mod servers;
 mod services;
 mod tools;
 mod workspace;
@@ -19,10 +20,11 @@ use rustix::io::Errno;
 use schemars::JsonSchema;
 use serde_json::Value;
 
-pub use self::checks::{Check, CheckSettings, checks_to_run};
+pub use self::checks::{Check, CheckSettings, UnrunSuite, checks_to_run};
 pub use self::preview::{InvalidPreview, PreviewSettings};
 pub use self::registries::{Registry, RegistryKind};
 pub use self::schema::schema;
+pub use self::servers::{Engine, Server};
 pub use self::services::Services;
 pub use self::tools::{InvalidVersion, Requirement, Tool, Version};
 pub use self::workspace::{InvalidSettings, Settings, is_package_name, is_settable_variable};
@@ -66,6 +68,9 @@ pub struct ProjectFile {
     /// It has `checks.port`, which only hosts with the feature `check-port` accept.
     #[schemars(skip)]
     pub needs_check_port: bool,
+    /// It has servers under `workspace.services` or suites that are not run, which only hosts with the feature `services` accept.
+    #[schemars(skip)]
+    pub needs_services: bool,
     /// Warnings to show to the person who launches.
     #[schemars(skip)]
     pub warnings: Vec<String>,
@@ -123,6 +128,10 @@ impl ProjectFile {
             || Settings::parse(text.as_bytes()).is_ok_and(|workspace| workspace.has_new_keys());
         parsed.needs_check_port =
             CheckSettings::parse(text.as_bytes()).is_ok_and(|checks| checks.port.is_some());
+        parsed.needs_services = Settings::parse(text.as_bytes())
+            .is_ok_and(|workspace| !workspace.servers.is_empty())
+            || CheckSettings::parse(text.as_bytes())
+                .is_ok_and(|checks| !checks.not_run.is_empty() || !checks.waived.is_empty());
         for mut leaf in leaves {
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.line();

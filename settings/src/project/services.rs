@@ -4,20 +4,41 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::schema::Texts;
+use super::Server;
+use super::schema::{Amount, Either, Texts};
 
-const EXAMPLE: &str = "write `services: compose.yaml`, or `services: {file: compose.yaml, only: [db]}`";
+const EXAMPLE: &str = "write `services: {postgres: 16, redis: 7}`, `services: compose.yaml`, or `services: {file: compose.yaml, only: [db]}`";
 
 /// The containers that run beside a session, as Compose files describe them.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Services {
-    /// The Compose files. A later one overrides an earlier one.
-    #[schemars(rename = "file", with = "Texts", example = &"compose.yaml")]
     pub files: Vec<String>,
-    /// The services to start. The default is those that `docker compose up` starts.
-    #[schemars(default, with = "Texts", extend("examples" = [["db"]]))]
     pub only: Vec<String>,
+}
+
+/// The services that run beside a session.
+#[derive(JsonSchema)]
+#[schemars(deny_unknown_fields)]
+#[expect(dead_code, reason = "it only gives the schema of the keys that `Services` and `Server` read")]
+pub(super) struct Section {
+    /// A PostgreSQL server in the sandbox, as its version or a map.
+    #[schemars(default, with = "Either<Amount, Server>", example = &"16")]
+    postgres: (),
+    /// A MySQL server in the sandbox, with the keys of `postgres` except `extensions`.
+    #[schemars(default, with = "Either<Amount, Server>", example = &"8.4")]
+    mysql: (),
+    /// A Redis server in the sandbox, with the keys `version`, `port`, `password` and `options`.
+    #[schemars(default, with = "Either<Amount, Server>", example = &"7")]
+    redis: (),
+    /// A Valkey server in the sandbox, with the keys of Redis.
+    #[schemars(default, with = "Either<Amount, Server>", example = &"9")]
+    valkey: (),
+    /// The Compose files for other services, which need Docker. A later one overrides an earlier one.
+    #[schemars(default, with = "Texts", example = &"compose.yaml")]
+    file: (),
+    /// The services of those files to start. The default is those that `docker compose up` starts.
+    #[schemars(default, with = "Texts", extend("examples" = [["db"]]))]
+    only: (),
 }
 
 impl Services {

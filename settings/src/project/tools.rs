@@ -66,7 +66,7 @@ impl fmt::Display for Tool {
 pub struct InvalidVersion;
 
 /// One or more numbers, such as `3.13.2`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version(Vec<u32>);
 
 impl Version {
@@ -75,7 +75,7 @@ impl Version {
         &self.0
     }
 
-    fn prefix(&self, parts: usize) -> Self {
+    pub(super) fn prefix(&self, parts: usize) -> Self {
         Self(self.0.iter().copied().take(parts.max(1)).collect())
     }
 

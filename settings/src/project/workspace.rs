@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::document::{self, inside_tree};
 use super::schema::{Amount, Either, Texts, keys_of};
-use super::{NAME, Registry, Requirement, Services, Tool};
+use super::{Engine, NAME, Registry, Requirement, Server, Services, Tool};
 use crate::file;
 use crate::yaml::Leaf;
 
@@ -47,10 +47,14 @@ pub struct Settings {
     /// How long each command may take. The default is an hour.
     #[schemars(with = "String", example = &"10m")]
     pub timeout: Option<Duration>,
-    /// A Compose file with the services that run beside the session.
+    /// The databases and other services that run beside the session, or the name of a Compose file.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Either<Texts, Services>", example = &"compose.yaml")]
+    #[schemars(with = "Either<Texts, super::services::Section>", example = &"compose.yaml")]
     pub services: Option<Services>,
+    /// The servers under `services`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub servers: BTreeMap<Engine, Server>,
     /// The path of the `devcontainer.json` to use, where the tree has several.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &".devcontainer/ci/devcontainer.json")]
@@ -121,13 +125,14 @@ impl Settings {
     /// Whether a new tree needs anything installed.
     #[must_use]
     pub fn has_setup(&self) -> bool {
-        self.setup.is_some() || !self.tools.is_empty()
+        self.setup.is_some() || !self.tools.is_empty() || !self.servers.is_empty()
     }
 
     /// Whether it changes the environment variables of a session.
     #[must_use]
     pub fn sets_variables(&self) -> bool {
         !self.tools.is_empty()
+            || !self.servers.is_empty()
             || !self.env.is_empty()
             || !self.registries.is_empty()
             || self.ca_file.is_some()
@@ -137,6 +142,13 @@ impl Settings {
     #[must_use]
     pub fn has_new_keys(&self) -> bool {
         self.sets_variables() || !self.steps.is_empty() || !self.packages.is_empty()
+    }
+
+    /// The same access to files and registries, with nothing to install or start.
+    #[must_use]
+    pub fn without_setup(self) -> Self {
+        let Self { carry, secrets, timeout, devcontainer, registries, ca_file, .. } = self;
+        Self { carry, secrets, timeout, devcontainer, registries, ca_file, ..Self::default() }
     }
 
     fn set_steps(&mut self, mut steps: Vec<String>) {
@@ -232,7 +244,14 @@ fn parse(bytes: &[u8]) -> Result<Settings, String> {
             Some("devcontainer") => settings.devcontainer = leaf.text()?,
             Some("services") => services = leaf.typed.clone(),
             Some(key) if let Some(below) = key.strip_prefix("services.") => {
-                crate::tree::set(&mut services, below, leaf.typed.clone())
+                let (name, server_key) =
+                    below.split_once('.').map_or((below, None), |(name, key)| (name, Some(key)));
+                match Engine::from_key(name) {
+                    Some(engine) => {
+                        settings.servers.entry(engine).or_default().take(engine, server_key, leaf)?
+                    }
+                    None => crate::tree::set(&mut services, below, leaf.typed.clone()),
+                }
             }
             Some(key) => {
                 return Err(format!("workspace has no key {key:.60}, only {}", keys_of::<Settings>()));

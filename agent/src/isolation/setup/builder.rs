@@ -17,7 +17,7 @@ use super::command::{Output, SetupFailure, describe, run_command};
 use super::delivery::{Copier, walk};
 use super::reads::{Fingerprints, Watcher};
 use super::variables::Places;
-use super::{SOURCE, git_settings, kill_descendants, registries, tools};
+use super::{SOURCE, git_settings, kill_descendants, registries, servers, tools};
 use crate::isolation::sandbox::{AGENT_HOME, HISTORY, HOME, SHOWN, WORKSPACE};
 use crate::isolation::skeleton::Skeleton;
 use crate::isolation::{docker, workspace_dir};
@@ -150,10 +150,12 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
 
 fn set_up(order: &Order, tree: &Path, secrets: &[String]) -> Result<tools::Choices, SetupFailure> {
     let places = Places::in_sandbox(tree);
+    let unprepared = |error| SetupFailure::new(format!("the setup cannot be prepared: {error}"));
     let tools = registries::configure(&order.settings, &places)
         .and_then(|()| tools::provide(&order.settings.tools, &places, order.timeout, secrets))
-        .and_then(|choices| tools::remove_unused(&places).map(|()| choices))
-        .map_err(|error| SetupFailure::new(format!("the setup cannot be prepared: {error}")))?;
+        .map_err(unprepared)?;
+    servers::install(&order.settings.servers, &places, order.timeout, secrets)?;
+    tools::remove_unused(&places).map_err(unprepared)?;
     for command in &order.commands {
         run_command(command, order.timeout, Output::Captured { secrets }).map_err(|mut failure| {
             failure.what = format!("{} {failure}", describe(command, &order.settings));

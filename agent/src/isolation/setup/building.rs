@@ -111,7 +111,9 @@ impl Warden<'_> {
         };
         let limit = order
             .timeout
-            .saturating_mul((order.commands.len() + recipe.settings.tools.len()) as u32)
+            .saturating_mul(
+                (order.commands.len() + recipe.settings.tools.len() + recipe.settings.servers.len()) as u32,
+            )
             .saturating_add(BUILD_MARGIN);
         let (exit, refused_hosts) = self.egress.with_refused_targets(|| {
             let defaults = warden.begin(&started, file, &mut StartLog::default());

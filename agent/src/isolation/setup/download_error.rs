@@ -4,7 +4,8 @@
 use stratavore_adapter::failure::Symptom;
 
 /// What stands before an HTTP status in the output of npm, pnpm, Yarn, pip, uv, cargo, curl, git, wget, Maven and Gradle.
-const BEFORE_STATUS: [&str; 15] = [
+const BEFORE_STATUS: [&str; 16] = [
+    "finalized, status: ",
     "/: ",
     "tunnel connection failed: ",
     "code e",
@@ -32,7 +33,8 @@ const STATUS_LINES: [&str; 9] = [
     "503 service temporarily",
     "504 gateway time",
 ];
-const BROKEN_CONNECTION: [&str; 18] = [
+const BROKEN_CONNECTION: [&str; 19] = [
+    "timeout was reached",
     "incompleteread",
     "econnreset",
     "etimedout",
@@ -115,6 +117,14 @@ mod tests {
         for (output, is_transient) in [
             ("npm error code E503\nnpm error A complete log is in /x", true),
             ("npm error network read ECONNRESET", true),
+            (
+                "Transfer finalized, status: 503 [https://conda.test/conda-forge/noarch/repodata.json] 0 bytes",
+                true,
+            ),
+            (
+                "error: HTTP status server error (503 Service Unavailable) for url (https://conda.test/a)",
+                true,
+            ),
             (" ERR_PNPM_FETCH_502  GET https://npm.test/a: Bad Gateway - 502", true),
             ("curl: (22) The requested URL returned error: 429", true),
             ("curl: (7) Failed to connect to npm.test port 443", true),

@@ -17,6 +17,7 @@ pub(crate) mod packages;
 mod provide;
 pub(crate) mod reads;
 pub(crate) mod registries;
+pub(crate) mod servers;
 mod spare;
 pub(crate) mod tools;
 pub(crate) mod variables;
@@ -92,6 +93,16 @@ pub(crate) enum OutdatedBuild {
 impl Recipe {
     pub(crate) fn timeout(&self) -> Duration {
         self.settings.timeout.unwrap_or(DEFAULT_TIMEOUT)
+    }
+
+    /// The session repairs its `.stratavore.yaml` for `init`.
+    pub(crate) fn is_repair(&self) -> bool {
+        self.variables.iter().any(|name| name == stratavore_proto::REPAIR_VARIABLE)
+    }
+
+    /// Whether the session may need the host's installers of languages and servers.
+    pub(crate) fn may_install(&self) -> bool {
+        !self.settings.tools.is_empty() || !self.settings.servers.is_empty() || self.is_repair()
     }
 
     /// The shell command that makes the services' images part of an environment. A failure is left to their start, which names it.

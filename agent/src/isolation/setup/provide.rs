@@ -318,6 +318,9 @@ impl Warden<'_> {
             let Settings { tools, env, registries, ca_file, .. } = &recipe.settings;
             json.extend(serde_json::to_vec(&(tools, env, registries, ca_file))?);
         }
+        if !recipe.settings.servers.is_empty() {
+            json.extend(serde_json::to_vec(&super::servers::packages_of(&recipe.settings.servers))?);
+        }
         Ok(names::with_content_hash("", &json))
     }
 

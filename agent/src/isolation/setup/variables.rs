@@ -68,7 +68,7 @@ pub(crate) fn of(
             Tool::Go | Tool::Ruby | Tool::Rust => {}
         }
     }
-    if !settings.tools.is_empty() {
+    if !settings.tools.is_empty() || !settings.servers.is_empty() {
         path.push(places.own.join("bin").display().to_string());
         path.extend(inherited("PATH"));
         set("PATH", path.join(":"));

@@ -382,10 +382,10 @@ impl Executor<'_> {
         if purpose == Purpose::Checks
             && !self.plan.start.is_guarded
             && self.plan.work.terms.settings_commit.is_none()
-            && let Ok(Settings { setup, steps, tools, refresh, inputs, .. }) =
+            && let Ok(Settings { setup, steps, tools, servers, refresh, inputs, .. }) =
                 self.owner.settings(tree.into(), None)
         {
-            recipe.settings = Settings { setup, steps, tools, refresh, inputs, ..recipe.settings };
+            recipe.settings = Settings { setup, steps, tools, servers, refresh, inputs, ..recipe.settings };
         }
         if recipe.settings.has_setup() || !recipe.inputs.is_empty() {
             // Without the hash, the environment fits no other tree.

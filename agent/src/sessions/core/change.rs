@@ -351,6 +351,7 @@ impl History {
             .chain(change.test_warnings())
             .chain(self.unrun_warning())
             .chain(self.build_warning())
+            .chain(self.suite_warning())
             .chain(self.automation_warning())
             .chain(unfinished)
             .chain(self.opinion_warning())
@@ -372,6 +373,26 @@ impl History {
         let text = Vec::from_iter(parts.map(|(group, one, several)| group.describe(one, several))).join("; ");
         let subject = format!("{text} {}", names.join("\n"));
         (!text.is_empty()).then(|| Warning::new(WarningKind::UnrunTest, &subject, text))
+    }
+
+    /// The terms are from before the first turn, so a task cannot waive a suite for itself.
+    fn suite_warning(&self) -> Option<Warning> {
+        const NAMED_MAX: usize = 3;
+        let is_checked =
+            self.change.run.as_ref().is_some_and(|run| run.is_task) || !self.change.results.is_empty();
+        let open = Vec::from_iter(
+            self.terms.as_ref().filter(|_| is_checked)?.checks.open_suites().map(ToString::to_string),
+        );
+        let subject = match open.len() {
+            0 => return None,
+            1 => "1 test suite of CI does not run".to_owned(),
+            count => format!("{count} test suites of CI do not run"),
+        };
+        let named =
+            Vec::from_iter(open.iter().take(NAMED_MAX).map(|suite| format!("{suite:.160}"))).join(", ");
+        let more = if open.len() > NAMED_MAX { " and more" } else { "" };
+        let text = format!("{subject}: {named}{more}; run `stratavore init` to repair or waive that");
+        Some(Warning::new(WarningKind::UnrunSuite, &open.join("\n"), text))
     }
 
     fn build_warning(&self) -> Option<Warning> {

@@ -34,7 +34,8 @@ pub(in crate::sessions) fn of(
         Err(why) => Some(Coverage::unknown(format!("the change cannot be read: {why:.200}"))),
     });
     let coverage = coverage.map(|coverage| Coverage { unmeasured: unmeasured_checks(findings), ..coverage });
-    Gaps { unrun_files: unrun_files(findings), coverage, outdated_build: None }
+    let waived = checks.waived_suites().map(|entry| entry.suite.clone()).collect();
+    Gaps { unrun_files: unrun_files(findings), coverage, outdated_build: None, waived }
 }
 
 fn unmeasured_checks(findings: &[Finding]) -> Group {

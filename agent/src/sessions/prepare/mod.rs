@@ -407,6 +407,9 @@ impl Preparation<'_> {
         let read = move || {
             let mut problem =
                 owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
+            if recipe.is_repair() {
+                recipe.settings = std::mem::take(&mut recipe.settings).without_setup();
+            }
             let has_setup = recipe.settings.has_setup()
                 || is_container
                 || (has_docker && recipe.settings.services.is_some());
@@ -426,6 +429,7 @@ impl Preparation<'_> {
             self.show_and_record_note(warning.clone());
         }
         self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
+        self.plan.work.lacks_private_network = !is_sandboxed && !recipe.settings.servers.is_empty();
         self.plan.recipe = recipe;
         self.plan.recipe.is_proof = self.plan.start.kind == stratavore_adapter::Kind::Command
             && self.plan.start.command.last().is_some_and(|word| word == stratavore_proto::PROOF_MARK);

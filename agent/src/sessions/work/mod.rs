@@ -10,6 +10,7 @@ mod commit;
 mod committed_view;
 mod conflicts;
 mod conventions;
+mod draft;
 mod file_times;
 mod git;
 mod guard;
@@ -23,6 +24,7 @@ pub(super) mod planning;
 mod rewrite;
 mod round;
 mod run_checks;
+mod servers;
 mod services;
 mod statement;
 pub(super) mod strays;
@@ -51,6 +53,7 @@ use stratavore_test_report::TestHistory;
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
 pub(super) use self::build::Build;
+pub use self::draft::try_main;
 pub(super) use self::git::Git;
 use self::git::names;
 use self::guard::{Guard, PROPOSED};
@@ -110,6 +113,7 @@ pub struct Steward<'a> {
     strays: Strays,
     /// They are started again before each round of checks.
     pub(super) services: Vec<Compose<'a>>,
+    databases: Option<servers::Databases<'a>>,
     /// What the model is told with the next failure.
     notes: Vec<String>,
     hooks: Hooks,
@@ -148,6 +152,7 @@ impl<'a> Steward<'a> {
             setup_failure: Vec::new(),
             notes: Vec::new(),
             services: Vec::new(),
+            databases: None,
             strays: work.strays.clone(),
             hooks: Hooks {
                 are_on: work.publishing.as_ref().is_some_and(|publishing| publishing.rules.runs_hooks),

@@ -50,6 +50,8 @@ pub struct Work {
     pub test_history: TestHistory,
     /// The model APIs that its coding agent can use. Checks get neither their logins nor their URLs.
     pub model_apis: Vec<String>,
+    /// Its project has database servers, and it has no sandbox to run them in.
+    pub lacks_private_network: bool,
     pub assessing: Assessing,
     pub purpose: Purpose,
     /// For [`Purpose::Checks`].

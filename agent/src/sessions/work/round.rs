@@ -151,6 +151,7 @@ impl Steward<'_> {
         *is_clean
             && !findings[..last].iter().any(Finding::may_build)
             && self.ensure_services().is_ok()
+            && self.renew_servers().is_ok()
             && findings.iter().filter(|found| found.counts()).all(|found| self.fails_alone(round, found))
     }
 
@@ -264,7 +265,7 @@ impl Steward<'_> {
             }
             base_trial::recover(git)?;
             self.update_build();
-            if let Err(finding) = self.ensure_services() {
+            if let Err(finding) = self.ensure_services().and_then(|()| self.renew_servers()) {
                 self.notes.push(format!("{} {}", finding.result.command, finding.result.failure));
             }
         }

@@ -28,18 +28,24 @@ pub(super) fn say_outcome(found: &Finding) {
 impl Steward<'_> {
     pub(super) fn run_checks(&self, top: &Path, order: &RunOrder) -> Vec<Finding> {
         self.update_build();
-        if let Err(finding) = self.ensure_services() {
+        if let Err(finding) = self.ensure_services().and_then(|()| self.renew_servers()) {
             return vec![*finding];
         }
         let scopes = order.scopes.iter().copied().chain(std::iter::repeat(Scope::Whole));
-        (0..self.work.planned_checks().count())
-            .zip(scopes)
-            .filter(|(_, scope)| *scope != Scope::Skip)
-            .filter_map(|(index, scope)| {
-                self.run_check(top, index, scope, order)
-                    .or_else(|| self.run_check(top, index, Scope::Whole, order))
-            })
-            .collect()
+        let mut findings = Vec::new();
+        for (index, scope) in
+            (0..self.work.planned_checks().count()).zip(scopes).filter(|(_, scope)| *scope != Scope::Skip)
+        {
+            match self
+                .run_check(top, index, scope, order)
+                .or_else(|| self.run_check(top, index, Scope::Whole, order))
+            {
+                // A server has died, so the run says nothing about the files.
+                Some(found) if found.check.is_none() => return vec![found],
+                found => findings.extend(found),
+            }
+        }
+        findings
     }
 
     /// Returns `None` if the test files cannot be selected.
@@ -116,6 +122,9 @@ impl Steward<'_> {
             && let Some(command) = &stratavore_test_report::select(whole, &order.files_to_list)
         {
             add_named_tests(report, run(command).0.report);
+        }
+        if let Some(dead) = self.find_dead_server(&label) {
+            return Some(dead);
         }
         if is_reported {
             say_outcome(&found);

@@ -120,6 +120,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let cost_limit = args.max_cost.or_else(|| files().find_map(|file| file.cost_per_task));
     let needs_test_reports = files().any(|file| file.needs_test_reports);
     let needs_check_port = files().any(|file| file.needs_check_port);
+    let needs_services = files().any(|file| file.needs_services);
     let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
         agent: args.agent.map_or(unnamed, AgentChoice::name).into(),
@@ -131,6 +132,7 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         waits_for_busy_host: args.waits_for_busy_host,
         needs_test_reports,
         needs_check_port,
+        needs_services,
         plan: args.plan,
         cost_limit: cost_limit
             .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),

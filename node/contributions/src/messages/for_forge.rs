@@ -286,11 +286,25 @@ pub(crate) fn checks(session: &Session) -> String {
         let more = report.more_unchecked.map(|count| format!(" and {count} more")).unwrap_or_default();
         format!("- No check covers the changes to {names}{more}")
     });
+    let waived = (!report.waived.is_empty()).then(|| {
+        format!(
+            "- Waived, and not run: {}",
+            Vec::from_iter(report.waived.iter().map(|suite| code(suite))).join(", ")
+        )
+    });
     let coverage = report.coverage.iter().map(|coverage| {
         format!("- Coverage: {}", super::assessment::fitted(&coverage.text, TESTS_BYTES_MAX / 2, sentences))
     });
     let lines = Vec::from_iter(
-        report.results.iter().map(line).chain(skipped).chain(tests).chain(coverage).chain(unchecked),
+        report
+            .results
+            .iter()
+            .map(line)
+            .chain(skipped)
+            .chain(tests)
+            .chain(coverage)
+            .chain(unchecked)
+            .chain(waived),
     );
     let checks = if lines.is_empty() {
         "No checks were run.".into()

@@ -54,6 +54,7 @@ pub(super) fn project_row() -> Row {
         gathers_evidence: true,
         needs_test_reports: true,
         needs_check_port: true,
+        needs_services: true,
         reviewer: Some("reviewer".into()),
         agent: String::new(),
         weight: 4,

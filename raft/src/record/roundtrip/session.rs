@@ -68,6 +68,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         waits_for_busy_host: true,
         needs_test_reports: true,
         needs_check_port: true,
+        needs_services: true,
         plan: Some(model::session::plan::Plan::Approved("1".into())),
         has_default_hold: true,
         action: Some(

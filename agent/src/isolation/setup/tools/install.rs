@@ -1,4 +1,4 @@
-//! Installs a language version with micromamba, mise, uv or rustup.
+//! Installs a language version or a server with micromamba, py-rattler, mise, uv or rustup.
 
 use std::fs::{self, File};
 use std::io;
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_adapter::failure::Symptom;
+use stratavore_adapter::failure::{Class, Symptom};
 use stratavore_adapter::shell::quote;
 use stratavore_settings::project::{Tool, Version};
 use stratavore_settings::remove::force_remove_dir;
@@ -23,15 +23,23 @@ pub(in crate::isolation) const INSTALLERS: [&str; 3] = ["micromamba", "mise", "u
 /// In an installation that was not interrupted.
 const COMPLETE: &str = ".complete";
 const WEEK_SECONDS: u64 = 7 * 24 * 60 * 60;
+const CONDA_SCRIPT: &str = "conda_install.py";
+/// The pauses before a failed download is tried again. Only then is another version taken instead.
+const RETRY_DELAYS: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(15)];
 
 #[derive(Debug, Clone, Serialize, Deserialize, thiserror::Error)]
-pub(super) enum InstallError {
-    #[error("the host has no installer for it; install micromamba or mise there")]
+pub(crate) enum InstallError {
+    #[error("the host has no installer for it; install python3 or micromamba there")]
     NoInstaller,
     #[error("the installer has no matching version")]
     NoMatch,
     #[error("{installer} could not download it ({line})")]
-    Download { installer: String, line: String },
+    Download {
+        installer: String,
+        line: String,
+        #[serde(default)]
+        is_transient: bool,
+    },
     #[error("{installer} could not install it ({line})")]
     Failed { installer: String, line: String },
     #[error("it cannot be stored ({0})")]
@@ -47,24 +55,27 @@ impl From<io::Error> for InstallError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Installer {
     Micromamba,
+    /// The library py-rattler, which its makers publish on PyPI.
+    Rattler,
     Uv,
     Rustup,
     Mise,
 }
 
 impl Installer {
-    /// In the order in which they are tried. micromamba is first, because it needs only one destination.
+    /// In the order in which they are tried. conda-forge is first, because it needs only one destination.
     const fn all_for(tool: Tool) -> &'static [Self] {
         match tool {
-            Tool::Python => &[Self::Micromamba, Self::Uv, Self::Mise],
-            Tool::Rust => &[Self::Rustup, Self::Micromamba],
-            Tool::Node | Tool::Go | Tool::Java | Tool::Ruby => &[Self::Micromamba, Self::Mise],
+            Tool::Python => &[Self::Micromamba, Self::Rattler, Self::Uv, Self::Mise],
+            Tool::Rust => &[Self::Rustup, Self::Micromamba, Self::Rattler],
+            Tool::Node | Tool::Go | Tool::Java | Tool::Ruby => &[Self::Micromamba, Self::Rattler, Self::Mise],
         }
     }
 
     const fn name(self) -> &'static str {
         match self {
             Self::Micromamba => "micromamba",
+            Self::Rattler => "py-rattler",
             Self::Uv => "uv",
             Self::Rustup => "rustup",
             Self::Mise => "mise",
@@ -81,6 +92,8 @@ impl Installer {
                 npm install --silent --no-audit --ignore-scripts --cache "$temp/npm" --prefix "$temp" "$package"
                 PATH=$temp/node_modules/$package/bin:$PATH"#,
             )),
+            // Its script gets it.
+            Self::Rattler => Some(("python3", ":")),
             Self::Micromamba | Self::Rustup => None,
         }
     }
@@ -89,7 +102,7 @@ impl Installer {
     fn command(self, tool: Tool, version: Option<&Version>) -> String {
         let or = |any: &str| version.map_or_else(|| any.to_owned(), ToString::to_string);
         match self {
-            Self::Micromamba => {
+            Self::Micromamba | Self::Rattler => {
                 let package = match tool {
                     Tool::Node => "nodejs",
                     // Unlike `go`, it does not need conda's own C compiler.
@@ -97,12 +110,7 @@ impl Installer {
                     Tool::Java => "openjdk",
                     Tool::Python | Tool::Ruby | Tool::Rust => tool.key(),
                 };
-                let options = r#"-y --override-channels -c conda-forge -r "$temp/mamba" -p "$dir""#;
-                // `--quiet` would hide its errors too.
-                format!(
-                    "MAMBA_REGISTER_ENVS=false micromamba create {options} '{package}={}' >/dev/null",
-                    or("*")
-                )
+                self.conda_command(&[format!("{package}={}", or("*"))])
             }
             Self::Uv => {
                 format!("UV_PYTHON_INSTALL_DIR=$dir UV_PYTHON_INSTALL_BIN=0 uv python install {}", or("3"))
@@ -119,12 +127,32 @@ impl Installer {
         }
     }
 
+    /// Likewise, for packages of conda-forge.
+    fn conda_command(self, specs: &[String]) -> String {
+        let specs = Vec::from_iter(specs.iter().map(|spec| quote(spec))).join(" ");
+        if self == Self::Rattler {
+            return format!(r#"python3 -I "$temp/{CONDA_SCRIPT}" "$temp" "$dir" {specs}"#);
+        }
+        let options = r#"-y --override-channels -c conda-forge -r "$temp/mamba" -p "$dir""#;
+        // `--quiet` would hide its errors too.
+        format!("MAMBA_REGISTER_ENVS=false micromamba create {options} {specs} >/dev/null")
+    }
+
     fn error(self, failure: &SetupFailure) -> InstallError {
         let installer = self.name().into();
         if let Some((symptom, line)) = download_error::find(&failure.output)
             && symptom != Symptom::Status(404)
         {
-            return InstallError::Download { installer, line: format!("{line:.200}") };
+            let is_transient = symptom.classify() == Class::Transient;
+            return InstallError::Download { installer, line: format!("{line:.200}"), is_transient };
+        }
+        // If only a part of the channel is down, micromamba gives up on that part, and reports a missing package.
+        if self == Self::Micromamba && failure.output.contains("libmamba Retrying in") {
+            return InstallError::Download {
+                installer,
+                line: "the channel does not answer".into(),
+                is_transient: true,
+            };
         }
         let line = failure.output.lines().find(|line| line.to_lowercase().contains("error"));
         let line = line.or_else(|| failure.output.lines().last()).unwrap_or(&failure.what);
@@ -142,22 +170,25 @@ fn has_program(name: &str) -> bool {
         .any(|dir| is_executable(&dir.join(name)))
 }
 
-/// The installers to try, each with the command that gets it. None is downloaded if the host has one.
-fn installers(tool: Tool) -> Vec<(Installer, &'static str)> {
-    let all = Installer::all_for(tool).iter().copied();
+/// The installers to try, each with the command that gets it. Those that the host has come first.
+fn installers(all: &[Installer]) -> Vec<(Installer, &'static str)> {
     let present = Vec::from_iter(
-        all.clone().filter(|installer| has_program(installer.name())).map(|installer| (installer, ":")),
+        all.iter().filter(|installer| has_program(installer.name())).map(|installer| (*installer, ":")),
     );
-    let obtainable = all.filter_map(|installer| {
+    let obtainable = all.iter().filter_map(|installer| {
         let (manager, command) = installer.bootstrap()?;
-        has_program(manager).then_some((installer, command))
+        has_program(manager).then_some((*installer, command))
     });
-    if present.is_empty() { obtainable.take(1).collect() } else { present }
+    let (conda, others): (Vec<_>, Vec<_>) =
+        obtainable.partition(|(installer, _)| *installer == Installer::Rattler);
+    let conda = conda.into_iter().filter(|_| !has_program(Installer::Micromamba.name()));
+    let other = others.into_iter().take(usize::from(present.is_empty()));
+    present.iter().copied().chain(conda).chain(other).collect()
 }
 
 /// The versions that were installed for sessions. Outside sandboxes, the sessions of one account share it.
 #[derive(Debug)]
-pub(super) struct Store {
+pub(in crate::isolation::setup) struct Store {
     dir: PathBuf,
     temp: PathBuf,
     timeout: Duration,
@@ -165,7 +196,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn new(places: &Places, timeout: Duration, secrets: &[String]) -> Self {
+    pub(in crate::isolation::setup) fn new(places: &Places, timeout: Duration, secrets: &[String]) -> Self {
         Self { dir: places.store.clone(), temp: places.own.join("temp"), timeout, secrets: secrets.into() }
     }
 
@@ -174,37 +205,75 @@ impl Store {
         dirs.filter(|dir| dir.join(COMPLETE).exists())
     }
 
-    /// The error is that of the first installer.
     pub(super) fn install(&self, tool: Tool, version: Option<&Version>) -> Result<(), InstallError> {
+        let label = version.map_or_else(|| "latest".into(), ToString::to_string);
+        let name = format!("{}-{label}", tool.key());
+        let command = |installer: Installer| installer.command(tool, version);
+        self.install_with(Installer::all_for(tool), &name, &format!("{tool} {label}"), &command).map(drop)
+    }
+
+    /// Installs packages of conda-forge, and returns their directory. `name` tells them from other sets of packages.
+    pub(in crate::isolation::setup) fn install_packages(
+        &self,
+        name: &str,
+        specs: &[String],
+    ) -> Result<PathBuf, InstallError> {
+        let command = |installer: Installer| installer.conda_command(specs);
+        self.install_with(&[Installer::Micromamba, Installer::Rattler], name, &specs.join(" "), &command)
+    }
+
+    /// The error is that of the first installer.
+    fn install_with(
+        &self,
+        all: &[Installer],
+        name: &str,
+        label: &str,
+        command: &dyn Fn(Installer) -> String,
+    ) -> Result<PathBuf, InstallError> {
         fs::create_dir_all(&self.dir)?;
         fs::create_dir_all(&self.temp)?;
+        fs::write(self.temp.join(CONDA_SCRIPT), include_str!("conda_install.py"))?;
 
         let lock = File::open(&self.dir)?;
         lock.lock()?;
-        let label = version.map_or_else(|| "latest".into(), ToString::to_string);
         // A series gets new releases, while other sessions may still use the earlier installation.
         let week = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / WEEK_SECONDS;
-        let dir = self.dir.join(format!("{}-{label}-{week}", tool.key()));
+        let dir = self.dir.join(format!("{name}-{week}"));
         if dir.join(COMPLETE).exists() {
-            return Ok(());
+            return Ok(dir);
         }
         let mut first_error = None;
-        for (installer, bootstrap) in installers(tool) {
-            say(&format!("installing {tool} {label} with {}", installer.name()));
-            force_remove_dir(&dir).ok();
+        for (installer, bootstrap) in installers(all) {
+            say(&format!("installing {label} with {}", installer.name()));
             let script = format!(
                 "set -e; dir={}; temp={}; cd /\nexport XDG_CACHE_HOME=\"$temp\" PATH=\"$PATH:{MOUNT_DIR}/bin:$temp/bin\"\n{bootstrap}\n{}",
                 quote(&dir.to_string_lossy()),
                 quote(&self.temp.to_string_lossy()),
-                installer.command(tool, version)
+                command(installer)
             );
-            match run_unannounced(&script, self.timeout, Output::Captured { secrets: &self.secrets }, None) {
-                Ok(()) => return Ok(fs::write(dir.join(COMPLETE), "")?),
-                Err(failure) => first_error = first_error.or_else(|| Some(installer.error(&failure))),
+            match self.run(installer, &script, &dir) {
+                Ok(()) => return Ok(fs::write(dir.join(COMPLETE), "").map(|()| dir)?),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
         force_remove_dir(&dir).ok();
         Err(first_error.unwrap_or(InstallError::NoInstaller))
+    }
+
+    fn run(&self, installer: Installer, script: &str, dir: &Path) -> Result<(), InstallError> {
+        let mut delays = RETRY_DELAYS.into_iter();
+        loop {
+            force_remove_dir(dir).ok();
+            let result =
+                run_unannounced(script, self.timeout, Output::Captured { secrets: &self.secrets }, None);
+            match (result.map_err(|failure| installer.error(&failure)), delays.next()) {
+                (Err(InstallError::Download { is_transient: true, .. }), Some(delay)) => {
+                    say(&format!("the download failed; trying again in {} s", delay.as_secs()));
+                    std::thread::sleep(delay);
+                }
+                (result, _) => return result,
+            }
+        }
     }
 }
 

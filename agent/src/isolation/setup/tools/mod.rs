@@ -14,12 +14,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_settings::project::{Requirement, Tool, Version};
+use stratavore_settings::project::{Engine, Requirement, Tool, Version};
 use stratavore_settings::remove::force_remove_dir;
 
 use self::find::Installed;
 pub(in crate::isolation) use self::install::INSTALLERS;
-use self::install::{InstallError, Store};
+pub(super) use self::install::{InstallError, Store};
 use super::variables::Places;
 
 const RECORD_FILE: &str = "tools.json";
@@ -54,7 +54,7 @@ impl Choices {
         })
     }
 
-    /// Whether the installation is worth another try soon. micromamba reports an outage as a missing version, so another series counts too.
+    /// Whether the installation is worth another try soon. A mirror can report an outage as a missing version, so another series counts too.
     pub(super) fn is_provisional(&self) -> bool {
         let has_other_series = |(tool, choice): (&Tool, &Choice)| {
             let used = choice.version.as_ref().and_then(|version| version.parse().ok());
@@ -82,6 +82,7 @@ pub(crate) fn forget(places: &Places) {
 /// Removes the downloaded versions that this tree does not use. Only a sandbox has its store to itself.
 pub(super) fn remove_unused(places: &Places) -> io::Result<()> {
     let all = Tool::ALL.into_iter().flat_map(|tool| links(tool, &places.own)).map(|(_, link)| link);
+    let all = all.chain(Engine::ALL.map(|engine| super::servers::home(engine, places)));
     let used = Vec::from_iter(all.chain([places.own.join(Tool::Java.key())]).flat_map(fs::canonicalize));
     let dirs = places.store.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
     dirs.filter(|dir| !used.iter().any(|path| path.starts_with(dir)))

@@ -31,7 +31,7 @@ export function KnownFailures({ checks }: { checks?: CheckReport }) {
 }
 
 export function TestSummaries({ checks }: { checks?: CheckReport }) {
-  const { tests = [], skipped = [], unchecked = [], more_unchecked, coverage, last_lines } = checks ?? {};
+  const { tests = [], skipped = [], unchecked = [], waived = [], more_unchecked, coverage, last_lines } = checks ?? {};
   const marked = coverage?.untested.reduce((sum, { first, last }) => sum + last - first + 1, 0) ?? 0;
   return (
     <>
@@ -57,6 +57,11 @@ export function TestSummaries({ checks }: { checks?: CheckReport }) {
           <code>{revealed(check)}</code> was skipped, because none of its paths changed.
         </p>
       ))}
+      {waived.length > 0 && (
+        <p class="quiet">
+          Waived, and not run: <code>{revealed(waived.join("; "))}</code>
+        </p>
+      )}
       {unchecked.length > 0 && (
         <p>
           No check covers the changes to <code>{revealed(unchecked.join(", "))}</code>
@@ -110,7 +115,8 @@ function TestList({ session, skip }: { session: string; skip: number }) {
 
 export function Tests({ session }: { session?: Session }) {
   const checks = checksOf(session);
-  if (!checks?.tests?.length && !checks?.skipped?.length && !checks?.coverage && !checks?.last_lines) return null;
+  const hasLists = [checks?.tests, checks?.skipped, checks?.waived].some((list) => list?.length);
+  if (!checks || !(hasLists || checks.coverage || checks.last_lines)) return null;
   return (
     <section class="card padded assessment">
       <h2>Tests</h2>

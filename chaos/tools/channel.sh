@@ -1,8 +1,13 @@
 #!/usr/bin/env bash
-# Copies one version each of Node.js, Python, Go and Java from conda-forge into a channel that tests serve themselves.
+# Copies packages from conda-forge into a channel that tests serve themselves. Usage: channel.sh languages|servers
+# languages = one version each of Node.js, Python, Go and Java; servers = the database servers, and an index with py-rattler.
 set -euo pipefail
-packages=(nodejs=18.18.2 python=3.12.4 go-nocgo=1.23 openjdk=21)
-dir=$HOME/.cache/stratavore/languages
+case "${1:-}" in
+  languages) packages=(nodejs=18.18.2 python=3.12.4 go-nocgo=1.23 openjdk=21) ;;
+  servers) packages=("postgresql=16 pgvector" redis-server=7.2 valkey-server=9.0 "mysql-server=8.0 mysql-client=8.0") ;;
+  *) echo "usage: $0 languages|servers" >&2; exit 2 ;;
+esac
+dir=$HOME/.cache/stratavore/$1
 
 [ "$(cat "$dir/installed" 2>/dev/null)" != "${packages[*]}" ] || exit 0
 if ! command -v micromamba >/dev/null; then
@@ -13,8 +18,14 @@ fi
 echo "downloading ${packages[*]} into $dir" >&2
 rm -rf "$dir"
 for package in "${packages[@]}"; do
-  CONDA_PKGS_DIRS=$dir/work/pkgs micromamba create -y -q -r "$dir/work" -n "${package%=*}" --override-channels -c conda-forge "$package" >&2
+  read -ra specs <<<"$package"
+  CONDA_PKGS_DIRS=$dir/work/pkgs micromamba create -y -q -r "$dir/work" -n "${package%%=*}" --override-channels -c conda-forge "${specs[@]}" >&2
 done
+if [ "$1" = servers ]; then
+  python3 -m venv "$dir/work/venv"
+  "$dir/work/venv/bin/pip" download --quiet --disable-pip-version-check --no-deps --dest "$dir/simple/py-rattler" py-rattler==0.30.2 >&2
+  (cd "$dir/simple/py-rattler" && for wheel in *.whl; do echo "<a href=\"$wheel\">$wheel</a>"; done >index.html)
+fi
 python3 - "$dir" <<'END'
 import json, pathlib, sys
 

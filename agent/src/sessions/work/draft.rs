@@ -1,0 +1,173 @@
+//! `stratavore-agent try`, with which a coding agent tries the `.stratavore.yaml` that it repairs. It runs in the agent's own sandbox,
+//! and proves nothing: `init` tries the result again in a fresh one.
+
+use std::io::{self, Write};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use stratavore_settings::dirs::CURRENT_EXE;
+use stratavore_settings::project::{CheckSettings, NAME, ProjectFile, Settings};
+use stratavore_test_report::Invocation;
+
+use super::checks;
+use super::run_checks::DEFAULT_TIMEOUT;
+use crate::isolation::sandbox::{AGENT_HOME, workspace};
+use crate::isolation::setup::command::{Output, SetupFailure, describe, run_command};
+use crate::isolation::setup::servers::{self, Servers};
+use crate::isolation::setup::variables::{self, Places};
+use crate::isolation::setup::{Recipe, compose_command, registries, tools};
+use crate::isolation::{TRY, say};
+
+const USAGE: &str = "usage: stratavore-agent try [--skip-setup] [-- COMMAND]";
+/// Set once the process has the variables of the file.
+const RESTARTED: &str = "SANDBOX_TRIES_DRAFT";
+const OUTPUT_BYTES_MAX: usize = 6000;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{USAGE}")]
+    Usage,
+    #[error("this only works inside the sandbox of a session")]
+    NoSandbox,
+    #[error("{NAME} is invalid: {0}")]
+    Invalid(String),
+    #[error("{0}\n{output}", output = .0.output)]
+    Setup(#[from] SetupFailure),
+    #[error("{0}\n{log}", log = .0.log)]
+    Server(#[from] servers::Failure),
+    #[error("{0} of the checks failed")]
+    Checks(usize),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+#[derive(Debug, Default)]
+struct Options {
+    skips_setup: bool,
+    /// Runs instead of the checks.
+    command: Option<String>,
+}
+
+impl Options {
+    fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Self, Error> {
+        let mut options = Self::default();
+        while let Some(argument) = arguments.next() {
+            match argument.as_str() {
+                "--skip-setup" => options.skips_setup = true,
+                "--" => {
+                    options.command = match &Vec::from_iter(arguments.by_ref())[..] {
+                        [] => return Err(Error::Usage),
+                        [script] => Some(script.clone()),
+                        words => Some(
+                            Vec::from_iter(words.iter().map(|word| stratavore_adapter::shell::quote(word)))
+                                .join(" "),
+                        ),
+                    }
+                }
+                _ => return Err(Error::Usage),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// The entry point.
+#[must_use]
+pub fn try_main() -> ExitCode {
+    let result = Options::parse(std::env::args().skip(2)).and_then(|options| run(&options));
+    result.map_or_else(
+        |error| {
+            writeln!(io::stderr(), "error: {}", error.to_string().trim_end()).ok();
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn run(options: &Options) -> Result<(), Error> {
+    // Anywhere else, the servers' ports and the migrations could reach real databases.
+    let project = std::env::var("STRATAVORE_PROJECT").ok().filter(|_| Path::new(AGENT_HOME).is_dir());
+    let tree = workspace(&project.ok_or(Error::NoSandbox)?);
+    std::env::set_current_dir(&tree)?;
+    ProjectFile::read(&tree).map_err(Error::Invalid)?;
+    let settings = Settings::read(&tree).map_err(|error| Error::Invalid(error.why))?;
+    let checks = CheckSettings::parse(&std::fs::read(NAME)?).map_err(Error::Invalid)?;
+    let places = Places::in_sandbox(&tree);
+    if std::env::var_os(RESTARTED).is_none() {
+        let variables = variables::of(&settings, &places, &|name| std::env::var(name).ok());
+        let mut again = Command::new(CURRENT_EXE);
+        again.arg(TRY).args(std::env::args_os().skip(2)).envs(variables).env(RESTARTED, "1");
+        return Err(again.exec().into());
+    }
+    let recipe = Recipe { settings, ..Recipe::default() };
+    set_up(&recipe, &places, options)?;
+    let mut servers = Servers::new(&recipe.settings.servers, &places);
+    let result = use_servers(&mut servers, &recipe, &checks, options, &tree);
+    servers.stop();
+    result
+}
+
+fn step(command: &str, name: &str, recipe: &Recipe) -> Result<(), SetupFailure> {
+    // Its output has been shown.
+    run_command(command, recipe.timeout(), Output::Inherited)
+        .map_err(|failure| SetupFailure::new(format!("{name} {failure}")))
+}
+
+fn set_up(recipe: &Recipe, places: &Places, options: &Options) -> Result<(), Error> {
+    let settings = &recipe.settings;
+    registries::configure(settings, places)?;
+    let tools = tools::provide(&settings.tools, places, recipe.timeout(), &[])?;
+    tools.warnings().for_each(|text| say(&text));
+    let installed = servers::install(&settings.servers, places, recipe.timeout(), &[])?;
+    installed.iter().filter_map(servers::Installed::warning).for_each(|text| say(&text));
+    for command in settings.setup_commands().iter().filter(|_| !options.skips_setup) {
+        step(command, &describe(command, settings), recipe)?;
+    }
+    Ok(())
+}
+
+fn use_servers(
+    servers: &mut Servers,
+    recipe: &Recipe,
+    checks: &CheckSettings,
+    options: &Options,
+    tree: &Path,
+) -> Result<(), Error> {
+    if let Some(services) = &recipe.settings.services {
+        step(&compose_command(services, "up --wait --quiet-pull"), "Docker Compose", recipe)?;
+    }
+    servers.start()?.iter().for_each(|text| say(text));
+    recipe.settings.refresh.iter().try_for_each(|command| step(command, "`workspace.refresh`", recipe))?;
+    if let Some(command) = &options.command {
+        return Ok(step(command, "the command", recipe)?);
+    }
+    let mut failed = 0;
+    let removed = Vec::from_iter((checks.port == Some(false)).then(|| "PORT".to_owned()));
+    let variables = checks::Variables { set: Vec::new(), removed };
+    for check in checks.checks() {
+        say(&format!("checking: {}", check.command()));
+        let dir = tree.join(check.dir.as_deref().unwrap_or_default());
+        let invocation = Invocation { command: &check.run, top: tree, dir: &dir, junit: &check.junit };
+        let (found, _) =
+            checks::run_tests(invocation, &variables, checks.timeout.unwrap_or(DEFAULT_TIMEOUT), &[]);
+        if found.has_failed() {
+            failed += 1;
+            let output = found.output.as_deref().unwrap_or_default();
+            writeln!(
+                io::stderr(),
+                "{}",
+                &output[output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX))..]
+            )?;
+        }
+        super::run_checks::say_outcome(&found);
+        if let Some(counts) = found.report.map(|report| report.counts) {
+            say(&format!(
+                "tests: {} passed, {} failed, {} skipped",
+                counts.passed, counts.failed, counts.skipped
+            ));
+        }
+        servers.find_dead().map_or(Ok(()), Err)?;
+    }
+    if failed == 0 { Ok(()) } else { Err(Error::Checks(failed)) }
+}
