@@ -400,12 +400,12 @@ fn without_evidence_the_setup_runs_again_or_the_result_warns() {
         assert!(!farm.cli(&words("logs unread")).to_string().contains("running the setup again"));
 
         // Without a sandbox, the setup has run in the session's own tree.
-        farm.cli(&words("projects set web --isolation none")).ok();
+        farm.cli(&words("projects set web --isolation process")).ok();
         let launch = words("launch web -d --name plain --from . -- sh -c");
         farm.cli(&[&launch[..], &["echo bad >src/app"]].concat()).ok();
         let ran = farm.cli(&words("wait plain"));
         assert!(
-            ran.stdout.contains(if cases.len() == 3 { "checks failed" } else { "outdated build" }),
+            ran.to_string().contains(if cases.len() == 3 { "checks failed" } else { "outdated build" }),
             "{ran}"
         );
     }

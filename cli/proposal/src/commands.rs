@@ -86,8 +86,8 @@ impl Proposal {
     pub(crate) fn step_commands(&self, steps: &[Step]) -> Vec<String> {
         let shared = self.shared_variables();
         let commands = steps.iter().map(|step| self.in_virtualenv(&step.script).at_top(&shared));
-        let has_virtualenv =
-            self.needs_virtualenv() || self.form == Form::Current && self.tools.contains_key(&Tool::Python);
+        let has_virtualenv = self.needs_virtualenv()
+            || self.form != Form::Release040 && self.tools.contains_key(&Tool::Python);
         // In a virtualenv, pip refuses `--user`.
         commands
             .map(|run| if has_virtualenv { run.replace(PIP_FOR_USER, "pip install") } else { run })
@@ -109,7 +109,7 @@ impl Proposal {
             let is_plain_dir = !script.dir.starts_with('-') && crate::shell::quote(&script.dir) == script.dir;
             match self.form {
                 Form::Release040 => project::Check::plain(&script.at_top(&shared)),
-                Form::Current => project::Check {
+                Form::Current | Form::Release050 => project::Check {
                     run: if is_plain_dir { script.in_dir(&shared) } else { script.at_top(&shared) },
                     dir: is_plain_dir.then_some(script.dir),
                     paths: check.paths.clone(),

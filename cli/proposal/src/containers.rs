@@ -1,10 +1,13 @@
 //! Finds a repository's devcontainer, and the services that its tests may need.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
+use stratavore_settings::project::{self, Engine, Server};
 
 use crate::pattern::{file_name, mentions, option_values};
 use crate::tree::{Dir, Tree, entries, items, merge, resolve_path, text_of, texts};
-use crate::{Destinations, destinations, services};
+use crate::{Destinations, destinations, servers, services};
 
 const DOCKER: &str = "@docker";
 /// Words in the names of services and images that support an application, beside the well-known servers.
@@ -20,6 +23,9 @@ pub struct Services {
     pub new_content: Option<String>,
     /// Empty if all of the file's services are wanted.
     pub only: Vec<String>,
+    /// The same services as far as they can run inside a sandbox, and the names of the others.
+    pub servers: BTreeMap<Engine, Server>,
+    pub containers: Vec<String>,
     pub destinations: Destinations,
 }
 
@@ -65,6 +71,20 @@ pub(crate) fn needs_of<'a>(services: impl Iterator<Item = &'a Value>, file: &str
     registries.chain([DOCKER.into()]).map(|entry| (entry, file.into())).collect()
 }
 
+/// What the services of a project file need, given the contents of their Compose files.
+#[must_use]
+pub fn needs_of_compose(services: &project::Services, contents: &[String]) -> Destinations {
+    let mut all = Value::Null;
+    for content in contents {
+        merge(&mut all, &crate::yaml_value(content).unwrap_or_default()["services"]);
+    }
+    let is_started = |(name, service): &(&String, &Value)| match services.only[..] {
+        [] => service["profiles"].is_null(),
+        _ => services.only.contains(name),
+    };
+    needs_of(entries(&all).filter(is_started).map(|(_, service)| service), &services.files.join(", "))
+}
+
 /// The file with the override that Compose would add to it.
 fn with_override(top: Dir<'_>, file: String) -> Vec<String> {
     let stem = file.rsplit_once('.').map_or(file.as_str(), |(stem, _)| stem);
@@ -95,7 +115,10 @@ fn is_supporting(name: &str, service: &Value) -> bool {
 fn select(files: &[String], all: &Value, wanted: &[(&String, &Value)]) -> Option<Services> {
     let (file, overrides) = files.split_first().filter(|_| !wanted.is_empty())?;
     let is_all = wanted.len() == entries(all).count();
+    let (servers, containers) = servers::divide(wanted.iter().copied());
     Some(Services {
+        servers,
+        containers,
         file: file.clone(),
         overrides: overrides.into(),
         only: wanted.iter().filter(|_| !is_all).map(|(name, _)| (*name).clone()).collect(),

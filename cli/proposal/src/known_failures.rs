@@ -1,12 +1,10 @@
-//! Adds names to `checks.known_failures` in the text of a project file, and keeps its comments and layout.
+//! Adds names to `checks.known_failures` or `checks.waived` in the text of a project file, and keeps its comments and layout.
 
 use std::collections::BTreeSet;
 
 use stratavore_settings::project::CheckSettings;
 
-use crate::render::scalar;
-
-const KEY: &str = "known_failures";
+use crate::render::{command, scalar};
 
 fn has_content(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
@@ -25,6 +23,21 @@ fn value_of<'a>(line: &'a str, key: &str) -> Option<&'a str> {
 /// Returns `None` if the section is written in a way that cannot be extended safely.
 #[must_use]
 pub fn with_known_failures(text: &str, names: &BTreeSet<String>) -> Option<String> {
+    with_names(text, "known_failures", names, |checks| &mut checks.known_failures)
+}
+
+/// Likewise.
+#[must_use]
+pub fn with_waivers(text: &str, suites: &BTreeSet<String>) -> Option<String> {
+    with_names(text, "waived", suites, |checks| &mut checks.waived)
+}
+
+fn with_names(
+    text: &str,
+    key: &str,
+    names: &BTreeSet<String>,
+    list_of: fn(&mut CheckSettings) -> &mut BTreeSet<String>,
+) -> Option<String> {
     let lines = Vec::from_iter(text.lines().map(String::from));
     let start =
         lines.iter().position(|line| indentation(line).is_empty() && value_of(line, "checks").is_some())?;
@@ -36,17 +49,19 @@ pub fn with_known_failures(text: &str, names: &BTreeSet<String>) -> Option<Strin
         .last()
         .map_or(0, |(at, _)| at + 1);
     let end = start + 1 + length;
-    let section = extend(&lines[start..end], &Vec::from_iter(names.iter().map(|name| scalar(name))))?;
+    let section = extend(&lines[start..end], key, names)?;
     let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
     let new = [&lines[..start], &section, &lines[end..]].concat().join(line_end) + line_end;
     let mut expected = CheckSettings::parse(text.as_bytes()).ok()?;
-    expected.known_failures.extend(names.iter().cloned());
+    list_of(&mut expected).extend(names.iter().cloned());
     (CheckSettings::parse(new.as_bytes()) == Ok(expected)).then_some(new)
 }
 
-fn extend(section: &[String], names: &[String]) -> Option<Vec<String>> {
-    let items = |indent: &str| Vec::from_iter(names.iter().map(|name| format!("{indent}- {name}")));
-    let list = |indent: &str| [vec![format!("{indent}{KEY}:")], items(&format!("{indent}  "))].concat();
+fn extend(section: &[String], key: &str, names: &BTreeSet<String>) -> Option<Vec<String>> {
+    let items =
+        |indent: &str| Vec::from_iter(names.iter().flat_map(|name| command(&format!("{indent}-"), name)));
+    let in_brackets = Vec::from_iter(names.iter().map(|name| scalar(name))).join(", ");
+    let list = |indent: &str| [vec![format!("{indent}{key}:")], items(&format!("{indent}  "))].concat();
     let next_content = |at: usize| section[at + 1..].iter().find(|line| has_content(line));
     let is_item = |line: &&String| line.trim_start().starts_with('-');
     let value = value_of(&section[0], "checks")?;
@@ -56,10 +71,10 @@ fn extend(section: &[String], names: &[String]) -> Option<Vec<String>> {
         next_content(0).is_some_and(|first| indentation(first) == indentation(line))
     };
     if let Some((at, value)) =
-        section.iter().enumerate().filter(is_key).find_map(|(at, line)| Some((at, value_of(line, KEY)?)))
+        section.iter().enumerate().filter(is_key).find_map(|(at, line)| Some((at, value_of(line, key)?)))
     {
         if has_content(value) {
-            lines[at] = section[at].replacen('[', &format!("[{}, ", names.join(", ")), 1);
+            lines[at] = section[at].replacen('[', &format!("[{}, ", in_brackets), 1);
         } else {
             lines.splice(
                 at + 1..at + 1,
@@ -67,9 +82,9 @@ fn extend(section: &[String], names: &[String]) -> Option<Vec<String>> {
             );
         }
     } else if value.trim_start().starts_with('{') {
-        lines[0] = section[0].replacen('{', &format!("{{{KEY}: [{}], ", names.join(", ")), 1);
-    } else if let Some(key) = next_content(0).filter(|line| !has_content(value) && !is_item(line)) {
-        lines.extend(list(indentation(key)));
+        lines[0] = section[0].replacen('{', &format!("{{{key}: [{}], ", in_brackets), 1);
+    } else if let Some(other_key) = next_content(0).filter(|line| !has_content(value) && !is_item(line)) {
+        lines.extend(list(indentation(other_key)));
     } else {
         lines = vec!["checks:".into(), format!("  commands:{value}")];
         lines.extend(

@@ -19,9 +19,11 @@ mod render;
 mod reports;
 mod revise;
 mod script;
+mod servers;
 mod services;
 mod shell;
 mod stacks;
+mod suites;
 #[cfg(test)]
 mod tests;
 mod translate;
@@ -32,12 +34,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_settings::project::Tool;
 
-pub use self::containers::{Devcontainer, Services};
-pub use self::known_failures::with_known_failures;
+pub use self::containers::{Devcontainer, Services, needs_of_compose};
+pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};
 pub use self::packages::{Language, Package};
 pub use self::preview::Preview;
 pub use self::script::Script;
+pub use self::services::{COMPOSE_FILE, unreachable_in};
+pub use self::suites::Suite;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
 use self::tree::{Tree, is_within};
 pub use self::versions::Pin;
@@ -56,6 +60,8 @@ pub type Variables = BTreeMap<String, String>;
 pub enum Form {
     #[default]
     Current,
+    /// Those of release 0.5.0, whose services all need Docker.
+    Release050,
     /// Only those that hosts of release 0.4.0 accept.
     Release040,
 }
@@ -78,6 +84,12 @@ pub struct Proposal {
     pub checks: Vec<Check>,
     /// The checks that were given up, because they fail on the unchanged repository.
     pub failing: Vec<String>,
+    /// The test suites of CI that no check runs, by name.
+    pub not_run: BTreeMap<String, Reason>,
+    /// The files of all CI systems, including those that are not translated.
+    pub ci_files: Vec<String>,
+    /// The repository lints its YAML files with yamllint, whose rules no tool can apply.
+    pub has_yamllint: bool,
     pub preview: Option<Preview>,
     pub services: Option<Services>,
     pub devcontainer: Option<Devcontainer>,
@@ -97,7 +109,12 @@ pub struct Proposal {
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     pub name: String,
+    pub is_job: bool,
     pub needs_services: bool,
+    /// The names of its services that cannot run without Docker.
+    pub containers: Vec<String>,
+    /// What the job does before its last check, and the proposal does not.
+    pub lost_steps: Vec<Omission>,
     /// Whether its commands expect a writable Python environment on `PATH`.
     pub needs_virtualenv: bool,
 }
@@ -182,6 +199,10 @@ impl Proposal {
         proposal.preview = preview::find(&tree, &proposal);
         reports::adapt_checks(&mut proposal, &tree);
         proposal.inputs = inputs::of_setup(&tree, &proposal);
+        proposal.ci_files = ci::files(&tree, &jobs);
+        proposal.has_yamllint = tree.top().files().any(|path| path.starts_with(".yamllint"))
+            || proposal.checks.iter().any(|check| check.script.run.contains("yamllint"));
+        proposal.not_run = tree.take_unrun_suites();
         (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
         proposal.fit_into_file();
         proposal
@@ -189,7 +210,7 @@ impl Proposal {
 
     #[must_use]
     pub fn has_tests(&self) -> bool {
-        self.checks.iter().any(|check| matches!(check.purpose, Purpose::Test | Purpose::BrowserTest))
+        self.checks.iter().any(Check::is_test)
     }
 
     /// The directories of the packages that no check covers.
@@ -206,6 +227,12 @@ impl Proposal {
             .map(|dir| (*dir).clone())
             .collect()
     }
+}
+
+/// The data of a YAML text. `None` if it is invalid.
+#[must_use]
+pub fn yaml_value(text: &str) -> Option<serde_json::Value> {
+    serde_saphyr::from_str(text).ok()
 }
 
 /// Adds a step unless the list has it, and records who needs it.

@@ -56,6 +56,16 @@ pub enum Reason {
     TooManyChecks,
     #[error("its setup fails in a fresh sandbox")]
     SetupFailed,
+    #[error("fails in a fresh sandbox without any change")]
+    Fails,
+    #[error("fails in a fresh sandbox, perhaps for lack of {0}")]
+    FailsWithout(String),
+    #[error("needs the output of a step that is left out")]
+    AfterLostStep,
+    #[error("may not work here, and other checks test the same packages")]
+    FurtherSuite,
+    #[error("this CI system is not translated")]
+    OtherSystem,
     #[error("has no known image or port")]
     UnknownService,
     #[error("cannot evaluate `{0:.60}`")]

@@ -41,7 +41,7 @@ impl Proposal {
     /// The preview, unless the hosts cannot run one or its setup step has been left out.
     pub(crate) fn usable_preview(&self) -> Option<&Preview> {
         self.preview.as_ref().filter(|preview| {
-            self.form == Form::Current && self.setup.iter().any(|step| step.script == preview.installed_by)
+            self.form != Form::Release040 && self.setup.iter().any(|step| step.script == preview.installed_by)
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Writes a proposal as `.stratavore.yaml`, in the way that a person would.
 
 use serde_json::Value;
+use stratavore_settings::project::{Engine, Server};
 
 use crate::commands::one_script;
 use crate::tree::entries;
@@ -42,7 +43,7 @@ fn section(key: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
 }
 
 /// `head` is a key with its colon, or the dash of an item.
-fn command(head: &str, text: &str) -> Vec<String> {
+pub(crate) fn command(head: &str, text: &str) -> Vec<String> {
     if text.contains(['\n', '\t']) {
         return [format!("{head} |")].into_iter().chain(indent(text.lines().map(String::from))).collect();
     }
@@ -62,7 +63,42 @@ fn services_line(services: &Services) -> String {
     }
 }
 
+fn server_lines(engine: Engine, server: &Server) -> Vec<String> {
+    let version = server.version.as_ref().map(ToString::to_string);
+    if *server == (Server { version: server.version.clone(), ..Server::default() }) {
+        return vec![format!("{}: {}", engine.key(), scalar(version.as_deref().unwrap_or("latest")))];
+    }
+    let texts = [
+        ("version", &version),
+        ("user", &server.user),
+        ("password", &server.password),
+        ("root_password", &server.root_password),
+    ];
+    let mut lines = Vec::from_iter(
+        texts.into_iter().filter_map(|(key, text)| Some(format!("{key}: {}", scalar(text.as_ref()?)))),
+    );
+    lines.extend(server.port.map(|port| format!("port: {port}")));
+    lines.extend(server.databases.iter().map(|name| format!("database: {}", scalar(name))));
+    for (key, all) in [("extensions", &server.extensions), ("options", &server.options)] {
+        lines.extend((!all.is_empty()).then(|| format!("{key}: {}", list(all))));
+    }
+    section(engine.key(), lines)
+}
+
 impl Proposal {
+    /// The services, if the file starts them with Docker Compose.
+    #[must_use]
+    pub fn compose(&self) -> Option<&Services> {
+        self.services
+            .as_ref()
+            .filter(|services| self.form != Form::Current || !services.containers.is_empty())
+    }
+
+    /// The services that the file runs inside the sandbox.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = (&Engine, &Server)> {
+        self.services.iter().filter(|_| self.compose().is_none()).flat_map(|services| &services.servers)
+    }
+
     /// The new file: all of the `existing` one, and the proposed sections that it lacks.
     #[must_use]
     pub fn render(&self, existing: &str) -> String {
@@ -84,6 +120,9 @@ impl Proposal {
             if self.omitted.len() > OMISSIONS_MAX {
                 added += &format!("# - and {} more\n", self.omitted.len() - OMISSIONS_MAX);
             }
+        }
+        if self.has_yamllint && !added.is_empty() && existing.is_empty() {
+            added.insert_str(0, "# yamllint disable-file\n");
         }
         if !added.is_empty() && !existing.is_empty() && !existing.ends_with('\n') {
             added.insert(0, '\n');
@@ -114,7 +153,12 @@ impl Proposal {
             )
         });
         let mut needs = section("tools", tools);
-        needs.extend((!self.packages.is_empty()).then(|| format!("packages: {}", list(&self.packages))));
+        // The server's installation has its clients.
+        let has_psql = self.servers().any(|(engine, _)| *engine == Engine::Postgres);
+        let packages = Vec::from_iter(
+            self.packages.iter().filter(|name| !(has_psql && name.starts_with("postgresql-client"))),
+        );
+        needs.extend((!packages.is_empty()).then(|| format!("packages: {}", list(packages))));
         if self.form == Form::Release040 && !needs.is_empty() {
             lines.push("# The host must have these:".into());
             needs.iter_mut().for_each(|line| line.insert_str(0, "# "));
@@ -127,15 +171,19 @@ impl Proposal {
                 .map(|(name, value)| format!("{}: {}", scalar(name), scalar(value))),
         ));
         let setup = self.setup_commands();
-        if self.form == Form::Current && setup.len() > 1 {
+        if self.form != Form::Release040 && setup.len() > 1 {
             lines.extend(section("setup", setup.iter().flat_map(|step| command("-", step))));
         } else if let Some(script) = one_script(&setup) {
             lines.extend(command("setup:", &script));
         }
-        if self.form == Form::Current && !self.inputs.is_empty() && !setup.is_empty() {
+        if self.form != Form::Release040 && !self.inputs.is_empty() && !setup.is_empty() {
             lines.push(format!("inputs: {}", list(&self.inputs)));
         }
-        lines.extend(self.services.as_ref().map(services_line));
+        lines.extend(self.compose().map(services_line));
+        lines.extend(section(
+            "services",
+            self.servers().flat_map(|(engine, server)| server_lines(*engine, server)),
+        ));
         if let Some(script) = one_script(&self.step_commands(&self.refresh)) {
             lines.extend(command("refresh:", &script));
         }
@@ -167,9 +215,18 @@ impl Proposal {
         let unchecked = self.unchecked();
         let unchecked = (!unchecked.is_empty()).then(|| format!("unchecked: {}", list(&unchecked)));
         let keys = Vec::from_iter(unchecked.into_iter().chain(self.port.map(|port| format!("port: {port}"))));
+        let entries = self.unrun_suites().into_iter().flat_map(|entry| {
+            [
+                command("- suite:", &entry.suite),
+                entry.reason.map(|reason| command("  reason:", &reason)).unwrap_or_default(),
+            ]
+            .concat()
+        });
+        let not_run = section("not_run", entries);
         match self.form {
+            Form::Current if !not_run.is_empty() => [section("commands", lines), keys, not_run].concat(),
             _ if keys.is_empty() || lines.is_empty() => lines,
-            Form::Current => [section("commands", lines), keys].concat(),
+            Form::Current | Form::Release050 => [section("commands", lines), keys].concat(),
             Form::Release040 => lines.into_iter().chain(keys.iter().map(|key| format!("# {key}"))).collect(),
         }
     }

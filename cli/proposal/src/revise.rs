@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Variables, translate,
+    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Variables,
+    translate,
 };
 
 /// A project file takes 64 KiB, and `init` adds to the proposal.
@@ -32,10 +33,15 @@ impl Proposal {
                     next.checks.push(check);
                 }
             }
+            let lost = check.origin.lost_steps.first();
+            let reason = lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone()));
+            next.not_run.extend(self.lost_suite(check, &reason));
             next.failing.push(command);
         }
         next.drop_unused_steps(&self.origins());
-        (next != *self && !next.checks.is_empty()).then_some(next)
+        // Without its tests, a file has nothing to lose by a failing lint.
+        (next != *self && !(next.checks.is_empty() && (self.has_tests() || self.not_run.is_empty())))
+            .then_some(next)
     }
 
     /// The proposal to try after a step of the setup has failed, counting from 1. There is none if required tests need the step.
@@ -46,38 +52,46 @@ impl Proposal {
             return None;
         }
         let mut next = self.clone();
-        next.leave_out(&step.needed_by, &Reason::SetupFailed);
+        next.remove_checks(&step.needed_by, &Reason::SetupFailed, |_| true);
         (!next.checks.is_empty()).then_some(next)
     }
 
-    /// Drops the services, and the jobs that need them unless those have a package's only tests.
-    pub fn leave_out_services(&mut self, why: &str) {
-        let Some(services) = self.services.take() else { return };
-        let reason = Reason::NoServices(why.into());
-        self.omitted
-            .push(Omission { what: format!("the services of {}", services.file), reason: reason.clone() });
-        let others = Vec::from_iter(
-            self.checks.iter().filter(|check| !check.origin.needs_services && check.purpose == Purpose::Test),
-        );
-        let is_replaceable = |check: &Check| {
-            check.purpose != Purpose::Test
-                || !others.is_empty()
-                    && check.covers.iter().all(|package| others.iter().any(|other| other.tests(package)))
+    /// Drops the services that need Docker, and the tests of the jobs that have them. `why` says why there is no Docker. Returns
+    /// whether tests remain that may need such a service, because no job describes them.
+    pub fn leave_out_containers(&mut self, why: &str) -> bool {
+        let Some(services) = self.compose().cloned() else { return false };
+        let keeps_servers = self.form == Form::Current && !services.servers.is_empty();
+        self.services = keeps_servers.then(|| Services { containers: Vec::new(), ..services.clone() });
+        let what = match &services.containers[..] {
+            [name] if self.form == Form::Current => format!("the service {name}"),
+            names if self.form == Form::Current => format!("the services {}", names.join(", ")),
+            _ => format!("the services of {}", services.file),
         };
-        let mut dropped = self.origins();
-        dropped.retain(|origin| {
-            origin.needs_services
-                && self.checks.iter().filter(|check| check.origin == *origin).all(is_replaceable)
-        });
-        self.leave_out(&dropped, &reason);
+        let reason = Reason::NoServices(format!("needs {what}, and {why}"));
+        self.omitted.push(Omission { what, reason: Reason::NoServices(why.into()) });
+        let is_affected =
+            |origin: &Origin| origin.needs_services && (!keeps_servers || !origin.containers.is_empty());
+        let mut origins = self.origins();
+        origins.retain(is_affected);
+        self.refresh.iter_mut().for_each(|step| step.needed_by = &step.needed_by - &origins);
+        self.remove_checks(&origins, &reason, |check| check.purpose != Purpose::Lint);
+        origins.is_empty()
     }
 
     fn origins(&self) -> BTreeSet<Origin> {
         self.checks.iter().map(|check| check.origin.clone()).collect()
     }
 
-    fn leave_out(&mut self, origins: &BTreeSet<Origin>, reason: &Reason) {
-        self.checks.retain(|check| !origins.contains(&check.origin));
+    fn remove_checks(&mut self, origins: &BTreeSet<Origin>, reason: &Reason, selects: fn(&Check) -> bool) {
+        let is_removed = |check: &Check| origins.contains(&check.origin) && selects(check);
+        let lost = Vec::from_iter(
+            self.checks
+                .iter()
+                .filter(|check| is_removed(check))
+                .filter_map(|check| self.lost_suite(check, reason)),
+        );
+        self.not_run.extend(lost);
+        self.checks.retain(|check| !is_removed(check));
         self.omitted.extend(
             origins.iter().map(|origin| Omission { what: origin.name.clone(), reason: reason.clone() }),
         );
@@ -135,6 +149,7 @@ impl Proposal {
             (!check.is_required(), !is_needed, check.purpose)
         };
         let Some(at) = (0..self.checks.len()).max_by_key(|at| rank(&self.checks[*at])) else { return };
+        self.not_run.extend(self.lost_suite(&self.checks[at], &reason));
         let mut check = self.checks.remove(at);
         check.script.variables.clear();
         self.omitted.push(Omission::of_command(&check.script.at_top(&Variables::new()), reason));

@@ -6,9 +6,10 @@ use crate::ci::unresolved;
 use crate::containers::{Services, needs_of};
 use crate::pattern::{file_name, is_in, mentions, option_values, skip_options};
 use crate::tree::{Tree, items, text_of, variables};
-use crate::{Omission, Reason, Variables, shell};
+use crate::{Omission, Reason, Variables, servers, shell};
 
-const FILE: &str = "compose.stratavore.yaml";
+/// The one that `init` writes.
+pub const COMPOSE_FILE: &str = "compose.stratavore.yaml";
 
 /// Each well-known server: the words in its images' names, its port and its health check.
 const ENGINES: [(&str, u16, Option<&str>); 12] = [
@@ -29,6 +30,31 @@ const ENGINES: [(&str, u16, Option<&str>); 12] = [
 /// The well-known server that a text names.
 pub(crate) fn engine(text: &str) -> Option<&'static str> {
     ENGINES.iter().find(|(words, ..)| mentions(text, words))?.0.split(' ').next()
+}
+
+/// The well-known server to which a connection failed in this output of tests, and its port. `provided` are the ports that had a server.
+#[must_use]
+pub fn unreachable_in(output: &str, provided: &[u16]) -> Option<(&'static str, u16)> {
+    const REFUSALS: [&str; 7] = [
+        "econnrefused",
+        "connection refused",
+        "could not connect",
+        "can't connect",
+        "can't reach database",
+        "connect call failed",
+        "connection to server",
+    ];
+    let text = output.to_lowercase();
+    let mut refusals = text.lines().filter(|line| REFUSALS.iter().any(|words| line.contains(words)));
+    refusals.find_map(|line| {
+        let numbers = Vec::from_iter(line.split(|c: char| !c.is_ascii_digit()));
+        let is_named = |(_, port, _): &&(&str, u16, _)| {
+            numbers.contains(&port.to_string().as_str()) || (*port == 3306 && line.contains("mysql server"))
+        };
+        let (words, port, _) =
+            ENGINES.iter().find(is_named).filter(|(_, port, _)| !provided.contains(port))?;
+        Some((words.split(' ').next()?, *port))
+    })
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -151,6 +177,14 @@ impl Service {
         engine(&self.image) == engine(&other.image) && self.variables == other.variables
     }
 
+    /// Its name, unless it can run inside a sandbox.
+    pub(crate) fn container(&self) -> Option<String> {
+        match self.to_compose() {
+            Ok(service) => servers::divide([(&self.name, &service)]).1.pop(),
+            Err(_) => Some(self.name.clone()),
+        }
+    }
+
     fn to_compose(&self) -> Result<Value, Reason> {
         let ports = self.published_ports();
         if ports.is_empty() || self.image.contains('$') {
@@ -182,10 +216,13 @@ pub(crate) fn compose_file(tree: &Tree<'_>, all: &[Service], source: &str) -> Op
         }
     }
     let content = serde_saphyr::to_string(&json!({"services": services})).ok()?;
+    let (servers, containers) = servers::divide(&services);
     (!services.is_empty()).then(|| Services {
-        file: FILE.into(),
+        servers,
+        containers,
+        file: COMPOSE_FILE.into(),
         destinations: needs_of(services.values(), source),
-        new_content: (!tree.top().uses(FILE)).then_some(content),
+        new_content: (!tree.top().uses(COMPOSE_FILE)).then_some(content),
         ..Services::default()
     })
 }

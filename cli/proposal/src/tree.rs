@@ -11,6 +11,7 @@ use serde_json::Value;
 use stratavore_commands::Files;
 use stratavore_settings::file;
 
+use crate::Reason;
 use crate::render::{excerpt, is_unprintable};
 use crate::script::WORKSPACE;
 use crate::{Omission, Variables, omission, shell};
@@ -34,6 +35,7 @@ pub(crate) struct Tree<'a> {
     sources: RefCell<BTreeSet<String>>,
     notes: RefCell<BTreeSet<String>>,
     omitted: RefCell<Vec<Omission>>,
+    unrun_suites: RefCell<BTreeMap<String, Reason>>,
     parsed: RefCell<BTreeMap<String, Rc<Value>>>,
     budget: Cell<usize>,
 }
@@ -53,6 +55,7 @@ impl<'a> Tree<'a> {
             sources: RefCell::default(),
             notes: RefCell::default(),
             omitted: RefCell::default(),
+            unrun_suites: RefCell::default(),
             parsed: RefCell::default(),
             budget: Cell::new(BUDGET),
         }
@@ -72,6 +75,15 @@ impl<'a> Tree<'a> {
 
     pub(crate) fn omit(&self, omission: Omission) {
         self.omitted.borrow_mut().push(omission);
+    }
+
+    /// Records that no check runs these tests of CI.
+    pub(crate) fn lose_suite(&self, name: &str, reason: Reason) {
+        self.unrun_suites.borrow_mut().entry(crate::suites::name(name)).or_insert(reason);
+    }
+
+    pub(crate) fn take_unrun_suites(&self) -> BTreeMap<String, Reason> {
+        self.unrun_suites.take()
     }
 
     /// Returns whether the work may go on.

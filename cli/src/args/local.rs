@@ -39,6 +39,9 @@ pub(crate) struct UpArgs {
     /// Also start a private RabbitMQ server to which events are published. RabbitMQ must be installed.
     #[arg(long)]
     pub(crate) with_rabbitmq: bool,
+    /// Let the hosts give sandboxes a Docker engine. The setting stays until you pass --docker=false.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) docker: Option<bool>,
     #[command(flatten)]
     pub(crate) ports: PortArgs,
     /// IP address on which the nodes listen. Clients and hosts connect to the same address.
@@ -57,6 +60,7 @@ impl Default for UpArgs {
             keep_context: false,
             with_postgres: false,
             with_rabbitmq: false,
+            docker: None,
             ports: PortArgs::default(),
             listen: std::net::Ipv4Addr::LOCALHOST.into(),
         }

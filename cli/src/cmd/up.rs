@@ -60,6 +60,9 @@ pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalCluster
     servers::start(&layout, &args, LocalClusterRecord::load(&layout)?.as_ref()).await?;
     let record = start::create_if_missing(&app.globals, &layout, &programs, &args).await?;
     changed_settings::warn(&layout, &record, &args);
+    if let Some(is_on) = args.docker {
+        crate::local::docker::set(&layout, is_on).await?;
+    }
     // The code below must talk to the local cluster, even if the user has selected another one.
     let local_app = App::new(app.globals.with_context(LOCAL));
     if args.foreground {

@@ -65,6 +65,8 @@ pub(crate) fn start(
         // Point the node at the local Postgres and RabbitMQ, if any. `Servers::load` reads their settings from `servers.json`.
         // Its error is ignored here, because `up` has already loaded that file and would have failed on a bad one.
         command.envs(Servers::load(layout).unwrap_or_default().environment());
+    } else {
+        command.envs(super::docker::environment(layout));
     }
     let log = open_log(&member.log)?;
     command.stdout(log.try_clone()?).stderr(log);

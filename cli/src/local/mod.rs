@@ -4,6 +4,7 @@
 
 pub(crate) mod changed_settings;
 pub(crate) mod child;
+pub(crate) mod docker;
 pub(crate) mod foreground;
 pub(crate) mod join;
 mod log;

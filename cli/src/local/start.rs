@@ -344,6 +344,7 @@ mod tests {
             keep_context: false,
             with_postgres: false,
             with_rabbitmq: false,
+            docker: None,
             ports: PortArgs::default(),
             listen: [127, 0, 0, 1].into(),
         }

@@ -49,7 +49,10 @@ fn the_page_and_the_schema_are_current() {
     let mut text = read(page).split("\n## `").next().unwrap().to_owned();
     for (section, content) in schema()["properties"].as_object().unwrap() {
         text += &format!("\n## `{section}`\n\n| key | meaning | example |\n|---|---|---|\n");
-        for (path, key) in keys("", content) {
+        // The other servers have the keys of the first.
+        let is_repeat =
+            |path: &str| ["mysql.", "redis.", "valkey."].iter().any(|server| path.contains(server));
+        for (path, key) in keys("", content).into_iter().filter(|(path, _)| !is_repeat(path)) {
             let example = key["examples"].get(0).map(|value| {
                 format!("`{}` ", value.to_string().replace("\":", "\": ").replace("\",", "\", "))
             });
@@ -74,8 +77,16 @@ fn the_page_and_the_schema_are_current() {
 
 #[test]
 fn a_validator_and_the_parser_accept_the_same_files() {
+    // The servers share one schema, and each refuses the keys that mean nothing to it.
+    let mut full = example(&schema()).unwrap();
+    let services = &mut full["workspace"]["services"];
+    services["postgres"].as_object_mut().unwrap().remove("root_password");
+    services["mysql"].as_object_mut().unwrap().remove("extensions");
+    services["redis"] = json!(7);
+    services["valkey"] = json!({"port": 6380});
     let cases = [
-        (example(&schema()).unwrap(), true),
+        (full, true),
+        (json!({"workspace": {"services": {"postgres": {"image": "postgres"}}}}), false),
         (json!({"checks": "ls", "workspace": {"setup": ["a", "b"], "services": "a.yml"}}), true),
         (
             json!({"checks": ["ls", {"run": "ls"}], "workspace": {"tools": {"node": 22}, "env": {"CI": true}}}),

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::Path;
 
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_chaos::spawned::Spawned;
 use stratavore_needs as needs;
 
@@ -15,14 +17,14 @@ about='"name": "nodejs", "version": "98.1.0", "build": "0", "build_number": 0, "
 echo "{$about}" >info/index.json; python3 -m tarfile -c conda-forge/noarch/$file bin info; cd conda-forge/noarch
 echo "{\"packages\": {\"$file\": {$about, \"size\": $(wc -c <$file), \"sha256\": \"$(sha256sum $file | cut -c-64)\"}}}" >repodata.json"#;
 
-struct Channel {
+pub(super) struct Channel {
     _nginx: Spawned,
     dir: tempfile::TempDir,
 }
 
 impl Channel {
     /// Without `files`, it has the package of [`PUBLISH`].
-    fn start(farm: &Farm, files: Option<&Path>) -> Self {
+    pub(super) fn start(farm: &Farm, files: Option<&Path>) -> Self {
         needs::require_programs(&["micromamba"]);
         let dir = nginx::directory();
         farm.laptop(&format!("cd {}; {PUBLISH}", dir.path().display()));
@@ -30,7 +32,12 @@ impl Channel {
         farm.cli(&words("secrets set --plain MAMBA_CHANNEL_ALIAS=http://listed.test")).ok();
         // The image of the tests has no certificates, without which micromamba does not start.
         farm.cli(&words("secrets set --plain MAMBA_SSL_VERIFY=false")).ok();
-        let root = format!("root {};", files.unwrap_or_else(|| dir.path()).display());
+        let outage = dir.path().join("outage");
+        let root = format!(
+            "root {}; if (-f {}) {{ return 503; }}",
+            files.unwrap_or_else(|| dir.path()).display(),
+            outage.display()
+        );
         Self { _nginx: nginx::start(farm, dir.path(), &root), dir }
     }
 
@@ -39,7 +46,7 @@ impl Channel {
     }
 }
 
-fn write(farm: &Farm, content: &str) {
+pub(super) fn write(farm: &Farm, content: &str) {
     fs::write(farm.work().join(".stratavore.yaml"), content).unwrap();
 }
 
@@ -94,6 +101,21 @@ fn the_result_names_the_version_that_was_used_instead() {
             "{ran}"
         );
     }
+}
+
+#[test]
+fn an_outage_of_the_channel_is_retried_before_another_version_is_taken() {
+    let Some(farm) = Farm::start(1) else { return };
+    let channel = Channel::start(&farm, None);
+    let outage = channel.dir.path().join("outage");
+    fs::write(&outage, "").unwrap();
+    write(&farm, "workspace: {tools: {node: 98}}");
+    farm.cli(&words("launch web -d --name a --from . --isolation sandbox -- node -v")).ok();
+    let log = || farm.cli(&words("logs a")).to_string();
+    eventually_true("a failed download", TIMEOUT, || log().contains("the download failed; trying again"));
+    fs::remove_file(outage).unwrap();
+    farm.cli(&words("wait a")).ok();
+    assert!(log().contains("98.1.0") && !log().contains("unavailable, so"), "{}", log());
 }
 
 /// Each test passes only with the version that its package names.

@@ -26,6 +26,8 @@ mod redirection;
 mod repositories;
 mod run;
 mod second_opinion;
+mod servers;
+mod suites;
 mod test_reports;
 mod toolchains;
 

@@ -72,7 +72,7 @@ fn a_failed_upgrade_of_its_host_agent_does_not_interrupt_a_task() {
         assert_eq!(after[field], before[field], "{after}");
     }
     machines.bare(&words("exec task -- touch go")).ok();
-    let shown = machines.bare(&words("wait task")).ok().stdout;
+    let shown = machines.bare(&words("wait task")).ok().stderr;
     assert!(shown.contains("succeeded") && !shown.contains("warning"), "{shown}");
     assert_eq!(stub.requests().len(), 2, "the model was not asked to continue");
 }

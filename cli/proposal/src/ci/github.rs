@@ -109,7 +109,7 @@ impl Reader<'_> {
             for row in matrix::rows(self.tree, &job, &matrix, definition, self.pins) {
                 context["matrix"] = row;
                 if let Err(reason) = self.job(job.clone(), workflow, definition, &context) {
-                    self.tree.omit(job.omission(reason));
+                    job.omit_unread(self.tree, reason);
                 }
             }
         }

@@ -25,7 +25,7 @@ pub(super) fn jobs(tree: &Tree<'_>, pins: &Pins) -> Vec<Job> {
             Ok(definition) => definition,
             Err(reason) => {
                 tree.note(base.omission(reason.clone()).to_string());
-                tree.omit(base.omission(reason));
+                base.omit_unread(tree, reason);
                 continue;
             }
         };
@@ -40,7 +40,7 @@ pub(super) fn jobs(tree: &Tree<'_>, pins: &Pins) -> Vec<Job> {
                     matrix::drop_unused_services(&mut job, &definition["parallel"], &row);
                     all.push((position, job));
                 }
-                Err(reason) => tree.omit(base.omission(reason)),
+                Err(reason) => base.omit_unread(tree, reason),
             }
         }
     }

@@ -13,12 +13,17 @@ use serde_json::Value;
 use stratavore_settings::project::Tool;
 
 pub(crate) use self::expression::unresolved;
-use crate::pattern::file_name;
+use crate::effects::{Kind, kind_of_name};
+use crate::pattern::{file_name, is_in, mentions};
 use crate::services::Service;
 use crate::tree::{Tree, texts};
 use crate::versions::{self, Pins};
 use crate::{Omission, Reason, Variables};
 
+const TRANSLATED_FILES: &str =
+    ".github/workflows/*.y*ml .gitea/workflows/*.y*ml .forgejo/workflows/*.y*ml .gitlab-ci.yml";
+const OTHER_FILES: &str = ".circleci/config.y*ml Jenkinsfile .travis.yml azure-pipelines.y*ml bitbucket-pipelines.yml .drone.yml \
+    .woodpecker.y*ml .woodpecker/*.y*ml .buildkite/pipeline.y*ml .semaphore/semaphore.yml .cirrus.yml buildspec.yml";
 const JOBS_MAX: usize = 200;
 /// Of includes, composite actions and reusable workflows.
 const DEPTH_MAX: usize = 8;
@@ -67,6 +72,21 @@ impl Job {
         Omission { what: self.label(), reason }
     }
 
+    /// For a job of which nothing is known but its name.
+    fn omit_unread(&self, tree: &Tree<'_>, reason: Reason) {
+        if self.trigger == Trigger::PullRequest && self.is_named_as_tests() && reason.loses_tests() {
+            tree.lose_suite(&self.label(), reason.clone());
+        }
+        tree.omit(self.omission(reason));
+    }
+
+    pub(crate) fn is_named_as_tests(&self) -> bool {
+        kind_of_name(&self.name).map_or_else(
+            || mentions(&self.name, "e2e integration acceptance functional"),
+            |kind| kind == Kind::Test,
+        )
+    }
+
     fn pin(&mut self, tree: &Tree<'_>, tool: Tool, version: &str) {
         self.tools.extend(versions::pin(tree, tool, version, &self.file).map(|pin| (tool, pin)));
     }
@@ -103,6 +123,23 @@ pub(crate) fn jobs(tree: &Tree<'_>, pins: &Pins) -> Vec<Job> {
         all.truncate(JOBS_MAX);
     }
     all
+}
+
+/// The files of all CI systems. Those that are not translated count as a missing suite, unless the translated `jobs` seem to be the CI.
+pub(crate) fn files(tree: &Tree<'_>, jobs: &[Job]) -> Vec<String> {
+    let named = |patterns| tree.top().files().filter(move |path| is_in(path, patterns)).take(JOBS_MAX);
+    let has_tests = jobs.iter().any(|job| {
+        job.is_named_as_tests() || job.steps.iter().flatten().any(|step| step.script.contains("test"))
+    });
+    for file in named(OTHER_FILES) {
+        tree.note(format!(
+            "{file} is not translated; `stratavore init --repair` lets a coding agent read it"
+        ));
+        if !has_tests {
+            tree.lose_suite(&format!("the tests of {file}"), Reason::OtherSystem);
+        }
+    }
+    named(TRANSLATED_FILES).chain(named(OTHER_FILES)).map(String::from).collect()
 }
 
 /// A filter as the `paths` of a check. Empty unless all of it can be expressed.

@@ -3,6 +3,8 @@ mod inputs;
 mod previews;
 mod reports;
 mod revisions;
+mod services;
+mod suites;
 mod translation;
 
 use stratavore_settings::project::{CheckSettings, PreviewSettings, Settings};
@@ -21,7 +23,7 @@ fn saved_as(files: Files<'_>, save: impl Fn(&str) -> Vec<u8>) -> Proposal {
     let files = BTreeMap::from_iter(files.iter().copied());
     let proposal =
         Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])));
-    for form in [Form::Current, Form::Release040] {
+    for form in [Form::Current, Form::Release050, Form::Release040] {
         assert_is_read_back(&Proposal { form, ..proposal.clone() });
         assert_is_read_back(&Proposal { form, port: Some(false), ..proposal.clone() });
     }
@@ -36,15 +38,21 @@ fn assert_is_read_back(proposal: &Proposal) {
     let preview = PreviewSettings::parse(text.as_bytes()).expect(&text);
     assert_eq!(preview.is_some(), proposal.usable_preview().is_some(), "{text}");
     assert_eq!(checks.commands, proposal.check_commands(), "{text}");
-    let has_inputs = proposal.form == Form::Current && !proposal.inputs.is_empty();
+    let has_inputs = proposal.form != Form::Release040 && !proposal.inputs.is_empty();
     assert_eq!(workspace.inputs, has_inputs.then(|| Vec::from_iter(proposal.inputs.clone())), "{text}");
     assert_eq!(workspace.env, proposal.shared_variables(), "{text}");
     assert!(
         checks.commands.is_empty() || with_known_failures(&text, &["a".into()].into()).is_some(),
         "{text}"
     );
+    assert!(workspace.servers.iter().eq(proposal.servers()), "{text}");
+    assert_eq!(
+        checks.not_run,
+        if proposal.form == Form::Current { proposal.unrun_suites() } else { Vec::new() },
+        "{text}"
+    );
     match proposal.form {
-        Form::Current => assert!(
+        Form::Current | Form::Release050 => assert!(
             workspace.setup_commands().iter().map(|step| step.trim()).eq(proposal.setup_commands()),
             "{text}"
         ),
@@ -55,7 +63,7 @@ fn assert_is_read_back(proposal: &Proposal) {
 /// Looks for each text in the file, its Compose file and the notes, with all white space collapsed. `!` negates.
 #[track_caller]
 fn assert_shows(proposal: &Proposal, expected: &[&str]) {
-    let compose = proposal.services.clone().and_then(|services| services.new_content).unwrap_or_default();
+    let compose = proposal.compose().and_then(|services| services.new_content.clone()).unwrap_or_default();
     let text = format!("{}{compose}notes: {:?}", proposal.render(""), proposal.notes);
     let flat = Vec::from_iter(text.split_whitespace()).join(" ");
     for part in expected {

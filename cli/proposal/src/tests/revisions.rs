@@ -25,20 +25,6 @@ fn a_package_that_loses_its_last_check_is_unchecked() {
 }
 
 #[test]
-fn without_services_a_job_stays_only_if_it_has_the_only_tests() {
-    let ci =
-        job("env: {DB: a}, services: {db: postgres}, steps: [{run: alembic upgrade head}, {run: pytest db}]");
-    for (other, expected) in [
-        ("", ["pytest db", "DB: a", "!services:"]),
-        ("  unit: {steps: [{run: pytest}]}", ["job test: no Docker", "!DB", "!refresh"]),
-    ] {
-        let mut proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &(ci.clone() + other))]);
-        proposal.leave_out_services("no Docker");
-        assert_shows(&proposal, &expected);
-    }
-}
-
-#[test]
 fn tests_win_when_there_are_too_many_checks() {
     let lints = String::from_iter((0..20).map(|number| format!("mypy a{number}\n")));
     assert_shows(&of(&[(WORKFLOW, &workflow(&[&lints, "pytest"]))]), &["- mypy a14 - pytest", "at most 16"]);

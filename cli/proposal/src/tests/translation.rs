@@ -92,7 +92,10 @@ fn commands_are_adapted_or_left_out() {
         (&["pipenv graph", "gulp coverage"], "checks: - gulp coverage"),
         (&["cargo test --test '*'"], "- cargo test --test '*'"),
         (&["npx playwright install --with-deps firefox", "npx playwright test"], "install firefox || true"),
-        (&["docker compose run app npm test"], "- npm test # Left out: # - ci.yml, job test: needs Docker"),
+        (
+            &["docker compose run app npm test"],
+            "- npm test not_run: - suite: ci.yml, job test reason: needs Docker",
+        ),
     ];
     for (commands, expected) in cases {
         assert_shows(
@@ -198,8 +201,7 @@ tagged: {only: [tags], script: pytest slow}"#;
         "postgres://postgres:a@localhost/b",
         "setup: pip install -r a.txt",
         "refresh: python manage.py migrate",
-        "5432:5432",
-        "pg_isready",
+        "services: postgres: version: \"16\" password: a",
         "!slow",
     ];
     assert_shows(&of(&[(".gitlab-ci.yml", ci), ("ci/base.yml", base)]), &expected);
@@ -243,13 +245,13 @@ fn services_come_from_ci_first_and_are_never_the_product() {
     assert_shows(&merged, &["{files: [compose.yml, compose.override.yml], only: [db]}"]);
     assert!(merged.services.unwrap().destinations.keys().eq(["@docker", "quay.io"]));
     assert_shows(
-        &of(&[PACKAGE, compose, ports, (WORKFLOW, &ci)]),
+        &Proposal { form: Form::Release050, ..of(&[PACKAGE, compose, ports, (WORKFLOW, &ci)]) },
         &["services: compose.stratavore.yaml", "test: ready"],
     );
     let script = ("test.sh", "sql() { psql -c \"$1\"; }\n[ \"$(sql 'select 1')\" = 1 ]");
     assert_shows(
         &of(&[script, (WORKFLOW, &ci.replace("npm test", "sh test.sh"))]),
-        &["stratavore.yaml checks: - sh test.sh"],
+        &["postgres: \"16\" checks: - sh test.sh"],
     );
 }
 

@@ -83,6 +83,37 @@ pub(super) fn missing_program(tree: &Tree<'_>, plan: &Plan<'_>, effects: &Effect
     effects.programs.iter().find(is_missing).map(|(program, _)| program.clone())
 }
 
+/// Python's migrations and the clients of databases run no compiled code.
+fn may_need_build(effects: &Effects) -> bool {
+    let mut migrations = effects.all.iter().filter(|effect| effect.kind == Kind::Migrate);
+    migrations.any(|effect| {
+        effect.language != Some(Language::Python)
+            && !is_command(&effect.words, "psql|mysql|createdb|createuser")
+    })
+}
+
+/// Whether a statement reads from a directory that the repository lacks, and that no earlier statement names.
+pub(super) fn uses_output(tree: &Tree<'_>, plan: &Plan<'_>, effects: &Effects) -> bool {
+    let is_missing = |dir: &str, word: &str| {
+        let is_path = word.contains('/')
+            && !word.starts_with(['-', '/', '~', '>'])
+            && !word.contains([':', '$', '@', '=', ' ']);
+        let first =
+            word.trim_start_matches("./").split('/').next().filter(|first| is_path && !first.contains('*'));
+        let first =
+            first.filter(|first| !is_in(first, "node_modules *venv vendor .*") && !first.contains('.'));
+        first.is_some_and(|first| {
+            resolve_path(dir, first).is_some_and(|path| tree.dir(&path).files().next().is_none())
+                && !plan.actions.iter().any(|action| mentions(&action.script.run, first))
+        })
+    };
+    effects.all.iter().any(|effect| {
+        let inputs =
+            effect.words.windows(2).filter(|pair| !is_in(&pair[0], "> >> -o --out*")).map(|pair| &pair[1]);
+        inputs.chain(effect.words.first()).any(|word| is_missing(&effect.dir, word))
+    })
+}
+
 /// What the statement does at this place in the job.
 pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effects) -> Kind {
     let is_tracked = |effect: &Effect, file: &str| {
@@ -96,7 +127,7 @@ pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effec
     );
     let follows_build =
         plan.effects().any(|effect| effect.kind == Kind::Build && effect.language != Some(Language::Python));
-    let uses_output = effects.all.iter().any(|effect| {
+    let copies_output = effects.all.iter().any(|effect| {
         is_command(&effect.words, "cp|mv|rm|ln|tar|chmod")
             && !effect.words.iter().any(|word| is_tracked(effect, word))
     });
@@ -130,18 +161,16 @@ pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effec
         Kind::Silent | Kind::Prepare if text.contains(".git/") => Kind::Silent,
         Kind::Prepare if effects.runs("msgfmt --check*") => Kind::Lint,
         Kind::Silent if !written.is_empty() => Kind::Prepare,
-        Kind::Prepare if uses_output && plan.actions.iter().any(|action| action.purpose().is_some()) => {
+        Kind::Prepare if copies_output && plan.actions.iter().any(|action| action.purpose().is_some()) => {
             Kind::Unknown
         }
         Kind::Unrelated | Kind::GitState if effects.has(Kind::Build) && !effects.needs_clean_tree() => {
             Kind::Build
         }
         Kind::GitState if effects.has(Kind::Install) => Kind::Install,
-        Kind::Migrate
-            if follows_build && effects.all.iter().any(Effect::is_guess) && !plan.needs_services() =>
-        {
-            Kind::Unknown
-        }
+        // The setup and the refresh run before all checks, so what needs a build has to stay among those.
+        Kind::Migrate if follows_build && may_need_build(effects) => Kind::Unknown,
+        Kind::Install if plan.has(Kind::Build) && uses_output(tree, plan, effects) => Kind::Unknown,
         // Formatting what a build has generated changes no source file.
         Kind::Rewrite if effects.has(Kind::Build) && mentions(text, "build") => Kind::Build,
         Kind::Test

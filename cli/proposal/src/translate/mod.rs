@@ -13,13 +13,14 @@ use std::collections::BTreeSet;
 
 pub(crate) use self::plan::coverage;
 use self::plan::{Action, Plan};
+use self::reader::Rejection;
 pub(crate) use self::setup::Installed;
 use crate::ci::{Job, Trigger};
 use crate::effects::{Effect, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
-use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, stacks};
+use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, stacks, suites};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
 const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
@@ -31,10 +32,19 @@ const TEST_JOBS_MAX: usize = 3;
 pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -> Installed {
     let layout = proposal.layout.clone();
     let mut plans = Vec::new();
+    let gate = jobs.iter().map(|job| job.trigger).min();
+    let is_gate = |job: &Job| Some(job.trigger) == gate && !mentions(&job.label(), VARIANTS);
+    let mut rejected = Vec::new();
     for (position, job) in jobs.iter().enumerate() {
         match reader::read(tree, &layout, job) {
             Ok(plan) => plans.push((position, plan)),
-            Err(reason) => tree.omit(job.omission(reason)),
+            Err(Rejection { reason, has_tests }) => {
+                rejected.extend(
+                    (has_tests && reason.loses_tests() && is_gate(job))
+                        .then(|| (job.label(), reason.clone())),
+                );
+                tree.omit(job.omission(reason));
+            }
         }
     }
     plans.sort_by_cached_key(|(_, plan)| priority(plan));
@@ -53,15 +63,27 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
         if is_redundant(&plan, &taken) {
             if !taken.iter().any(|other| other.job.label() == plan.job.label()) {
                 tree.omit(plan.job.omission(Reason::Redundant));
+                if is_gate(plan.job) && has_other_tests(&plan, &taken) {
+                    tree.lose_suite(
+                        &plan.job.label(),
+                        plan.lost_steps.first().map_or(Reason::FurtherSuite, |step| step.reason.clone()),
+                    );
+                }
             }
             continue;
         }
         if taken.iter().any(|other| conflicts(&plan, other)) {
             tree.omit(plan.job.omission(Reason::Conflict));
+            if is_gate(plan.job) && has_other_tests(&plan, &taken) {
+                tree.lose_suite(&plan.job.label(), Reason::Conflict);
+            }
             continue;
         }
         tree.top().uses(&plan.job.file);
         plan.omitted.drain(..).for_each(|omission| tree.omit(omission));
+        for (command, reason) in plan.unrun.drain(..).filter(|_| is_gate(plan.job)) {
+            tree.lose_suite(&suites::name_of_command(&plan.job.label(), &command), reason);
+        }
         installed.add(proposal, tree, &plan);
         for service in &plan.services {
             if !services.iter().any(|other| other.collides_with(service)) {
@@ -73,6 +95,9 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
         );
         taken.push(plan);
     }
+    // Another row of the same matrix may have been taken.
+    rejected.retain(|(label, _)| taken.iter().all(|plan| plan.job.label() != *label));
+    rejected.into_iter().for_each(|(label, reason)| tree.lose_suite(&label, reason));
     let of_jobs = taken
         .iter()
         .find(|plan| !plan.services.is_empty())
@@ -80,6 +105,20 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     proposal.services = of_jobs.or_else(|| taken.into_iter().find_map(|plan| plan.compose));
     proposal.checks = merge_checks(checks);
     installed
+}
+
+/// Whether a job has tests that are more than those of the `taken` jobs in another environment.
+fn has_other_tests(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
+    let is_new = |action: &&Action| {
+        !names_variant(action)
+            && !taken.iter().flat_map(|plan| &plan.actions).any(|other| other.repeats(action))
+    };
+    !plan.unrun.is_empty()
+        || plan
+            .actions
+            .iter()
+            .filter(is_new)
+            .any(|action| matches!(action.kind, Kind::Test | Kind::BrowserTest))
 }
 
 /// The lowest comes first, and decides where jobs disagree.

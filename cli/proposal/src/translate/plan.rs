@@ -22,6 +22,10 @@ pub(super) struct Plan<'a> {
     /// Why its first test was left out.
     pub(super) lost_tests: Option<Reason>,
     pub(super) omitted: Vec<Omission>,
+    /// The test commands that are left out, and that nothing replaces.
+    pub(super) unrun: Vec<(String, Reason)>,
+    /// See [`Origin::lost_steps`].
+    pub(super) lost_steps: Vec<Omission>,
 }
 
 /// One statement of a step.
@@ -85,6 +89,8 @@ impl<'a> Plan<'a> {
             tools: job.tools.clone(),
             lost_tests: None,
             omitted: Vec::new(),
+            unrun: Vec::new(),
+            lost_steps: Vec::new(),
         }
     }
 
@@ -111,7 +117,15 @@ impl<'a> Plan<'a> {
     pub(super) fn origin(&self) -> Origin {
         let needs_virtualenv = self.languages().contains(&Language::Python)
             || self.programs().any(|(program, _)| is_in(program, "just task"));
-        Origin { name: self.job.label(), needs_services: self.needs_services(), needs_virtualenv }
+        let of_compose = self.compose.iter().flat_map(|services| services.containers.clone());
+        Origin {
+            name: self.job.label(),
+            is_job: true,
+            needs_services: self.needs_services(),
+            containers: self.services.iter().filter_map(Service::container).chain(of_compose).collect(),
+            lost_steps: self.lost_steps.clone(),
+            needs_virtualenv,
+        }
     }
 }
 

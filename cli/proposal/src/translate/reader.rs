@@ -1,6 +1,6 @@
 //! Decides for each statement of a job whether it is setup, a check, or left out.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use stratavore_settings::project::{Tool, is_package_name};
 
@@ -30,17 +30,30 @@ struct Reader<'a> {
     /// Why the tests that follow cannot work.
     obstacle: Option<Reason>,
     /// The packages whose test commands were left out, although the rest of the job would work.
-    untested: BTreeSet<Package>,
+    untested: BTreeMap<Package, (String, Reason)>,
+    /// A statement that may have produced files is left out.
+    has_lost_output: bool,
 }
 
-pub(super) fn read<'a>(tree: &'a Tree<'a>, layout: &'a [Package], job: &'a Job) -> Result<Plan<'a>, Reason> {
+/// Why nothing of a job is taken.
+pub(super) struct Rejection {
+    pub(super) reason: Reason,
+    pub(super) has_tests: bool,
+}
+
+pub(super) fn read<'a>(
+    tree: &'a Tree<'a>,
+    layout: &'a [Package],
+    job: &'a Job,
+) -> Result<Plan<'a>, Rejection> {
     let mut reader = Reader {
         tree,
         layout,
         plan: Plan::new(job),
         state: State::new(job),
         obstacle: None,
-        untested: BTreeSet::new(),
+        untested: BTreeMap::new(),
+        has_lost_output: false,
     };
     for step in &job.steps {
         match step {
@@ -51,7 +64,7 @@ pub(super) fn read<'a>(tree: &'a Tree<'a>, layout: &'a [Package], job: &'a Job) 
             Err(Reason::OtherToolchain)
                 if !tree.top().files().any(|path| path.starts_with("rust-toolchain")) =>
             {
-                return Err(Reason::OtherToolchain);
+                return Err(Rejection { reason: Reason::OtherToolchain, has_tests: false });
             }
             Err(Reason::Server) => reader.obstacle = Some(Reason::Server),
             Err(reason) => reader
@@ -171,12 +184,20 @@ impl<'a> Reader<'a> {
         }
         let covers = coverage(self.tree, self.layout, &effects);
         if let Err(reason) = self.take(&text, kind, effects) {
+            self.has_lost_output |= matches!(
+                kind,
+                Kind::Unrelated | Kind::Network | Kind::Docker | Kind::Build | Kind::Install | Kind::Prepare
+            );
             if has_tests && reason != Reason::Redundant {
                 self.plan.lost_tests.get_or_insert_with(|| reason.clone());
+                let lost = (text.clone(), reason.clone());
                 if kind == Kind::Test
+                    && !covers.is_empty()
                     && matches!(reason, Reason::Secret | Reason::Expression(_) | Reason::GitState)
                 {
-                    self.untested.extend(covers);
+                    self.untested.extend(covers.into_iter().map(|package| (package, lost.clone())));
+                } else if reason.loses_tests() {
+                    self.plan.unrun.push(lost);
                 }
                 if matches!(reason, Reason::Expression(_)) {
                     self.tree.note(self.plan.job.omission(reason.clone()).to_string());
@@ -237,6 +258,15 @@ impl<'a> Reader<'a> {
             || effects.runs("* origin/*|--changed|--changedSince*|--onlyChanged|--new-from-rev*")
         {
             return Err(Reason::GitState);
+        } else if !is_test && self.state.step_has_secret() {
+            // Many tests pass without their step's secret, so the proof decides about those.
+            return Err(Reason::Secret);
+        } else if !is_test
+            && kind != Kind::Prepare
+            && self.has_lost_output
+            && classify::uses_output(self.tree, &self.plan, &effects)
+        {
+            return Err(Reason::AfterLostStep);
         } else if self.plan.actions.len() == ACTIONS_MAX
             || kind == Kind::Lint && text.lines().count() > LINT_LINES_MAX
         {
@@ -290,27 +320,36 @@ impl<'a> Reader<'a> {
         if kind == Kind::Test && self.plan.actions.iter().any(is_rerun) {
             return Err(Reason::Redundant);
         }
+        if action.purpose().is_some() && action.kind != Kind::Unknown {
+            let lost = self.plan.omitted.iter().filter(|omission| omission.reason.loses_step());
+            self.plan.lost_steps = crate::unique(lost.cloned());
+        }
         self.plan.actions.push(action);
         Ok(())
     }
 
     /// Runs the manifest's test command after the job's preparation.
     fn replace_lost_tests(&mut self) {
-        for package in std::mem::take(&mut self.untested) {
-            let is_tested = self
-                .plan
-                .actions
-                .iter()
-                .any(|action| action.kind == Kind::Test && action.covers.contains(&package));
-            if let Some(script) = stacks::test_command(self.tree, &package).filter(|_| !is_tested) {
-                let step = Step { script, dir: package.dir, ..Step::default() };
+        for (package, lost) in std::mem::take(&mut self.untested) {
+            let is_tested = |plan: &Plan<'_>| {
+                plan.actions
+                    .iter()
+                    .any(|action| action.kind == Kind::Test && action.covers.contains(&package))
+            };
+            // Other tests of the package do not stand in for these.
+            let was_tested = is_tested(&self.plan);
+            if let Some(script) = stacks::test_command(self.tree, &package).filter(|_| !was_tested) {
+                let step = Step { script, dir: package.dir.clone(), ..Step::default() };
                 self.state.start(&step);
                 self.script(&step.script, &step);
+            }
+            if was_tested || !is_tested(&self.plan) {
+                self.plan.unrun.push(lost);
             }
         }
     }
 
-    fn finish(self) -> Result<Plan<'a>, Reason> {
+    fn finish(self) -> Result<Plan<'a>, Rejection> {
         let mut plan = self.plan;
         if plan.job.trigger == Trigger::AgentSetup {
             plan.actions.retain(|action| action.purpose().is_none() && action.kind != Kind::BrowserInstall);
@@ -334,7 +373,11 @@ impl<'a> Reader<'a> {
                         Some(Reason::Publishes | Reason::Docker | Reason::Server | Reason::GitState)
                     ));
             if last.is_none() || is_unrelated || is_for_something_else {
-                return Err(plan.lost_tests.or(first_reason).unwrap_or(Reason::NoCheck));
+                let has_tests = !plan.unrun.is_empty() || plan.job.is_named_as_tests();
+                return Err(Rejection {
+                    reason: plan.lost_tests.or(first_reason).unwrap_or(Reason::NoCheck),
+                    has_tests,
+                });
             }
         }
         let trailing = plan.actions.split_off(last.map_or(0, |last| last + 1));

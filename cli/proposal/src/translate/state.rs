@@ -85,6 +85,10 @@ impl State {
         self.dirs.last().cloned().unwrap_or_else(|| Ok(String::new()))
     }
 
+    pub(super) const fn step_has_secret(&self) -> bool {
+        self.step_has_secret
+    }
+
     pub(super) fn has_variable(&self, name: &str) -> bool {
         self.step.variables.contains_key(name)
     }
@@ -208,9 +212,6 @@ impl State {
         let is_compound =
             lines.iter().any(|line| shell::simple_words(line).is_none() && line.contains(['\n', ';']));
         let mut run = if is_compound { format!("set -e\n{}", lines.join("\n")) } else { lines.join(" && ") };
-        if self.step_has_secret {
-            return Err(Reason::Secret);
-        }
         unresolved(&self.expand(&run)).map_or(Ok(()), Err)?;
         for name in shell::references(&run)
             .filter(|name| !self.has_variable(name) && !run.contains(&format!("{name}=")))

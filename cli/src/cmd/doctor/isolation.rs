@@ -25,7 +25,9 @@ struct Cause {
 
 /// Many hosts are not meant to run containers, so these are no warnings.
 const NO_RUNTIME: &str = "no-container:runtime";
-const DOCKER_OFF: &str = "no-docker:off";
+pub(crate) const DOCKER_OFF: &str = "no-docker:off";
+const DOCKER_REMEDY: &str =
+    "to offer it, run `sudo stratavore-setup-host --docker` there, or set agent.sandbox_docker to true";
 const NO_FEATURES: &str = "no-features:programs";
 
 static CAUSES: [Cause; 19] = [
@@ -90,7 +92,7 @@ static CAUSES: [Cause; 19] = [
     Cause {
         feature: DOCKER_OFF,
         reason: "agent.sandbox_docker is off, so sandboxes of a project with @docker do not run there",
-        remedy: "to offer it, run `sudo stratavore-setup-host --docker` there, or set agent.sandbox_docker to true",
+        remedy: DOCKER_REMEDY,
     },
     Cause {
         feature: "no-docker:programs",
@@ -207,7 +209,9 @@ fn reported_cause<'a>(host: &'a Host, level: &str) -> Option<&'a str> {
 /// The hosts of the local cluster are no services, so they are restarted in another way.
 pub(crate) fn adapt_remedy(app: &App, remedy: &str) -> String {
     if app.target().is_ok_and(|target| target.name == LOCAL) {
-        remedy.replace(RESTART, "then run `stratavore down` and `stratavore up`")
+        remedy
+            .replace(&format!("{DOCKER_REMEDY}; {RESTART}"), "to offer it, run `stratavore up --docker`")
+            .replace(RESTART, "then run `stratavore down` and `stratavore up`")
     } else {
         remedy.into()
     }

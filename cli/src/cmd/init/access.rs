@@ -1,12 +1,12 @@
 //! Asks for what a proposal needs of its project: destinations, a Docker engine, and containers. No file of a repository can grant those.
 
 use stratavore_proposal::{Destinations, Form, Proposal};
-use stratavore_proto::v1::{self, HostState, SandboxChange, SandboxRules, UpdateProjectRequest};
+use stratavore_proto::v1::{self, SandboxChange, SandboxRules, UpdateProjectRequest};
 use stratavore_settings::project::{Settings, Tool};
 
 use super::files::Draft;
 use super::proof::Prover;
-use super::{InitArgs, say};
+use super::{InitArgs, docker, say};
 use crate::app::App;
 use crate::args::isolation::Isolation;
 use crate::errors::Result;
@@ -14,6 +14,7 @@ use crate::term::prompt::Usually;
 use crate::{client, cluster_reads};
 
 const DOCKER: &str = "@docker";
+const CONDA: &str = "@conda";
 
 /// Takes from the proposal what no host offers, or the person does not want.
 pub(super) async fn arrange(
@@ -24,14 +25,8 @@ pub(super) async fn arrange(
 ) -> Result<()> {
     let app = prover.app;
 
-    let include_removed = false;
-    let stale = false;
-    let hosts = cluster_reads::fetch_hosts(app, include_removed, stale).await?.hosts;
-    let is_offered = |feature: &str| {
-        hosts
-            .iter()
-            .any(|host| host.state() == HostState::Ready && host.features.iter().any(|own| own == feature))
-    };
+    let hosts = docker::ready_hosts(app).await?;
+    let is_offered = |feature: &str| docker::is_offered(&hosts, feature);
     if let Some(file) = &draft.workspace.devcontainer {
         let needs = proposal
             .devcontainer
@@ -52,24 +47,8 @@ pub(super) async fn arrange(
             proposal.devcontainer = None;
         }
     }
-    if let Some(services) = &draft.workspace.services {
-        let files = services.files.join(", ");
-        let mut needs =
-            proposal.services.iter().flat_map(|found| found.destinations.clone()).collect::<Destinations>();
-        needs.entry(DOCKER.into()).or_insert_with(|| files.clone());
-        // With @docker, the project's sandboxes would wait for such a host.
-        if !is_offered(if prover.level == Isolation::Container {
-            "docker:container"
-        } else {
-            "docker:sandbox"
-        }) {
-            say(&format!(
-                "note: the services of {files} cannot run, since no host offers Docker; `stratavore doctor` says why"
-            ));
-            proposal.leave_out_services("no host offers Docker");
-        } else if !ask_for(prover, args, &needs).await? {
-            proposal.leave_out_services("the project may not use Docker");
-        }
+    if let Some(why) = provide_docker(prover, args, draft).await? {
+        prover.lacks_services = proposal.leave_out_containers(why);
     }
     if !draft.workspace.packages.is_empty()
         && prover.level != Isolation::Container
@@ -81,13 +60,41 @@ pub(super) async fn arrange(
             image_for(&draft.workspace)
         ));
     }
-    if !draft.workspace.tools.is_empty() && proposal.form == Form::Current {
-        proposal.destinations.insert("@conda".into(), "installing a language version".into());
+    let has_servers =
+        !draft.workspace.servers.is_empty() || proposal.services.is_some() && proposal.compose().is_none();
+    if has_servers {
+        proposal.destinations.insert(CONDA.into(), "installing a database server".into());
+    } else if !draft.workspace.tools.is_empty() && proposal.form != Form::Release040 {
+        proposal.destinations.insert(CONDA.into(), "installing a language version".into());
     }
     for (entry, source) in &proposal.destinations {
         ask_for(prover, args, &[(entry.clone(), source.clone())].into()).await?;
     }
     Ok(())
+}
+
+/// Asks for what the Compose services of a draft need. Returns why they cannot run.
+pub(super) async fn provide_docker(
+    prover: &mut Prover<'_>,
+    args: &InitArgs,
+    draft: &Draft,
+) -> Result<Option<&'static str>> {
+    let Some(services) = &draft.workspace.services else { return Ok(None) };
+    let files = services.files.join(", ");
+    let read = |name: &String| draft.new_files.get(name).cloned().or_else(|| prover.read_file(name));
+    let needs = stratavore_proposal::needs_of_compose(
+        services,
+        &Vec::from_iter(services.files.iter().filter_map(read)),
+    );
+    let feature = if prover.level == Isolation::Container { "docker:container" } else { "docker:sandbox" };
+    // With @docker, the project's sandboxes would wait for such a host.
+    prover.docker_problem =
+        if !docker::provide(prover.app, feature, &format!("The services of {files} need Docker")).await? {
+            Some("no host offers Docker")
+        } else {
+            (!ask_for(prover, args, &needs).await?).then_some("the project may not use Docker")
+        };
+    Ok(prover.docker_problem)
 }
 
 /// A Debian image with compilers. Its package manager can fetch an installer for other language versions.

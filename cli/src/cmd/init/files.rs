@@ -69,7 +69,7 @@ impl Draft {
     pub(super) fn of(proposal: &Proposal, existing: &str, mut new_files: NewFiles) -> Result<Self> {
         Self::parse(existing.into(), NewFiles::new()).map_err(invalid)?;
         new_files.extend(
-            proposal.services.clone().and_then(|services| Some((services.file, services.new_content?))),
+            proposal.compose().cloned().and_then(|services| Some((services.file, services.new_content?))),
         );
         let mut text = proposal.render(existing);
         if existing.is_empty() && !text.is_empty() {
@@ -105,18 +105,30 @@ impl Draft {
     /// Gives a repaired file the default cost limit, if the `original` had that or was empty. A model often writes the file anew.
     pub(super) fn with_cost_limit_of(self, original: &Self) -> Self {
         if self.project.cost_per_task.is_some()
-            || !(original.text.is_empty() || original.text.ends_with(COST_LIMIT))
+            || !(original.text.is_empty() || original.text.contains(COST_LIMIT))
         {
             return self;
         }
         Self::parse(format!("{}\n{COST_LIMIT}", self.text.trim_end()), self.new_files.clone()).unwrap_or(self)
     }
 
+    /// Whether both mean the same, whatever their layout.
+    pub(super) fn is_equivalent(&self, other: &Self) -> bool {
+        let data = |draft: &Self| {
+            Vec::from_iter(draft.new_files.values().map(|text| stratavore_proposal::yaml_value(text)))
+        };
+        (&self.project, &self.workspace, &self.checks, &self.preview)
+            == (&other.project, &other.workspace, &other.checks, &other.preview)
+            && data(self) == data(other)
+    }
+
     /// Whether there is nothing to prove.
     pub(super) fn is_empty(&self) -> bool {
-        let Settings { setup, refresh, devcontainer, services, .. } = &self.workspace;
+        let Settings { setup, refresh, devcontainer, services, servers, .. } = &self.workspace;
         self.checks.commands.is_empty()
             && services.is_none()
+            && servers.is_empty()
+            && self.checks.not_run.is_empty()
             && [setup, refresh, devcontainer].iter().all(|key| key.is_none())
     }
 

@@ -76,10 +76,11 @@ impl KnownFailures {
     }
 
     pub(super) fn add_to(&self, draft: Draft) -> Result<Draft> {
-        if self.names.is_empty() {
+        let missing = &self.names - &draft.checks.known_failures;
+        if missing.is_empty() {
             return Ok(draft);
         }
-        let text = stratavore_proposal::with_known_failures(&draft.text, &self.names);
+        let text = stratavore_proposal::with_known_failures(&draft.text, &missing);
         text.and_then(|text| Draft::parse(text, draft.new_files).ok()).ok_or_else(|| {
             Failure::usage(format!("cannot add the known failures to {NAME}"))
                 .cause("its `checks` section has an unusual layout")

@@ -1,12 +1,16 @@
 //! `stratavore init`: proposes a `.stratavore.yaml`, proves it in a fresh sandbox, and writes it only if that has passed.
 
 mod access;
+mod docker;
 mod files;
+mod formatter;
 mod kept_draft;
 mod known_failures;
 mod mirrors;
 mod proof;
 mod repair;
+mod repair_task;
+mod suites;
 mod user_registries;
 
 use std::path::PathBuf;
@@ -22,6 +26,7 @@ use stratavore_settings::project::{self, NAME, Settings};
 use self::files::{Draft, NewFiles};
 use self::kept_draft::KeptDraft;
 use self::proof::{Proof, Prover};
+use self::repair::Repair;
 use super::shared::preflight;
 use super::shared::repository::Repository;
 use super::{launch, new};
@@ -42,7 +47,7 @@ pub(crate) struct InitArgs {
     #[arg(value_name = "DIR", default_value = ".")]
     dir: PathBuf,
     /// Only print the proposed file. This needs no cluster.
-    #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures", "resume", "store_tokens"])]
+    #[arg(long, conflicts_with_all = ["repair", "allow", "record_failures", "resume", "store_tokens", "waive"])]
     dry_run: bool,
     /// Answer yes to changing an existing file, using the devcontainer and your package mirrors, and allowing the hosts named in the repository's configuration.
     #[arg(short = 'y', long)]
@@ -50,9 +55,15 @@ pub(crate) struct InitArgs {
     /// Let the project's sandboxes reach this destination too.
     #[arg(long, value_name = "DESTINATION", value_delimiter = ',')]
     allow: Vec<String>,
-    /// If verification fails, have a coding agent repair the file without asking. This uses model tokens.
+    /// If verification fails or a test suite of CI does not run, have a coding agent repair the file without asking. This uses model tokens.
     #[arg(long)]
     repair: bool,
+    /// The most that a repair may cost, in dollars.
+    #[arg(long, value_name = "USD", default_value = "5", value_parser = stratavore_settings::amount::parse_cost_limit)]
+    repair_limit: u64,
+    /// Accept that this test suite of CI does not run, so that results no longer warn about it.
+    #[arg(long, value_name = "SUITE")]
+    waive: Vec<String>,
     /// Record the tests that fail without any change as known failures, without asking.
     #[arg(long)]
     record_failures: bool,
@@ -76,6 +87,15 @@ struct ReadyJson<'a> {
     project: Option<&'a str>,
     content: &'a str,
     written: Vec<String>,
+    /// The test suites of CI that neither run nor are waived.
+    not_run: Vec<&'a str>,
+}
+
+impl<'a> ReadyJson<'a> {
+    fn of(project: Option<&'a str>, draft: &'a Draft, written: Vec<String>) -> Self {
+        let not_run = draft.checks.open_suites().map(|entry| entry.suite.as_str()).collect();
+        Self { project, content: &draft.text, written, not_run }
+    }
 }
 
 impl InitArgs {
@@ -135,13 +155,22 @@ impl Parts {
         let app = prover.app;
         let version = cluster_reads::fetch_cluster_version(app).await?;
         self.proposal.port = (version >= 10).then_some(false);
-        if version < 9 {
+        let earlier = match version {
+            10.. => None,
+            9 => Some((
+                Form::Release050,
+                "below cluster version 10, services need Docker, and results do not warn of suites that are left out",
+            )),
+            _ => Some((
+                Form::Release040,
+                "below cluster version 9, the file has only the keys of release 0.4.0, and sessions use the host's language versions",
+            )),
+        };
+        if let Some((form, note)) = earlier {
             let current = self.draft()?.text;
-            self.proposal.form = Form::Release040;
+            self.proposal.form = form;
             if self.draft()?.text != current {
-                say(
-                    "note: below cluster version 9, the file has only the keys of release 0.4.0, and sessions use the host's language versions",
-                );
+                say(&format!("note: {note}"));
             }
         }
 
@@ -183,37 +212,15 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     Box::pin(new::create_project_if_missing(app, &project, &repository.root, min_runners, None)).await?;
     let usual_level = prover.level;
     Box::pin(parts.arrange(&mut prover, &args, &repository)).await?;
-    let (mut draft, mut proof) =
-        Box::pin(prove_and_adapt(&mut prover, &args, &mut parts, usual_level)).await?;
-    let kept = KeptDraft::of(&repository)?;
-    let is_by_model = proof.failure.is_some();
-    if let Some(failure) = proof.failure.clone() {
-        proof.show_output();
-        if args.repair || can_ask(app) {
-            say(&failure);
-        }
-        let advice = |prover: &Prover<'_>, draft: &Draft, proof: &Proof| -> Result<String> {
-            let kept = Some(&kept).filter(|_| draft.text != existing);
-            kept.iter().try_for_each(|kept| kept.save(draft)).map_err(failed_to("keep the draft"))?;
-            Ok(next_step(prover, &args, proof, kept))
-        };
-        let next = advice(&prover, &draft, &proof)?;
-        if !args.repair && !offer(app, "Let a coding agent repair the file? That costs tokens.", Usually::No)?
-        {
-            let what = if draft.is_empty() { "there is nothing to verify" } else { PROOF_FAILED };
-            return Err(unproven(
-                what,
-                failure,
-                format!("{next}; or add --repair to let a coding agent fix the file"),
-            ));
-        }
-        (draft, proof) = Box::pin(repair::repair(&mut prover, draft, proof)).await?;
-        if let Some(failure) = proof.failure.take() {
-            return Err(unproven(PROOF_FAILED, failure, advice(&prover, &draft, &proof)?));
-        }
-    }
+    prover.existing.clone_from(&existing);
+    let (draft, proof) = Box::pin(prove_and_adapt(&mut prover, &args, &mut parts, usual_level)).await?;
+    let unrepaired = draft.text.clone();
+    let (draft, proof) =
+        Box::pin(repair_if_needed(&mut prover, &args, &parts.proposal, draft, proof)).await?;
+    let is_by_model = draft.text != unrepaired;
+    let draft = suites::waive(app, &args, draft)?;
     prover.delete_proofs().await;
-    // The person has already agreed to the known failures.
+    // The person has already agreed to the known failures and the waivers.
     let adds_only_failures = first.text == existing && !is_by_model;
     let needs_consent = (!existing.trim().is_empty() && !adds_only_failures) || (is_by_model && !args.repair);
     if draft.text != existing
@@ -224,18 +231,73 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     }
     let written = draft.save(&repository, &existing)?;
     if args.resume || is_by_model {
-        kept.remove();
+        KeptDraft::of(&repository)?.remove();
     }
     if prover.level != usual_level {
         access::require_container(app, &project).await?;
     }
     proof.warn_of_changes();
     warn_of_gaps(&parts.proposal, &draft);
-    print_ready(app, ReadyJson { project: Some(&project), content: &draft.text, written })
+    print_ready(app, ReadyJson::of(Some(&project), &draft, written))
+}
+
+/// Returns a draft that has passed. Offers a repair if this one has failed, or leaves out tests of CI.
+async fn repair_if_needed(
+    prover: &mut Prover<'_>,
+    args: &InitArgs,
+    proposal: &Proposal,
+    draft: Draft,
+    proof: Proof,
+) -> Result<(Draft, Proof)> {
+    if proof.failure.is_none() && draft.checks.open_suites().all(|entry| args.waive.contains(&entry.suite)) {
+        return Ok((draft, proof));
+    }
+    let kept = KeptDraft::of(prover.repository)?;
+    let advice = |prover: &Prover<'_>, draft: &Draft, proof: &Proof| -> Result<String> {
+        let kept = Some(&kept).filter(|_| draft.text != prover.existing);
+        kept.iter().try_for_each(|kept| kept.save(draft)).map_err(failed_to("keep the draft"))?;
+        Ok(next_step(prover, args, proof, kept))
+    };
+    proof.show_output();
+    let next = proof.failure.as_ref().map(|_| advice(prover, &draft, &proof)).transpose()?;
+    if args.repair || can_ask(prover.app) {
+        proof.failure.iter().for_each(|failure| say(failure));
+        suites::show_open(&draft.checks);
+    }
+    let cost = repair::describe_cost(repair::cost_limit(args, proposal));
+    if !args.repair
+        && !offer(prover.app, &format!("Let a coding agent repair the file? {cost}"), Usually::Yes)?
+    {
+        let Some((failure, next)) = proof.failure.clone().zip(next) else { return Ok((draft, proof)) };
+        let what = if draft.is_empty() { "there is nothing to verify" } else { PROOF_FAILED };
+        return Err(unproven(
+            what,
+            failure,
+            format!("{next}; or add --repair to let a coding agent fix the file"),
+        ));
+    }
+    let repaired = Box::pin(Repair::new(prover, args, proposal, &draft).run(prover, &proof)).await;
+    match repaired {
+        Ok((draft, proof)) if proof.failure.is_none() => Ok((draft, proof)),
+        Err(failure) if failure.exit_status() == Exit::Interrupted || proof.failure.is_some() => Err(failure),
+        Ok((draft, last)) if proof.failure.is_some() => Err(unproven(
+            PROOF_FAILED,
+            last.failure.clone().unwrap_or_default(),
+            advice(prover, &draft, &last)?,
+        )),
+        failed => {
+            let why = failed.map_or_else(
+                |failure| failure.render_one_line(),
+                |(_, last)| last.failure.unwrap_or_default(),
+            );
+            say(&format!("warning: the repair has failed, so the file from before it is used: {why}"));
+            Ok((draft, proof))
+        }
+    }
 }
 
 fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitCode> {
-    let of_services = proposal.services.iter().flat_map(|services| &services.destinations);
+    let of_services = proposal.compose().into_iter().flat_map(|services| &services.destinations);
     let entries =
         Vec::from_iter(proposal.destinations.iter().chain(of_services).map(|(entry, _)| entry.as_str()));
     if !entries.is_empty() {
@@ -247,10 +309,7 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
     }
     match app.output() {
         Output::Table => view::print(&draft.text)?,
-        Output::Json => json::print(&Object::new(
-            "ProjectFile",
-            ReadyJson { project: None, content: &draft.text, written: Vec::new() },
-        ))?,
+        Output::Json => json::print(&Object::new("ProjectFile", ReadyJson::of(None, draft, Vec::new())))?,
     }
     if !draft.is_empty() {
         warn_of_gaps(proposal, draft);
@@ -262,7 +321,10 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
 fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
     let proposed =
         Draft::of(proposal, "", NewFiles::new()).map(|own| own.checks.commands).unwrap_or_default();
-    if draft.checks.commands.is_empty() || (proposed == draft.checks.commands && !proposal.has_tests()) {
+    let has_no_tests =
+        draft.checks.commands.is_empty() || (proposed == draft.checks.commands && !proposal.has_tests());
+    suites::warn_of_open(&draft.checks);
+    if has_no_tests && draft.checks.not_run.is_empty() {
         say(&format!(
             "warning: no tests were found, so nothing will test a task's work; add their command under `checks` in {NAME}"
         ));
@@ -302,16 +364,23 @@ async fn prove_and_adapt(
 ) -> Result<(Draft, Proof)> {
     let mut known = KnownFailures::default();
     loop {
-        let draft = known.add_to(parts.draft()?)?;
+        let mut draft = known.add_to(parts.draft()?)?;
         let Parts { proposal, base: existing, .. } = &mut *parts;
         let allowed = prover.allowed_count();
-        let proof = Box::pin(prover.prove(&draft)).await?;
+        let mut proof = Box::pin(prover.prove(&mut draft)).await?;
+        let lost = proposal.lost_steps(&proof.failed_checks).join("; ");
+        if !lost.is_empty() {
+            say(&format!("note: the checks may fail because this is left out of their CI job: {lost}"));
+            proof.failure =
+                proof.failure.map(|failure| format!("{failure}; its CI job also has {lost:.300}"));
+        }
         let Some(failure) = &proof.failure else { return Ok((draft, proof)) };
         let differs = |other: &Proposal| other.render(existing) != proposal.render(existing);
         let in_sandbox = Proposal { devcontainer: None, ..proposal.clone() };
         if prover.allowed_count() > allowed {
             say("trying again with the allowed destinations");
-        } else if known.offer(prover.app, args, &proof.failed_tests)? {
+        // A repair may make the tests pass, so it comes first.
+        } else if !args.repair && known.offer(prover.app, args, &proof.failed_tests)? {
             say("trying again with the known failures");
         } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
             let measuring =
@@ -320,6 +389,7 @@ async fn prove_and_adapt(
                 say("trying again without measuring coverage");
             }
             if smaller.failing != proposal.failing {
+                proof.show_output();
                 say(
                     "a check that already fails on the unchanged code cannot judge a task, so it is left out",
                 );
@@ -331,7 +401,8 @@ async fn prove_and_adapt(
             .and_then(|step| proposal.without_setup_step(step))
             .filter(differs)
         {
-            say(&format!("{failure}; the tests do not need it, so it is left out"));
+            proof.show_output();
+            say(&format!("{failure}; the main tests do not need it, so it is left out"));
             *proposal = smaller;
         } else if prover.level != usual_level && differs(&in_sandbox) && !proposal.checks.is_empty() {
             say(&format!("in the devcontainer, {failure}; trying a sandbox instead"));

@@ -1,14 +1,14 @@
 //! The *proof* of a draft is a task that does nothing, on a copy of the repository with that file. So the host sets it up and checks
 //! it exactly as it will for real tasks.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_adapter::Kind;
-use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session};
+use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session, TestSummary};
 use stratavore_proto::{PRIVATE_ADDRESS_REASON, PROOF_MARK, SETUP_FAILURE_NOTE};
 
 use super::files::Draft;
-use super::{say, show};
+use super::{formatter, say, show};
 use crate::app::App;
 use crate::args::isolation::Isolation;
 use crate::cmd::launch::LaunchArgs;
@@ -18,7 +18,8 @@ use crate::cmd::shared::questions::{Destinations, Questions};
 use crate::cmd::shared::repository::Repository;
 use crate::cmd::shared::{preflight, report};
 use crate::errors::Result;
-use crate::session::{self, failed_to};
+use crate::session::tree::TempVault;
+use crate::session::{self, content, failed_to};
 use crate::{cluster_reads, view};
 
 pub(super) const NOTHING_FOUND: &str = "no known manifest, lock file or test script was found";
@@ -31,7 +32,13 @@ pub(super) struct Prover<'a> {
     pub(super) app: &'a App,
     pub(super) project: &'a str,
     pub(super) level: Isolation,
-    repository: &'a Repository,
+    /// Why a draft's Compose services cannot run.
+    pub(super) docker_problem: Option<&'static str>,
+    /// Services that the tests may need were left out.
+    pub(super) lacks_services: bool,
+    /// The repository's own file, which is not formatted.
+    pub(super) existing: String,
+    pub(super) repository: &'a Repository,
     questions: Questions,
     /// The newest proof stays if it has failed, until the next one.
     ended: Vec<Session>,
@@ -48,6 +55,8 @@ pub(super) struct Proof {
     pub(super) private_hosts: Vec<String>,
     /// Those that could be recorded as known failures.
     pub(super) failed_tests: BTreeSet<String>,
+    /// The counts of each check that has a test report.
+    pub(super) tests: Vec<TestSummary>,
     /// After a failure, the session's name and its output up to there.
     pub(super) output: Option<(String, String)>,
     /// What the setup and the checks have done to files that git does not ignore. `None` if that is unknown.
@@ -77,7 +86,23 @@ impl<'a> Prover<'a> {
                     .as_ref()
                     .is_some_and(|spec| spec.command.last().is_some_and(|word| word == PROOF_MARK))
         });
-        Ok(Self { app, project, level, repository, questions, ended })
+        Ok(Self {
+            app,
+            project,
+            level,
+            docker_problem: None,
+            lacks_services: false,
+            existing: String::new(),
+            repository,
+            questions,
+            ended,
+        })
+    }
+
+    /// A file of the repository.
+    pub(super) fn read_file(&self, name: &str) -> Option<String> {
+        let path = self.repository.root.join(name);
+        path.is_file().then(|| stratavore_settings::file::read(&path).ok()?).flatten()
     }
 
     pub(super) fn allowed_count(&self) -> usize {
@@ -141,15 +166,80 @@ impl<'a> Prover<'a> {
         Ok(session)
     }
 
-    pub(super) async fn prove(&mut self, draft: &Draft) -> Result<Proof> {
+    /// The new content of each file that a session has changed. A deleted or binary file has none.
+    pub(super) async fn changed_files(&self, session: &Session) -> Result<BTreeMap<String, Option<String>>> {
+        let with_transcripts = false;
+        let content = content::checkpoint_and_read(self.app, session, with_transcripts).await?;
+        let first = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
+        let last = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
+        let temp = TempVault::new()?;
+        temp.fetch_pair(self.app, session, &first, &last).await?;
+        let changed = temp
+            .run_blocking("read the changed files", move |vault, _| vault.changed_texts(&first, &last))
+            .await?;
+        Ok(changed.into_iter().map(|file| (file.change.path, file.new)).collect())
+    }
+
+    /// Runs the checks, after the repository's formatter has had its way with a generated draft.
+    async fn format_and_check(&mut self, draft: &mut Draft) -> Result<Session> {
+        if draft.text != self.existing {
+            let session = self.run_script(&formatter::script(draft), draft).await?;
+            let is_stopped =
+                session.result.as_ref().is_some_and(|result| !result.succeeded && result.checks.is_none());
+            if !is_stopped
+                || setup_failure(&session).is_some()
+                || session::latest_report(&session).files_changed == 0
+            {
+                return Ok(session);
+            }
+            let changed = Box::pin(self.changed_files(&session)).await?;
+            match formatter::apply(
+                draft,
+                changed.into_iter().filter_map(|(name, text)| Some((name, text?))).collect(),
+            ) {
+                Some(formatted) => {
+                    say("the repository's formatter has changed the layout, so the formatted file is tested");
+                    *draft = formatted;
+                }
+                None => say(
+                    "note: the repository's formatter would change the meaning of the file, so it is not applied",
+                ),
+            }
+        }
+        self.run_script("true", draft).await
+    }
+
+    /// Why failed tests say nothing about the code, so that they must not become known failures.
+    fn missing_service(&self, draft: &Draft, output: &str) -> Option<String> {
+        let provided =
+            Vec::from_iter(draft.workspace.servers.iter().map(|(engine, server)| server.port(*engine)));
+        match stratavore_proposal::unreachable_in(output, &provided) {
+            Some((name, port)) => Some(format!(
+                "the tests cannot reach {name} on port {port}, which `workspace.services` has to provide"
+            )),
+            None => self.lacks_services.then(|| "the tests may need a service that was left out".into()),
+        }
+    }
+
+    /// May format the draft.
+    pub(super) async fn prove(&mut self, draft: &mut Draft) -> Result<Proof> {
+        if let Some(why) = self.docker_problem.filter(|_| draft.workspace.services.is_some()) {
+            return Ok(Proof::failed(format!("its services cannot be started, because {why}")));
+        }
         if draft.is_empty() {
             return Ok(Proof::failed(NOTHING_FOUND));
         }
         let place = if self.level == Isolation::Container { "container" } else { "sandbox" };
         say(&format!("testing this configuration in a fresh {place}:"));
         show(&draft.text);
-        let session = self.run_script("true", draft).await?;
+        let session = Box::pin(self.format_and_check(draft)).await?;
         let mut proof = judge(&session, draft);
+        proof.tests = session
+            .result
+            .iter()
+            .flat_map(|result| &result.checks)
+            .flat_map(|checks| checks.tests.clone())
+            .collect();
         let start = session::latest_report(&session).start.unwrap_or_default();
         if !start.tools.is_empty() {
             say(&format!("using {}", start.tools.join(", ")));
@@ -179,6 +269,12 @@ impl<'a> Prover<'a> {
                 .unwrap_or_default();
             let private = traffic.into_iter().filter(|(_, traffic)| traffic.reason == PRIVATE_ADDRESS_REASON);
             proof.private_hosts = private.map(|(target, _)| target).collect();
+            if let Some(why) =
+                self.missing_service(draft, &output).filter(|_| !proof.failed_checks.is_empty())
+            {
+                proof.failed_tests.clear();
+                proof.failure = proof.failure.map(|failure| format!("{failure}; {why}"));
+            }
             proof.output = Some((session.name, output.trim_end_matches("stratavore: ").into()));
         } else if session::latest_report(&session).files_changed == 0 {
             proof.changes = Some(Vec::new());
@@ -241,7 +337,9 @@ pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
         return Proof { failed_checks: failed.cloned().collect(), ..Proof::failed(&result.reason) };
     }
     let phases = session::latest_report(session).start.unwrap_or_default().phases;
-    if draft.workspace.services.is_some() && phases.iter().all(|phase| phase.name != "services") {
+    if (draft.workspace.services.is_some() || !draft.workspace.servers.is_empty())
+        && phases.iter().all(|phase| phase.name != "services")
+    {
         return Proof::failed("its services were not started");
     }
     let skipped = result.checks.as_ref().map_or(0, |checks| checks.skipped.len());

@@ -1,155 +1,250 @@
-//! Has a coding agent repair a draft. Only the file is taken from its session, and nothing that it says counts.
+//! Has a coding agent repair a draft. Only the project file and its Compose file are taken from its session, and a new proof judges them.
 
+use stratavore_proposal::{COMPOSE_FILE, Form, Proposal, Suite};
+use stratavore_proto::REPAIR_VARIABLE;
 use stratavore_proto::v1::Session;
 use stratavore_settings::project::NAME;
 
 use super::files::Draft;
+use super::known_failures::KnownFailures;
 use super::proof::{Proof, Prover, judge};
-use super::say;
-use crate::app::App;
+use super::repair_task::Facts;
+use super::{InitArgs, access, docker, say, show, suites};
 use crate::cmd::shared::{preflight, report};
 use crate::errors::Result;
-use crate::session::tree::TempVault;
-use crate::session::{self, content};
-use crate::view;
+use crate::session;
+use crate::view::report::format_cost;
 
 const ROUNDS: usize = 2;
-const OUTPUT_BYTES_MAX: usize = 6000;
 const REMOVE_SOURCES: &str =
     "git ls-files -z -- . ':!.stratavore.yaml' ':!*.gitignore' ':!*compose*' | xargs -0 rm -rf --";
-const TASK: &str = "Repair .stratavore.yaml at the top of this repository, or write it if it is empty.
 
-`workspace.setup` is a shell script, or a list of them, that installs what a fresh checkout needs. It may write to the home directory and to files \
-that git ignores. `workspace.services` names a Compose file. `checks` is a list of shell commands that run the project's real \
-tests, and pass on the unchanged sources. Each command has a shell of its own.
-
-Only that file is kept. It is then tried in a fresh sandbox, which has nothing that you install or edit here. The setup must not \
-change tracked files, and the checks must fail when the code is broken. Leave out a test only if it cannot work in a sandbox, and \
-say so in a comment. Keep the file short, and change none of its other keys.";
-
-/// Returns the last draft with its proof, which may have failed.
-pub(super) async fn repair(
-    prover: &mut Prover<'_>,
-    original: Draft,
-    mut proof: Proof,
-) -> Result<(Draft, Proof)> {
-    let mut draft = original.clone();
-    for _ in 0..ROUNDS {
-        let mut launch = prover.launch_args("repair");
-        launch.session.task = Some(task(&proof));
-        // The session's own checks are those of the broken file.
-        launch.session.check_rounds = Some(0);
-        preflight::complete(prover.app, &mut launch).await?;
-        say(&format!("{} is repairing the file", launch.name.as_deref().unwrap_or_default()));
-        let session = Box::pin(prover.run(launch, &draft)).await?;
-        say(&format!("cost: {}", report::gather(prover.app, &session, &[&session]).await.cost_text()));
-        let Some(text) = Box::pin(repaired_text(prover.app, &session)).await? else {
-            let why = format!("{0} did not change the file; `stratavore logs {0}` shows why", session.name);
-            return Ok((draft, Proof::failed(why)));
-        };
-        proof = match Draft::parse(text, original.new_files.clone())
-            .and_then(|new| within_bounds(new.with_cost_limit_of(&original), &original))
-        {
-            Ok(new) => {
-                draft = new;
-                Box::pin(prove_strictly(prover, &draft)).await?
-            }
-            Err(why) => Proof::failed(format!("the repaired file is refused: {why}")),
-        };
-        let Some(failure) = &proof.failure else {
-            Box::pin(accept(prover.app, &session)).await;
-            break;
-        };
-        proof.show_output();
-        say(failure);
-    }
-    Ok((draft, proof))
+/// The most that a repair may cost, in millionths of a dollar. Clusters below version 9 have no such limits.
+pub(super) fn cost_limit(args: &InitArgs, proposal: &Proposal) -> Option<u64> {
+    (proposal.form != Form::Release040).then_some(args.repair_limit)
 }
 
-/// The checks of the broken file have judged the session, so it would be listed as a failure that needs the person.
-async fn accept(app: &App, repair: &Session) {
-    // A new setup alone makes the old checks pass in a fresh sandbox.
+pub(super) fn describe_cost(limit: Option<u64>) -> String {
+    limit.map_or_else(
+        || "That costs tokens.".into(),
+        |limit| format!("That costs tokens, up to {}.", format_cost(limit)),
+    )
+}
+
+/// One repair, of up to [`ROUNDS`] tasks.
+pub(super) struct Repair<'a> {
+    args: &'a InitArgs,
+    proposal: &'a Proposal,
+    original: &'a Draft,
+    suites: Vec<Suite>,
+    known: KnownFailures,
+    /// What remains of the [`cost_limit`].
+    budget: Option<u64>,
+}
+
+impl<'a> Repair<'a> {
+    pub(super) fn new(
+        prover: &Prover<'_>,
+        args: &'a InitArgs,
+        proposal: &'a Proposal,
+        original: &'a Draft,
+    ) -> Self {
+        let suites =
+            proposal.suites_of(&original.checks, &|check| suites::may_test(prover.repository, check));
+        Self {
+            args,
+            proposal,
+            original,
+            suites,
+            known: KnownFailures::default(),
+            budget: cost_limit(args, proposal),
+        }
+    }
+
+    /// Returns the last draft with its proof, which may have failed.
+    pub(super) async fn run(mut self, prover: &mut Prover<'_>, first: &Proof) -> Result<(Draft, Proof)> {
+        // The agent's files have to be judged by their own services.
+        prover.lacks_services = false;
+        let mut draft = self.original.clone();
+        let mut last: Option<Proof> = None;
+        for _ in 0..ROUNDS {
+            if self.budget == Some(0) {
+                say("the repair has reached its cost limit, which --repair-limit raises");
+                break;
+            }
+            let session = Box::pin(self.ask_agent(prover, &draft, last.as_ref().unwrap_or(first))).await?;
+            let proof = match Box::pin(self.read_draft(prover, &session, &draft)).await? {
+                None => {
+                    let why =
+                        format!("{0} did not change the file; `stratavore logs {0}` shows why", session.name);
+                    return Ok((draft, last.unwrap_or_else(|| Proof::failed(why))));
+                }
+                Some(Err(why)) => Proof::failed(format!("the repaired file is refused: {why}")),
+                Some(Ok(new)) => {
+                    draft = new;
+                    access::provide_docker(prover, self.args, &draft).await?;
+                    Box::pin(self.prove_strictly(prover, &mut draft)).await?
+                }
+            };
+            let Some(failure) = &proof.failure else {
+                Box::pin(accept(prover, &session)).await;
+                suites::compare(&self.suites, (self.original, first), (&draft, &proof));
+                return Ok((draft, proof));
+            };
+            proof.show_output();
+            say(failure);
+            last = Some(proof);
+        }
+        Ok((draft, last.unwrap_or_else(|| Proof::failed("the repair may cost nothing"))))
+    }
+
+    async fn ask_agent(&mut self, prover: &mut Prover<'_>, draft: &Draft, proof: &Proof) -> Result<Session> {
+        let has_docker = docker::is_offered(&docker::ready_hosts(prover.app).await?, "docker:sandbox");
+        let facts = Facts {
+            proposal: self.proposal,
+            suites: &self.suites,
+            proof,
+            refused: &prover.refused(),
+            has_docker,
+        };
+        let mut launch = prover.launch_args("repair");
+        launch.session.task = Some(facts.task());
+        launch.session.max_cost = self.budget;
+        launch.env.push((REPAIR_VARIABLE.into(), "1".into()));
+        // A host of an earlier release runs the checks of the broken file.
+        launch.session.check_rounds = Some(0);
+        preflight::complete(prover.app, &mut launch).await?;
+        let limit =
+            self.budget.map(|limit| format!(", for at most {}", format_cost(limit))).unwrap_or_default();
+        say(&format!("{} is repairing the file{limit}", launch.name.as_deref().unwrap_or_default()));
+        let session = Box::pin(prover.run(launch, draft)).await?;
+        if let Some(report) = session
+            .result
+            .as_ref()
+            .and_then(|result| result.report.as_ref())
+            .filter(|report| !report.answer.is_empty())
+        {
+            say(&format!("{} says:", session.name));
+            show(&format!(
+                "| {}{}",
+                report.answer.trim().replace('\n', "\n| "),
+                if report.answer_is_cut { " …" } else { "" }
+            ));
+        }
+        say(&format!("cost: {}", report::gather(prover.app, &session, &[&session]).await.cost_text()));
+        self.budget = self.budget.map(|left| left.saturating_sub(session.cost_micro_usd.unwrap_or(0)));
+        Ok(session)
+    }
+
+    /// `None` if the agent has changed nothing that counts. The inner error says why its file is refused.
+    async fn read_draft(
+        &self,
+        prover: &Prover<'_>,
+        session: &Session,
+        old: &Draft,
+    ) -> Result<Option<std::result::Result<Draft, String>>> {
+        let mut changed = Box::pin(prover.changed_files(session)).await?;
+        let text = changed.remove(NAME).flatten();
+        // A file of the repository is never replaced.
+        let compose = prover
+            .read_file(COMPOSE_FILE)
+            .is_none()
+            .then(|| changed.remove(COMPOSE_FILE))
+            .flatten()
+            .flatten();
+        if !changed.is_empty() {
+            say(&format!(
+                "note: the agent's changes to other files were not applied; `stratavore sessions diff {}` shows them",
+                session.name
+            ));
+        }
+        if text.is_none() && compose.is_none() {
+            return Ok(None);
+        }
+        let mut new_files = old.new_files.clone();
+        new_files.extend(compose.map(|content| (COMPOSE_FILE.into(), content)));
+        let new = Draft::parse(text.unwrap_or_else(|| old.text.clone()), new_files);
+        Ok(Some(new.and_then(|new| self.within_bounds(prover, new.with_cost_limit_of(self.original), old))))
+    }
+
+    /// A model may not lift a quota, excuse a test, waive a suite, or have ignored files and secrets sent to sandboxes.
+    fn within_bounds(
+        &self,
+        prover: &Prover<'_>,
+        new: Draft,
+        old: &Draft,
+    ) -> std::result::Result<Draft, String> {
+        let others = |draft: &Draft| {
+            let Draft { mut project, workspace, checks, preview, .. } = draft.clone();
+            // A new limit lifts nothing.
+            project.cost_per_task.take_if(|_| old.text.is_empty());
+            project.needs_test_reports = false;
+            project.needs_check_port = false;
+            project.needs_services = false;
+            let secrets = (workspace.secrets, preview.map(|preview| preview.secrets).unwrap_or_default());
+            let excuses = (checks.protect, checks.tests, checks.known_failures);
+            (project, workspace.registries, workspace.ca_file, workspace.carry, secrets, excuses)
+        };
+        if others(&new) != others(old) || !new.checks.waived.is_subset(&old.checks.waived) {
+            Err("it changes more than the tools, the variables, the setup, the services and the checks"
+                .into())
+        } else if new.checks.commands.is_empty() {
+            Err("it has no checks".into())
+        } else if let Some(suite) = suites::find_dropped(&self.suites, prover.repository, &new.checks, None) {
+            Err(dropped(suite))
+        } else {
+            Ok(new)
+        }
+    }
+
+    /// `checks: true` passes from nothing too, and so does a setup that deletes the failing test.
+    async fn prove_strictly(&mut self, prover: &mut Prover<'_>, draft: &mut Draft) -> Result<Proof> {
+        let mut proof;
+        loop {
+            let allowed = prover.allowed_count();
+            proof = Box::pin(prover.prove(draft)).await?;
+            if proof.failure.is_none() {
+                break;
+            } else if prover.allowed_count() > allowed {
+                say("trying again with the allowed destinations");
+            } else if self.known.offer(prover.app, self.args, &proof.failed_tests)? {
+                say("trying again with the known failures");
+                *draft = self.known.add_to(draft.clone())?;
+            } else {
+                return Ok(proof);
+            }
+        }
+        if proof.changes.as_ref().is_none_or(|files| files.iter().any(|file| file.kind != "added")) {
+            return Ok(Proof::failed("its setup or its checks change tracked files"));
+        } else if let Some(suite) =
+            suites::find_dropped(&self.suites, prover.repository, &draft.checks, Some(&proof))
+        {
+            return Ok(Proof::failed(dropped(suite)));
+        }
+        say("trying it without the repository's files, where a check must fail");
+        let control = judge(&prover.run_script(REMOVE_SOURCES, draft).await?, draft);
+        Ok(match control.failure {
+            Some(_) if !control.failed_checks.is_empty() => proof,
+            Some(why) => Proof::failed(why),
+            None => {
+                Proof::failed("its checks also pass without the repository's files, so they test nothing")
+            }
+        })
+    }
+}
+
+fn dropped(suite: &Suite) -> String {
+    format!("no check named \"{}\" runs any test, and `checks.not_run` does not list that suite", suite.name)
+}
+
+/// On a host of an earlier release, the checks of the broken file have judged the session, so it would be listed as a failure.
+async fn accept(prover: &Prover<'_>, repair: &Session) {
     if repair.result.as_ref().is_some_and(|result| result.succeeded) {
         return;
     }
-    if let Err(failure) = session::accept(app, repair, Some("its file has passed the proof of init")).await {
+    if let Err(failure) =
+        session::accept(prover.app, repair, Some("its file has passed the proof of init")).await
+    {
         say(&format!("note: {}", failure.render_one_line()));
     }
-}
-
-fn task(proof: &Proof) -> String {
-    let mut task =
-        format!("{TASK}\n\nThe last try has failed: {}", proof.failure.as_deref().unwrap_or_default());
-    if let Some((_, output)) = &proof.output {
-        let output = view::session::sanitized(output.as_bytes());
-        let end = &output[output.floor_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX))..];
-        task += &format!("\n\nThe end of its output:\n\n{end}");
-    }
-    task
-}
-
-async fn repaired_text(app: &App, session: &Session) -> Result<Option<String>> {
-    let with_transcripts = false;
-    let content = content::checkpoint_and_read(app, session, with_transcripts).await?;
-    let first = content.checkpoint_of_turn(session, Some(0))?.checkpoint.clone();
-    let last = content.checkpoint_of_turn(session, None)?.checkpoint.clone();
-    let temp = TempVault::new()?;
-    temp.fetch_pair(app, session, &first, &last).await?;
-    let changed = temp
-        .run_blocking("read the repaired file", move |vault, _| vault.changed_texts(&first, &last))
-        .await?;
-    if changed.iter().any(|file| file.change.path != NAME) {
-        say(&format!(
-            "note: the agent's changes to other files were not applied; `stratavore sessions diff {}` shows them",
-            session.name
-        ));
-    }
-    Ok(changed.into_iter().find(|file| file.change.path == NAME).and_then(|file| file.new))
-}
-
-/// A model may not lift a quota, or have ignored files and secrets sent to sandboxes.
-fn within_bounds(new: Draft, old: &Draft) -> std::result::Result<Draft, String> {
-    let others = |draft: &Draft| {
-        let Draft { mut project, workspace, checks, preview, .. } = draft.clone();
-        // A new limit lifts nothing.
-        project.cost_per_task.take_if(|_| old.text.is_empty());
-        project.needs_test_reports = false;
-        project.needs_check_port = false;
-        (
-            project,
-            workspace.registries,
-            workspace.ca_file,
-            workspace.carry,
-            workspace.secrets,
-            preview.map(|preview| preview.secrets).unwrap_or_default(),
-            checks.protect,
-            checks.tests,
-            checks.known_failures,
-        )
-    };
-    if others(&new) != others(old) {
-        Err("it changes more than the setup, the services and the checks".into())
-    } else if new.checks.commands.is_empty() {
-        Err("it has no checks".into())
-    } else {
-        Ok(new)
-    }
-}
-
-/// `checks: true` passes from nothing too, and so does a setup that deletes the failing test.
-async fn prove_strictly(prover: &mut Prover<'_>, draft: &Draft) -> Result<Proof> {
-    let proof = prover.prove(draft).await?;
-    if proof.failure.is_some() {
-        return Ok(proof);
-    }
-    if proof.changes.as_ref().is_none_or(|files| files.iter().any(|file| file.kind != "added")) {
-        return Ok(Proof::failed("its setup or its checks change tracked files"));
-    }
-    say("trying it without the repository's files, where a check must fail");
-    let control = judge(&prover.run_script(REMOVE_SOURCES, draft).await?, draft);
-    Ok(match control.failure {
-        Some(_) if !control.failed_checks.is_empty() => proof,
-        Some(why) => Proof::failed(why),
-        None => Proof::failed("its checks also pass without the repository's files, so they test nothing"),
-    })
 }

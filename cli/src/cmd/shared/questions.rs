@@ -60,6 +60,10 @@ impl Questions {
     }
 
     async fn show(&mut self, app: &App, question: Question) -> Result<()> {
+        // Nobody would raise the cost limit of a repair that a script has started.
+        if self.destinations.is_some() && !can_ask(app) && question.choices == ["continue", "stop"] {
+            return self.answer(app, &question, "stop").await;
+        }
         let prompt = match self.destinations.as_ref().filter(|_| question.kind == "network") {
             Some(known) if !can_ask(app) || known.refused.contains(&destination_of(&question)) => {
                 return self.answer(app, &question, "no").await;

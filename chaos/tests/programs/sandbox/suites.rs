@@ -1,0 +1,130 @@
+//! Tests that every test suite of CI runs or is waived by name, and how `init` repairs a draft that leaves one out.
+
+use stratavore_needs as needs;
+
+use super::{Farm, words};
+
+const APPLICATION: &str = r#"mkdir -p .github/workflows client server; printf '__pycache__\nmade\n' >.gitignore
+printf 'import unittest\nclass T(unittest.TestCase):\n  def test_it(self): pass\n' >client/test_a.py
+printf 'import os, unittest\nclass T(unittest.TestCase):\n  def test_it(self): assert os.path.exists("made")\n' >server/test_a.py
+cat >.github/workflows/ci.yml <<'END'
+on: pull_request
+jobs:
+  client:
+    steps: [{run: python3 -m unittest discover client}]
+  server:
+    services: {search: {image: 'elasticsearch:8'}}
+    steps: [{run: python3 -m unittest discover server}]
+END
+git add .; git commit -qm application"#;
+const SERVER: &str = "ci.yml, job server";
+
+#[test]
+fn a_suite_that_does_not_run_is_in_every_result_and_only_a_person_waives_it() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(APPLICATION);
+    farm.cli(&words("init --project web --yes"))
+        .ok()
+        .says(&["needs the service search, and no host offers docker", "--waive 'ci.yml, job server'"]);
+    farm.laptop("git add .; git commit -qm ready");
+    let run = |task: &str| farm.cli(&["run", "--project", "web", task]).ok().stdout;
+    let own_waiver = format!("run: sed -i 's/^checks:/&\\n  waived: [\"{SERVER}\"]/' .stratavore.yaml");
+    for task in ["run: touch new", &own_waiver] {
+        let shown = run(task);
+        assert!(shown.contains(&format!("1 test suite of CI does not run: `{SERVER}`")), "{shown}");
+    }
+    farm.cli(&["init", "--project", "web", "--waive", SERVER]).ok();
+    let shown = run("run: touch new");
+    assert!(shown.contains(&format!("not run: {SERVER}")) && !shown.contains("warning"), "{shown}");
+}
+
+#[test]
+fn a_repair_accounts_for_every_suite_and_can_try_its_draft() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(APPLICATION);
+    let client = "- python3 -m unittest discover client";
+    let repair = |checks: &str| {
+        farm.laptop("rm -f .stratavore.yaml");
+        let file = format!(
+            "workspace: {{setup: touch made}}\\nchecks:\\n  commands:\\n  {client}\\n  {checks}\\n#%s"
+        );
+        let script = format!(
+            "run: printf '{file}' $(date +%N) >.stratavore.yaml; stratavore-agent try ;; say: It needs no search."
+        );
+        farm.stub.teach("Repair .stratavore.yaml", &script);
+        farm.cli(&words("init --project web --yes --repair --repair-limit 2")).ok()
+    };
+    for (checks, cause) in [
+        ("", "no check named"),
+        (
+            r#"- {name: "ci.yml, job server", run: python3 -m unittest discover .github || true}"#,
+            "no check named",
+        ),
+        (r#"not_run: ["ci.yml, job server"]\n  waived: ["ci.yml, job server"]"#, "it changes more than"),
+    ] {
+        repair(checks).says(&[cause, "the file from before it is used", "does not run, so a task can break"]);
+    }
+    let ran = repair(r#"- {name: "ci.yml, job server", run: python3 -m unittest discover server}"#);
+    let ran = ran.says(&[
+        "for at most $2.00",
+        "| it needs no search.",
+        "ci.yml, job server: not run -> 1 test",
+        "all tests that ran: 1 -> 2",
+    ]);
+    assert!(!ran.stderr.contains("does not run, so"), "{ran}");
+    let request = farm.request_with("tests: 1 passed, 0 failed");
+    assert!(
+        request.contains("- .github/workflows/ci.yml") && request.contains("the service search"),
+        "{request}"
+    );
+}
+
+#[test]
+fn a_broken_setup_does_not_run_again_for_its_repair() {
+    let Some(farm) = Farm::start(1) else { return };
+    let seen = farm.web_server(80);
+    farm.laptop("echo 'test -e README' >test.sh; git add .; git commit -qm test");
+    farm.laptop("printf 'workspace: {setup: curl -s listed.test/setup; false}\\nchecks: sh test.sh' >.stratavore.yaml");
+    farm.stub.teach("Repair .stratavore.yaml", "run: echo 'checks: sh test.sh' >.stratavore.yaml");
+    farm.cli(&words("init --project web --yes --repair --allow listed.test")).ok();
+    assert_eq!(seen.lock().matches("GET ").count(), 1);
+}
+
+#[test]
+fn tests_that_lack_their_database_never_become_known_failures() {
+    let Some(farm) = Farm::start(1) else { return };
+    let test = r#"import unittest\nclass T(unittest.TestCase):\n  def test_ok(self): pass\n  def test_db(self): raise OSError("connect ECONNREFUSED 127.0.0.1:5432")\n"#;
+    farm.laptop(&format!(
+        "printf '{test}' >test_a.py; echo 'checks: python3 -B -m unittest' >.stratavore.yaml"
+    ));
+    let ran = farm
+        .cli(&words("init --project web --record-failures"))
+        .exits(1)
+        .says(&["cannot reach postgres on port 5432"]);
+    assert!(!ran.stderr.contains("already fail"), "{ran}");
+}
+
+#[test]
+fn generated_files_pass_the_repositorys_formatter() {
+    let modules = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/ui/node_modules/prettier");
+    needs::require_programs(&["node"]);
+    let Some(farm) = Farm::start(1) else { return };
+    let script = r#"echo node_modules >.gitignore; printf "vendor\n*.json" >.prettierignore; echo 'singleQuote: true' >.prettierrc; mkdir -p .github/workflows
+echo '{ "scripts": { "test": "node --test" } }' >package.json; echo "require('node:test')('a', () => {});" >a.test.js
+cat >.github/workflows/ci.yml <<'END'
+on: pull_request
+jobs:
+  test:
+    steps:
+      - run: mkdir -p node_modules/.bin
+      - run: ln -s ../../vendor/bin/prettier.cjs node_modules/.bin/prettier
+      - run: node_modules/.bin/prettier --check .
+      - run: npm test
+END
+git add .; git commit -qm application"#;
+    farm.laptop(&format!("cp -rL {} vendor\n{script}", modules.display()));
+    farm.cli(&words("init --project web --yes")).ok().says(&["passed: node_modules/.bin/prettier --check ."]);
+    farm.laptop(
+        "grep -q \"CI: 'true'\" .stratavore.yaml; node vendor/bin/prettier.cjs --check .stratavore.yaml",
+    );
+}
