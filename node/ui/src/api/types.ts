@@ -211,6 +211,7 @@ export interface CheckReport {
   state: string;
   tests: TestSummary[];
   unchecked: string[];
+  waived: string[];
 }
 
 export interface CheckResult {
@@ -673,6 +674,7 @@ export interface LaunchChoices {
   message: string;
   model: string;
   needs_check_port: boolean;
+  needs_services: boolean;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
   plan: boolean;
@@ -1592,6 +1594,7 @@ export interface SessionSpec {
   message: string;
   mode: string;
   needs_check_port: boolean;
+  needs_services: boolean;
   needs_test_reports: boolean;
   origin?: SessionOrigin;
   plan: boolean;
