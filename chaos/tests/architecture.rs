@@ -97,6 +97,7 @@ const EDGES: [(&str, &[&str]); 32] = [
             "screen",
             "servers",
             "settings",
+            "test-report",
         ],
     ),
     (
