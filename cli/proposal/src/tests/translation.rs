@@ -77,6 +77,18 @@ fn commands_are_adapted_or_left_out() {
         (&["mkdir a", "npx jest --key ${{ secrets.KEY }}"], "- mkdir -p a checks: - npm test"),
         (&["npm test -- --shard=1/4 2>&1 | tee log"], "- npm test notes"),
         (&["echo A=b >> $GITHUB_ENV", "npm test"], "A: b"),
+        (
+            &["A_SECRET=$(openssl rand -hex 8); echo A_SECRET=$A_SECRET >> $GITHUB_ENV", "npm test"],
+            r#"export A_SECRET="$(openssl rand -hex 8)" && npm test"#,
+        ),
+        (
+            &["A=$(hostname); B=$A-b; echo C=$B-c >> $GITHUB_ENV", "npm test"],
+            r#"export A="$(hostname)" && export B="$A-b" && export C="$B-c" && npm test"#,
+        ),
+        (
+            &["source .venv/bin/activate; echo $VIRTUAL_ENV/bin >> $GITHUB_PATH", "npm test"],
+            r#".venv/bin/activate" && export PATH="$VIRTUAL_ENV/bin:$PATH" && npm test"#,
+        ),
         (&["echo $PWD/bin >> $GITHUB_PATH", "npm test"], r#"export PATH="$PWD/bin:$PATH" && npm test"#),
         (&["export OPENAI_API_KEY=none\nnpm test"], "- OPENAI_API_KEY=none npm test"),
         (&["for a in b c; do\n  pytest $a\ndone"], "- | set -e for a in b c; do"),

@@ -174,14 +174,44 @@ impl State {
                 continue;
             } else if let Some((name, value)) = shell::assignment(&line) {
                 let unknown = ["${{ $", name, " }}"].concat();
-                self.job.assign(name, if is_conditional { &unknown } else { value }, dir);
+                if is_conditional {
+                    self.job.assign(name, &unknown, dir);
+                } else if !self.keep_definitions(value) || value.replace(['{', '}'], "") != format!("${name}")
+                {
+                    self.job.assign(name, value, dir);
+                } else {
+                    self.job.variables.remove(name);
+                }
             } else if statement.text.contains("GITHUB_PATH")
                 && !is_in(&line, "*/.local/bin */.poetry/bin */.cargo/bin")
             {
+                self.keep_definitions(&line);
                 let path = resolve_path(dir, &line).map_or(line, |path| format!("{WORKSPACE}/{path}"));
                 self.job.assign("PATH", &format!("{path}:$PATH"), dir);
             }
         }
+    }
+
+    /// Makes later steps repeat the statements of this step that set the variables in `value`. Returns whether there are any.
+    fn keep_definitions(&mut self, value: &str) -> bool {
+        let mut needed =
+            Vec::from_iter(shell::references(value).filter(|name| !is_in(name, "PATH HOME PWD")));
+        let mut kept = Vec::new();
+        for line in self.step.preamble.iter().rev() {
+            let defines = match line.strip_prefix("export ").and_then(shell::assignment) {
+                Some((name, _)) => needed.extract_if(.., |other| *other == name).count() > 0,
+                // A sourced file may set any variable.
+                None => line.starts_with(". ") && !needed.is_empty(),
+            };
+            if defines {
+                needed.extend(shell::references(line).filter(|name| !is_in(name, "PATH HOME PWD")));
+                kept.push(line.clone());
+            }
+        }
+        let has_any = !kept.is_empty();
+        kept.retain(|line| !self.job.preamble.contains(line));
+        self.job.preamble.extend(kept.into_iter().rev());
+        has_any
     }
 
     /// The variables that a command has in CI, and cannot have here.
