@@ -71,7 +71,7 @@ fn all_servers_are_installed_on_a_host_without_micromamba() {
     valkey: {port: 6380}
 checks:
   - psql -h localhost -U postgres -c 'create extension vector'
-  - mysql -h 127.0.0.1 -u app \"-pa'b\" shop-test -e 'select 1' && mysql -h 127.0.0.1 -u root -proot -e 'select 1'
+  - mysql --ssl-mode=DISABLED -h 127.0.0.1 -u app \"-pa'b\" shop-test -e 'select 1' && mysql --ssl-mode=DISABLED -h 127.0.0.1 -u root -proot -e 'select 1'
   - redis-cli -a pw ping | grep PONG && redis-cli ping | grep NOAUTH
   - valkey-cli -p 6380 ping | grep PONG
   - test -z \"$(command -v micromamba)\"

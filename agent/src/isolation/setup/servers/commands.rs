@@ -120,9 +120,9 @@ fn mysql(server: &Server, dir: &str) -> Commands {
         .unwrap_or_default();
     let mut statements =
         vec![format!("ALTER USER 'root'@'localhost' IDENTIFIED BY {};", text(root_password))];
-    for (user, password) in
-        [("root", root_password)].into_iter().chain(other_user.map(|user| (user, password)))
-    {
+    let logins =
+        Vec::from_iter([("root", root_password)].into_iter().chain(other_user.map(|user| (user, password))));
+    for (user, password) in &logins {
         statements.push(format!("CREATE USER {}@'%' IDENTIFIED BY {};", text(user), text(password)));
         statements.push(format!("GRANT ALL ON *.* TO {}@'%' WITH GRANT OPTION;", text(user)));
     }
@@ -148,11 +148,21 @@ fn mysql(server: &Server, dir: &str) -> Commands {
     let socket = format!("--socket={SOCKET_DIR}/mysql.sock");
     let create = words(["--initialize-insecure", &format!("--init-file={dir}/{INPUT_FILE}")]);
     let serve = words([&socket, &format!("--port={}", server.port(Engine::Mysql)), "--loose-mysqlx=OFF"]);
+    // CI's health check logs in. Until a user's first login, MySQL 8 refuses drivers that use neither TLS nor its public key.
+    let log_in = |(user, password): &(&str, &str)| {
+        let user_option = format!("--user={user}");
+        let password_option = format!("--password={password}");
+        (
+            format!("log in as {user}"),
+            words(["mysql", "--no-defaults", &socket, &user_option, &password_option, "-e", "DO 1"]),
+        )
+    };
     Commands {
         input: statements.join("\n") + "\n",
         create: vec![([common.clone(), create].concat(), Sorting::AsImage)],
         serve: [common, serve].concat(),
         probe: Some(words(["mysqladmin", "--no-defaults", &socket, "ping"])),
+        prepare: logins.iter().map(log_in).collect(),
         ..Commands::default()
     }
 }
