@@ -128,3 +128,27 @@ git add .; git commit -qm application"#;
         "grep -q \"CI: 'true'\" .stratavore.yaml; node vendor/bin/prettier.cjs --check .stratavore.yaml",
     );
 }
+
+#[test]
+fn a_repair_names_the_checks_that_it_has_removed() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("echo 'test -e README' >test.sh; git add .; git commit -qm test");
+    farm.laptop("echo 'checks: [sh test.sh, ruff check --no-such-option]' >.stratavore.yaml");
+    farm.stub.teach("Repair .stratavore.yaml", "run: echo 'checks: sh test.sh' >.stratavore.yaml");
+    farm.cli(&words("init --project web --yes --repair"))
+        .ok()
+        .says(&["has removed or changed these checks:\n\n  ruff check --no-such-option\n"]);
+}
+
+#[test]
+fn a_repaired_file_outlasts_an_interrupted_proof() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop("echo 'checks: exit 1' >.stratavore.yaml");
+    farm.stub
+        .teach("Repair .stratavore.yaml", "run: echo 'workspace: {setup: sleep 600}' >>.stratavore.yaml");
+    let mut terminal = farm.terminal(&words("init --project web --yes --repair"), 200, 200);
+    terminal.shows("continues with .git/stratavore-draft");
+    terminal.signal(rustix::process::Signal::TERM);
+    terminal.wait();
+    farm.laptop("grep -q 'sleep 600' .git/stratavore-draft/.stratavore.yaml");
+}

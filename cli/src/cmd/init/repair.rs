@@ -6,13 +6,14 @@ use stratavore_proto::v1::Session;
 use stratavore_settings::project::NAME;
 
 use super::files::Draft;
+use super::kept_draft::KeptDraft;
 use super::known_failures::KnownFailures;
 use super::proof::{Proof, Prover, judge};
 use super::repair_task::Facts;
 use super::{InitArgs, access, docker, say, show, suites};
 use crate::cmd::shared::{preflight, report};
 use crate::errors::Result;
-use crate::session;
+use crate::session::{self, failed_to};
 use crate::view::report::format_cost;
 
 const ROUNDS: usize = 2;
@@ -81,8 +82,8 @@ impl<'a> Repair<'a> {
                 }
                 Some(Err(why)) => Proof::failed(format!("the repaired file is refused: {why}")),
                 Some(Ok(new)) => {
+                    self.keep(prover, &draft, &new)?;
                     draft = new;
-                    access::provide_docker(prover, self.args, &draft).await?;
                     Box::pin(self.prove_strictly(prover, &mut draft)).await?
                 }
             };
@@ -134,6 +135,18 @@ impl<'a> Repair<'a> {
         say(&format!("cost: {}", report::gather(prover.app, &session, &[&session]).await.cost_text()));
         self.budget = self.budget.map(|left| left.saturating_sub(session.cost_micro_usd.unwrap_or(0)));
         Ok(session)
+    }
+
+    /// The repair has cost money, so its file must outlast an interrupted proof.
+    fn keep(&self, prover: &Prover<'_>, old: &Draft, new: &Draft) -> Result<()> {
+        let kept = KeptDraft::of(prover.repository)?;
+        let has_users_edits = self.args.resume && old.text == self.original.text;
+        if !has_users_edits && kept.load().is_ok_and(|draft| draft.text == old.text) {
+            kept.remove();
+        }
+        kept.save(new).map_err(failed_to("keep the repaired file"))?;
+        say(&format!("note: if you stop now, `stratavore init --resume` continues with {}", kept.shown()));
+        Ok(())
     }
 
     /// `None` if the agent has changed nothing that counts. The inner error says why its file is refused.
@@ -199,6 +212,7 @@ impl<'a> Repair<'a> {
 
     /// `checks: true` passes from nothing too, and so does a setup that deletes the failing test.
     async fn prove_strictly(&mut self, prover: &mut Prover<'_>, draft: &mut Draft) -> Result<Proof> {
+        access::provide_docker(prover, self.args, draft).await?;
         let mut proof;
         loop {
             let allowed = prover.allowed_count();

@@ -113,6 +113,14 @@ fn describe(suite: &Suite, draft: &Draft, proof: &Proof) -> String {
     }
 }
 
+/// The commands that no longer run, such as a lint or a build. The checks of suites are compared by their counts instead.
+fn removed_checks(suites: &[Suite], before: &CheckSettings, after: &CheckSettings) -> Vec<String> {
+    let of_suites = suites.iter().flat_map(|suite| suite.checks_in(before));
+    let accounted = Vec::from_iter(after.checks().chain(of_suites).map(|check| check.command()));
+    let commands = before.checks().map(|check| check.command());
+    commands.filter(|command| !accounted.contains(command)).collect()
+}
+
 /// Shows what a repair has changed.
 pub(super) fn compare(suites: &[Suite], before: (&Draft, &Proof), after: (&Draft, &Proof)) {
     let total = |(draft, proof): (&Draft, &Proof)| tests_run(&Vec::from_iter(draft.checks.checks()), proof);
@@ -131,6 +139,11 @@ pub(super) fn compare(suites: &[Suite], before: (&Draft, &Proof), after: (&Draft
         &Vec::from_iter(suites.iter().map(line).chain([format!("all tests that ran: {old} -> {new}")]))
             .join("\n"),
     );
+    let removed = removed_checks(suites, &before.0.checks, &after.0.checks);
+    if !removed.is_empty() {
+        say("warning: the repair has removed or changed these checks:");
+        show(&removed.join("\n"));
+    }
     if total(after) < total(before) {
         say(
             "warning: fewer tests are known to run than before the repair, so read the file before you commit it",
