@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use rustix::process::Signal;
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::LocalFarm;
 use stratavore_chaos::ran::run;
@@ -58,4 +59,37 @@ fn up_installs_a_service_and_names_the_settings_that_it_cannot_apply() {
         .says(&["ignoring --grpc-port", "changes to stratavore_agent__retain_days"]);
     farm.bare(&["down"]).ok();
     assert!(!fs::exists(wanted).unwrap());
+}
+
+#[test]
+fn one_question_turns_docker_on_and_the_setting_survives_a_restart() {
+    let farm = LocalFarm::empty();
+    let await_off = |expected: bool| {
+        eventually_true("the host to report its Docker setting", SOON, || {
+            let hosts = farm.bare(&words("hosts -o json")).ok().items("HostList");
+            hosts[0]["state"] == "ready" && hosts[0].to_string().contains("no-docker:off") == expected
+        });
+    };
+    let script = "git init -q; echo 'services: {search: {image: localhost/search}}' >compose.yaml
+        printf 'workspace: {services: compose.yaml}\\nchecks: test -e compose.yaml' >.stratavore.yaml
+        git add .; git -c user.name=a -c user.email=a@example.com commit -qm first";
+    run(farm.command("/bin/sh".as_ref()).args(["-ec", script]).current_dir(farm.work())).ok();
+    let mut init = farm.bare_command(&words("init --yes"));
+    init.current_dir(farm.work());
+    farm.up(&[]).ok();
+    run(&mut init).says(&["no host offers docker", "stratavore up --docker"]);
+    await_off(true);
+
+    let mut terminal = farm.terminal_of(&init, 40, 200);
+    terminal.shows("Turn it on for this cluster?");
+    terminal.type_bytes(b"y\r");
+    await_off(false);
+    terminal.signal(Signal::KILL);
+    terminal.wait();
+    farm.bare(&["down"]).ok();
+    farm.up(&[]).ok();
+    await_off(false);
+    farm.up(&["--docker=false"]).ok();
+    await_off(true);
+    farm.bare(&["down"]).ok();
 }
