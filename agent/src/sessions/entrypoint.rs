@@ -152,7 +152,7 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let watcher = (follows_build(&work, &recipe) && !steps_here.is_empty()).then(|| Watcher::start(&tree));
     steps_here.into_iter().for_each(|step| set_up(&mut log, step));
     if recipe.is_due {
-        record_build(&work, &recipe, &start, watcher, &log);
+        record_build(&work, &recipe, &start, watcher, &mut log);
     }
     recipe.is_due.then(|| strays::warn_of_many(&tree)).flatten().into_iter().for_each(|text| log.warn(text));
     // A merge needs the filters that the setup configures, and can bring what the refresh has to install.
@@ -208,7 +208,7 @@ fn follows_build(work: &Work, recipe: &Recipe) -> bool {
 }
 
 /// `watcher` has seen the setup, unless the session has got an environment.
-fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Watcher>, log: &StartLog) {
+fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Watcher>, log: &mut StartLog) {
     Build::forget(&start.dir);
     if !follows_build(work, recipe) || log.setup_failure.is_some() {
         return;
@@ -216,7 +216,11 @@ fn record_build(work: &Work, recipe: &Recipe, start: &Start, watcher: Option<Wat
     let read = watcher.map(|watcher| watcher.into_paths(&start.tree)).or_else(reads::of_environment);
     if let Some(mut build) = read.and_then(|read| Build::new(recipe, start, read)) {
         build.sources.take_if(|_| log.is_build_outdated);
-        build.save(&start.dir).ok();
+        if let Err(error) = build.save(&start.dir) {
+            log.warn(format!(
+                "the checks may use an outdated build, because the record of the setup's inputs cannot be written ({error})"
+            ));
+        }
     }
 }
 

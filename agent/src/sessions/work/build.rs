@@ -43,6 +43,10 @@ enum Outdated {
     Failed { failure: String, last_line: Option<String> },
     #[error("git cannot compare the files ({0})")]
     Git(#[from] io::Error),
+    #[error("the record of the setup's inputs cannot be read ({0})")]
+    Unreadable(io::Error),
+    #[error("the record of the setup's inputs cannot be written ({0})")]
+    Unwritten(io::Error),
 }
 
 impl Build {
@@ -65,8 +69,12 @@ impl Build {
         fs::remove_file(home.join(FILE)).ok();
     }
 
-    fn load(home: &Path) -> Option<Self> {
-        serde_json::from_slice(&fs::read(home.join(FILE)).ok()?).ok()
+    /// `None` if the session has no build to follow.
+    fn load(home: &Path) -> io::Result<Option<Self>> {
+        match fs::read(home.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            content => Ok(Some(serde_json::from_slice(&content?)?)),
+        }
     }
 
     /// The files that the setup has read, or would now find in a directory that it lists, and that differ between two trees.
@@ -83,14 +91,22 @@ impl Build {
 impl Steward<'_> {
     /// Call it before checks. What it cannot bring up to date becomes a warning of the result.
     pub(super) fn update_build(&self) {
-        let Some(mut build) = Build::load(&self.start.dir) else { return };
         let problem = self
-            .rebuild(&mut build)
+            .rebuild_and_record()
             .err()
             .map(|why| format!("the checks may have used an outdated build, because {why}"));
         problem.iter().for_each(|text| say(text));
-        build.save(&self.start.dir).ok();
         self.outdated_build.replace(problem);
+    }
+
+    fn rebuild_and_record(&self) -> Result<(), Outdated> {
+        let Some(mut build) = Build::load(&self.start.dir).map_err(Outdated::Unreadable)? else {
+            return Ok(());
+        };
+        let sources = build.sources.clone();
+        let rebuilt = self.rebuild(&mut build);
+        let saved = if build.sources == sources { Ok(()) } else { build.save(&self.start.dir) };
+        rebuilt.and(saved.map_err(Outdated::Unwritten))
     }
 
     fn rebuild(&self, build: &mut Build) -> Result<(), Outdated> {
@@ -121,5 +137,20 @@ impl Steward<'_> {
         }
         build.sources = Some(current()?);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_a_full_disk_has_cut_is_not_taken_for_a_missing_one() {
+        let home = tempfile::tempdir().unwrap();
+        assert!(Build::load(home.path()).unwrap().is_none());
+        for content in ["", r#"{"setup": "npm"#] {
+            fs::write(home.path().join(FILE), content).unwrap();
+            assert!(Build::load(home.path()).is_err(), "{content}");
+        }
     }
 }
