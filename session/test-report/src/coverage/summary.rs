@@ -152,7 +152,9 @@ impl Coverage {
                 };
                 let named = named.join(", ") + &rest;
                 if self.unmeasured.is_empty() {
-                    return Some(format!("{untested} of {measured} changed {lines} never ran: {named}"));
+                    return Some(format!(
+                        "{untested} of {measured} changed {lines} never ran: {named} (subprocesses may not be measured)"
+                    ));
                 }
                 let others = self.unmeasured.describe(
                     "other check writes no coverage report, and may have run them",

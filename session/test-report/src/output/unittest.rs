@@ -9,6 +9,7 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
     let mut tests = Collector::default();
     // A test runs once, but fails once for each subtest.
     let mut failed = HashSet::new();
+    let mut repeats = 0_u32;
     let mut running = None;
     for (index, &line) in lines.iter().enumerate() {
         let previous = lines[index.saturating_sub(1)];
@@ -28,15 +29,19 @@ pub(super) fn parse(lines: &[&str]) -> Option<Run> {
             }
             if text::is_in(text::before(title, " "), "setUpClass setUpModule tearDownClass tearDownModule") {
                 tests.doubt(Doubt::HookFailed);
-            } else {
-                failed.insert(id);
+            } else if !failed.insert(id) {
+                repeats = repeats.saturating_add(1);
             }
         } else if let Some(ran) = ran(line).filter(|_| is_rule(previous, b'-')) {
             tests.start();
             if let Some(mut counts) = lines[index..].iter().take(4).find_map(|line| outcome(line)) {
                 let failed = u32::try_from(std::mem::take(&mut failed).len()).unwrap_or(u32::MAX);
                 counts.passed = ran.saturating_sub(failed).saturating_sub(counts.skipped);
-                tests.summary(counts);
+                let repeats = std::mem::take(&mut repeats);
+                let mut seen = tests.listed();
+                seen.failed = seen.failed.saturating_sub(repeats);
+                counts.failed = counts.failed.saturating_sub(repeats);
+                tests.summary_against(counts, seen);
             }
         } else {
             // Django leaves the line of its last migration unfinished.
@@ -108,4 +113,20 @@ fn outcome(line: &str) -> Option<Counts> {
         counts.add(status, number.parse().ok()?);
     }
     Some(counts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_test_with_failing_subtests_counts_once() {
+        let [double, single] = ["=", "-"].map(|rule| rule.repeat(70));
+        let failure = |title| format!("{double}\nFAIL: {title}\n{single}\nAssertionError\n");
+        let failures = ["a (m.C.a) (i=1)", "a (m.C.a) (i=2)", "b (m.C.b)"].map(failure).concat();
+        let output = format!("{failures}{single}\nRan 5 tests in 0.1s\n\nFAILED (failures=3)");
+        let report = parse(&Vec::from_iter(output.lines())).unwrap().report;
+        assert_eq!(report.counts, Counts { passed: 3, failed: 2, skipped: 0 });
+        assert_eq!((report.tests.len(), report.doubt), (3, None));
+    }
 }

@@ -18,7 +18,7 @@ const COBERTURA: &str = r#"<?xml version="1.0" ?><!DOCTYPE coverage SYSTEM "cove
 <line number="1" hits="1"/><line number="2" hits="1e+21"/><line number="3" hits="0"><conditions/></line><line number="4" hits="0"/>
 <line number="6" hits="0"/></lines></class></classes></package></packages></coverage>"#;
 const GO: &str = "mode: set\nexample.com/m/src/a.x:1.1,2.9 2 1\nexample.com/m/src/a.x:2.9,5.2 2 0\nexample.com/m/src/a.x:6.1,6.9 1 0\n";
-const UNTESTED: &str = "2 of 3 changed lines never ran: `pkg/src/a.x:3-4`";
+const UNTESTED: &str = "2 of 3 changed lines never ran: `pkg/src/a.x:3-4` (subprocesses may not be measured)";
 
 fn project() -> Project {
     let files = ["pkg/src/a.x", "pkg/src/b.x", "other/src/a.x"].map(|path| (path, SOURCE));
