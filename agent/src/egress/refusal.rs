@@ -55,7 +55,7 @@ pub(super) enum Refusal {
 pub(super) enum NoConsent {
     #[error("A person has denied it")]
     Denied,
-    #[error("A person has denied it ({0})")]
+    #[error("The request was denied ({0})")]
     DeniedBecause(String),
     #[error("A resting session asks nobody")]
     Resting,

@@ -114,6 +114,9 @@ impl Steward<'_> {
         let mut findings = if self.confirms_fresh_failures(&round) {
             round.fresh.findings
         } else {
+            if round.fresh.findings.iter().any(Finding::counts) {
+                say("a check has failed in the fresh sandbox, so the checks run again here for comparison");
+            }
             let runs = self.run_until_stable(&round);
             self.judge_runs(&round, &runs)?
         };

@@ -49,7 +49,7 @@ fn x4_a_host_that_is_not_listed_is_one_question_and_its_answer_holds_for_the_ses
 
     for (port, choice, said) in [
         (81, &["always"][..], "hello"),
-        (82, &["--text", "use the mirror"], "A person has denied it (use the mirror)"),
+        (82, &["--text", "use the mirror"], "The request was denied (use the mirror)"),
     ] {
         farm.attempt("a", &format!("curl -sm 1 other.test:{port}"));
         let question = farm.await_question("a", &format!("other.test:{port}"));

@@ -30,8 +30,8 @@ checks. It can take many minutes, so give it a long timeout. Finish when it pass
 
 const RULES: &str = "Your file is then tried in a fresh sandbox, which has nothing that you install or edit here. Its setup and checks \
 must not change tracked files, and the checks must fail when the code is broken. Do not exclude single tests that fail for a reason \
-outside the setup; name them in your last message, and the user can record them as known failures. If a download is refused, the user \
-has been asked about that destination; name it too, and say what needs it. Do not change `quotas`, `carry`, `secrets`, `registries`, \
+outside the setup; name them in your last message, and the user can record them as known failures. If a download is refused, only the user \
+can allow that destination; name it too, and say what needs it. Do not change `quotas`, `carry`, `secrets`, `registries`, \
 `ca_file`, `protect`, `tests`, `known_failures` or `waived`. End with a short message that says what you changed, and what still does \
 not run.";
 

@@ -24,6 +24,11 @@ const PAUSES: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::
 const USUAL_WAIT: Duration = Duration::from_secs(2);
 /// A setup or a check that takes longer shows its newest line of output this often.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// One that prints nothing is said to be running this often.
+const HEARTBEAT: Duration = Duration::from_mins(1);
+const OUTPUT_LINES_READ: u64 = 20;
+/// The host begins its own lines in a session's output with this.
+const OWN_PREFIX: &str = "stratavore: ";
 const LINE_CHARS_MAX: usize = 100;
 /// The cost is shown again when it has grown by a fifth, and by at least this many millionths of a dollar.
 const COST_STEP_MIN: u64 = 100_000;
@@ -48,7 +53,10 @@ pub(crate) struct Followed {
     messages_seen: usize,
     status: Option<String>,
     notes: BTreeSet<String>,
-    output: Option<String>,
+    /// The last lines of output at the last look.
+    output: Vec<String>,
+    /// When a line was last shown, since the beginning of [`follow`].
+    last_shown: Duration,
     /// The cost that was last shown, in millionths of a dollar.
     cost_shown: u64,
     /// Since the beginning of [`follow`].
@@ -174,7 +182,10 @@ impl Followed {
             self.silent_since = elapsed;
         } else if elapsed >= self.silent_since + SILENCE_MAX {
             self.silent_since = elapsed;
-            lines.extend(self.new_output(app).await);
+            lines.extend(self.new_output(app, elapsed).await.unwrap_or_default());
+        }
+        if !lines.is_empty() {
+            self.last_shown = elapsed;
         }
         self.is_over = is_over;
         Ok(lines)
@@ -197,16 +208,23 @@ impl Followed {
         })
     }
 
-    async fn new_output(&mut self, app: &App) -> Option<String> {
+    /// `None` unless the setup or the checks are running.
+    async fn new_output(&mut self, app: &App, elapsed: Duration) -> Option<Vec<String>> {
         let report = session::latest_report(&self.session);
         let is_starting = report.start.is_some_and(|start| !start.waits_for.is_empty());
         if !is_starting && report.checks?.state() != CheckState::Running {
             return None;
         }
-        let output = Box::pin(cluster_reads::fetch_last_output(app, &self.session.runner, 1)).await.ok()?;
-        let output = view::session::sanitized(output.as_bytes());
-        let line = output_line(&output)?;
-        (self.output.replace(line.clone()).as_ref() != Some(&line)).then_some(line)
+        let read = cluster_reads::fetch_last_output(app, &self.session.runner, OUTPUT_LINES_READ);
+        let output = view::session::sanitized(Box::pin(read).await.ok()?.as_bytes());
+        let output =
+            Vec::from_iter(output.lines().map(str::trim).filter(|line| !line.is_empty()).map(String::from));
+        let mut lines = progress_lines(&self.output, &output);
+        self.output = output;
+        if lines.is_empty() && elapsed >= self.last_shown + HEARTBEAT {
+            lines.push("  still running".into());
+        }
+        Some(lines)
     }
 }
 
@@ -225,10 +243,16 @@ async fn is_being_stored(app: &App, session: &Session) -> Result<bool> {
     }
 }
 
-/// Labels the last line of a setup's or a check's output, so that it is not mistaken for a step.
-fn output_line(output: &str) -> Option<String> {
-    let line = output.trim().lines().next_back()?.trim_start_matches("stratavore: ");
-    Some(format!("  still running; last output: {}", shortened(line)))
+/// The host's newest steps between two looks at the output, and its last line. That is labelled, so that it is not mistaken for a step.
+fn progress_lines(before: &[String], now: &[String]) -> Vec<String> {
+    const STEPS_MAX: usize = 3;
+    let known = (0..=now.len()).rev().find(|count| before.ends_with(&now[..*count])).unwrap_or(0);
+    let Some((last, earlier)) = now[known..].split_last() else { return Vec::new() };
+    let steps = Vec::from_iter(earlier.iter().filter_map(|line| line.strip_prefix(OWN_PREFIX)));
+    let steps =
+        steps[steps.len().saturating_sub(STEPS_MAX)..].iter().map(|step| format!("  {}", shortened(step)));
+    let last = format!("  still running; last output: {}", shortened(last.trim_start_matches(OWN_PREFIX)));
+    steps.chain([last]).collect()
 }
 
 fn shortened(text: &str) -> String {
@@ -314,12 +338,20 @@ mod tests {
 
     #[test]
     fn output_is_labelled_so_that_it_does_not_look_like_a_step() {
-        for (output, expected) in [
-            ("added 3 packages\nnpm notice\n\n", Some("  still running; last output: npm notice")),
-            ("stratavore: running npm ci\n", Some("  still running; last output: running npm ci")),
-            (" \n", None),
+        let lines = |text: &str| Vec::from_iter(text.lines().map(String::from));
+        let first = "stratavore: checking: a";
+        for (before, now, expected) in [
+            ("", "added 3 packages\nnpm notice", "  still running; last output: npm notice"),
+            ("", first, "  still running; last output: checking: a"),
+            (first, first, ""),
+            ("", "", ""),
+            (
+                first,
+                &format!("{first}\nstratavore: they run again\n{first}"),
+                "  they run again\n  still running; last output: checking: a",
+            ),
         ] {
-            assert_eq!(output_line(output).as_deref(), expected, "{output:?}");
+            assert_eq!(progress_lines(&lines(before), &lines(now)), lines(expected), "{now:?}");
         }
     }
 }

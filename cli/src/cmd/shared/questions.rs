@@ -117,12 +117,22 @@ impl Questions {
             _ => (offers(typed) || typed.parse().is_ok_and(|at| (1..=question.choices.len()).contains(&at)))
                 .then_some(typed),
         };
+        let text = match choice {
+            None => typed.into(),
+            Some("deny") if !can_ask(app) => {
+                format!(
+                    "nobody could be asked; `stratavore init --allow {}` allows it",
+                    destination_of(question)
+                )
+            }
+            Some(_) => String::new(),
+        };
         let call = async |channel, request_id| {
             let request = AnswerQuestionRequest {
                 request_id,
                 question: question.id.clone(),
                 choice: choice.unwrap_or_default().into(),
-                text: if choice.is_none() { typed.into() } else { String::new() },
+                text: text.clone(),
                 through: "cli".into(),
             };
             client::inbox(channel).answer_question(request).await
