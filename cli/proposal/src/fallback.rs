@@ -134,6 +134,11 @@ fn add(proposal: &mut Proposal, tree: &Tree<'_>, installed: &mut Installed, pack
             continue;
         }
         if effects.kind() == Kind::BrowserTest && effects.all.iter().all(|effect| effect.kind != Kind::Test) {
+            // These are probably the tests that CI's own command cannot run here.
+            if tree.has_unrun_suites() {
+                tree.omit(Omission::of_command(&check.script.run, Reason::Server));
+                continue;
+            }
             check.role = Role::Optional;
             check.purpose = Purpose::BrowserTest;
         }

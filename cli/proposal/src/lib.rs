@@ -86,6 +86,8 @@ pub struct Proposal {
     pub failing: Vec<String>,
     /// The test suites of CI that no check runs, by name.
     pub not_run: BTreeMap<String, Reason>,
+    /// Why the jobs that are tried without their containers cannot have them.
+    pub missing_containers: Option<Reason>,
     /// The files of all CI systems, including those that are not translated.
     pub ci_files: Vec<String>,
     /// The repository lints its YAML files with yamllint, whose rules no tool can apply.
@@ -113,6 +115,8 @@ pub struct Origin {
     pub needs_services: bool,
     /// The names of its services that cannot run without Docker.
     pub containers: Vec<String>,
+    /// Whether it also has a service that can.
+    pub has_servers: bool,
     /// What the job does before its last check, and the proposal does not.
     pub lost_steps: Vec<Omission>,
     /// Whether its commands expect a writable Python environment on `PATH`.
@@ -140,9 +144,24 @@ pub struct Check {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     /// It runs a package's main tests. `simpler` takes its place if it fails.
-    Test { simpler: Option<String> },
+    Test { simpler: Option<Substitute> },
     /// A lint, a build or further tests, which often fail only because something differs from CI here.
     Optional,
+}
+
+/// The manifest's test command, in place of CI's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Substitute {
+    /// It starts the same test runners, and CI gives those no other configuration.
+    SameTests(String),
+    OtherTests(String),
+}
+
+impl Substitute {
+    fn command(&self) -> &str {
+        let (Self::SameTests(command) | Self::OtherTests(command)) = self;
+        command
+    }
 }
 
 /// From the most important to the least.
@@ -193,6 +212,7 @@ impl Proposal {
         let mut installed = translate::add_jobs(&mut proposal, &tree, &jobs);
         tree.renew_budget();
         fallback::add_untested(&mut proposal, &tree, &mut installed);
+        installed.move_pinned_linters_last(&mut proposal);
         proposal.tools = versions::choose(&tree, &proposal, &installed.languages, pins, &jobs);
         proposal.devcontainer = containers::devcontainer(&tree);
         tree.renew_budget();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Variables,
-    translate,
+    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Substitute,
+    Variables, translate,
 };
 
 /// A project file takes 64 KiB, and `init` adds to the proposal.
@@ -15,6 +15,9 @@ impl Proposal {
     /// The proposal to try after these checks have failed. There is none if that would give up required tests, or the last check.
     #[must_use]
     pub fn without(&self, failed: &[String]) -> Option<Self> {
+        if let Some(next) = self.without_jobs_that_lack_containers(failed) {
+            return Some(next);
+        }
         let mut next = Self { checks: Vec::new(), ..self.clone() };
         for (check, command) in self.checks.iter().zip(self.check_commands()) {
             if !failed.contains(&command) {
@@ -26,22 +29,43 @@ impl Proposal {
                 next.checks.push(Check { script, without_coverage: None, ..check.clone() });
                 continue;
             }
+            let lost = check.origin.lost_steps.first();
+            let mut reason = Some(lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone())));
             if let Role::Test { simpler } = &check.role {
                 let mut check = Check { role: Role::Test { simpler: None }, ..check.clone() };
-                check.script.run = simpler.clone()?;
+                let run = simpler.as_ref()?.command();
+                check.script.run = run.into();
+                reason =
+                    matches!(simpler, Some(Substitute::OtherTests(_))).then(|| Reason::Replaced(run.into()));
                 if !next.checks.iter().chain(&self.checks).any(|other| other.script == check.script) {
                     next.checks.push(check);
                 }
             }
-            let lost = check.origin.lost_steps.first();
-            let reason = lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone()));
-            next.not_run.extend(self.lost_suite(check, &reason));
+            next.not_run.extend(reason.and_then(|reason| self.lost_suite(check, &reason)));
             next.failing.push(command);
         }
         next.drop_unused_steps(&self.origins());
         // Without its tests, a file has nothing to lose by a failing lint.
         (next != *self && !(next.checks.is_empty() && (self.has_tests() || self.not_run.is_empty())))
             .then_some(next)
+    }
+
+    /// A job that has failed without one of its services says nothing about the code, so its suites are listed as not run.
+    fn without_jobs_that_lack_containers(&self, failed: &[String]) -> Option<Self> {
+        let reason = self.missing_containers.as_ref()?;
+        let is_lacking = |check: &Check| check.is_test() && !check.origin.containers.is_empty();
+        let checks = self.checks.iter().zip(self.check_commands());
+        let lacking = checks.filter(|(check, command)| is_lacking(check) && failed.contains(command));
+        let origins = BTreeSet::from_iter(lacking.map(|(check, _)| check.origin.clone()));
+        let mut next = self.clone();
+        next.remove_jobs(&origins, reason);
+        (!origins.is_empty()).then_some(next)
+    }
+
+    /// Their lints stay.
+    fn remove_jobs(&mut self, origins: &BTreeSet<Origin>, reason: &Reason) {
+        self.refresh.iter_mut().for_each(|step| step.needed_by = &step.needed_by - origins);
+        self.remove_checks(origins, reason, |check| check.purpose != Purpose::Lint);
     }
 
     /// The proposal to try after a step of the setup has failed, counting from 1. There is none if required tests need the step.
@@ -56,8 +80,9 @@ impl Proposal {
         (!next.checks.is_empty()).then_some(next)
     }
 
-    /// Drops the services that need Docker, and the tests of the jobs that have them. `why` says why there is no Docker. Returns
-    /// whether tests remain that may need such a service, because no job describes them.
+    /// Drops the services that need Docker, and the tests of the jobs that have no other service. A job with a database is still tried,
+    /// because its tests often do not use the container. `why` says why there is no Docker. Returns whether tests remain that may need
+    /// such a service.
     pub fn leave_out_containers(&mut self, why: &str) -> bool {
         let Some(services) = self.compose().cloned() else { return false };
         let keeps_servers = self.form == Form::Current && !services.servers.is_empty();
@@ -71,11 +96,12 @@ impl Proposal {
         self.omitted.push(Omission { what, reason: Reason::NoServices(why.into()) });
         let is_affected =
             |origin: &Origin| origin.needs_services && (!keeps_servers || !origin.containers.is_empty());
-        let mut origins = self.origins();
-        origins.retain(is_affected);
-        self.refresh.iter_mut().for_each(|step| step.needed_by = &step.needed_by - &origins);
-        self.remove_checks(&origins, &reason, |check| check.purpose != Purpose::Lint);
-        origins.is_empty()
+        let affected = self.origins().into_iter().filter(is_affected);
+        let (tried, lost): (BTreeSet<_>, BTreeSet<_>) =
+            affected.partition(|origin| keeps_servers && origin.has_servers);
+        self.remove_jobs(&lost, &reason);
+        self.missing_containers = (!tried.is_empty()).then_some(reason);
+        lost.is_empty() || !tried.is_empty()
     }
 
     fn origins(&self) -> BTreeSet<Origin> {

@@ -90,12 +90,15 @@ impl Proposal {
     #[must_use]
     pub fn suites_of(&self, draft: &CheckSettings, may_test: &dyn Fn(&project::Check) -> bool) -> Vec<Suite> {
         let commands = self.check_commands();
+        // A guess only has to be accounted for where CI has no tests.
+        let has_ci_suites = !self.not_run.is_empty()
+            || self.checks.iter().any(|check| check.is_test() && check.origin.is_job);
         let running = draft.checks().filter_map(|check| {
             let command = check.command();
             let proposed = self.checks.iter().zip(&commands).find(|(_, known)| **known == command);
             let name = match proposed {
                 Some((own, _)) if own.origin.is_job => own.is_test().then(|| self.suite_name(own))?,
-                Some((own, _)) => own.is_test().then(|| name(&command))?,
+                Some((own, _)) => (own.is_test() && !has_ci_suites).then(|| name(&command))?,
                 None => may_test(&check).then(|| check.name.clone().unwrap_or_else(|| name(&command)))?,
             };
             Some(Suite { name, command: Some(command) })

@@ -82,6 +82,10 @@ impl<'a> Tree<'a> {
         self.unrun_suites.borrow_mut().entry(crate::suites::name(name)).or_insert(reason);
     }
 
+    pub(crate) fn has_unrun_suites(&self) -> bool {
+        !self.unrun_suites.borrow().is_empty()
+    }
+
     pub(crate) fn take_unrun_suites(&self) -> BTreeMap<String, Reason> {
         self.unrun_suites.take()
     }

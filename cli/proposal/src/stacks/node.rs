@@ -4,7 +4,7 @@ use super::{Stack, first_used, unless_installed};
 use crate::effects::{Effects, Kind};
 use crate::shell::quote;
 use crate::tree::Dir;
-use crate::{Check, Language, Purpose, Role, packages};
+use crate::{Check, Language, Purpose, Role, Substitute, packages};
 
 const MANIFEST: &str = "package.json";
 /// Each manager, with its lock files and its other files.
@@ -164,6 +164,6 @@ fn checks(dir: Dir<'_>, manager: &str) -> Vec<Check> {
     let others = others
         .filter(|(name, _)| !called.contains(name))
         .filter_map(|(name, purpose)| Some(Check::new(command(dir, manager, name)?, purpose)));
-    let role = Role::Test { simpler: tests.next().map(|(_, run)| run) };
+    let role = Role::Test { simpler: tests.next().map(|(_, run)| Substitute::OtherTests(run)) };
     others.chain(main.map(|(_, run)| Check { role, ..Check::test(run) })).collect()
 }

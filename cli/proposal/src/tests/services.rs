@@ -89,3 +89,14 @@ fn a_refused_connection_names_the_missing_server() {
         assert_eq!(unreachable_in(output, provided).map(|(name, _)| name), expected, "{output}");
     }
 }
+
+#[test]
+fn a_job_with_a_database_is_tried_without_its_container() {
+    let services = "services: {db: postgres, mail: {image: axllent/mailpit, ports: ['1025:1025']}}";
+    let ci = job(&format!("{services}, steps: [{{run: ruff check}}, {{run: pytest}}]"));
+    let mut proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &ci)]);
+    assert!(proposal.leave_out_containers("no host offers Docker"));
+    assert_shows(&proposal, &["postgres: latest", "- pytest", "!not_run"]);
+    let next = proposal.without(&["pytest".into()]).unwrap();
+    assert_shows(&next, &["reason: needs the service mail, and no host offers Docker", "!- pytest"]);
+}

@@ -102,3 +102,59 @@ fn a_waiver_is_added_without_quotes() {
     assert!(waived.contains("  waived:\n    - ci.yml, job e2e\n"), "{waived}");
     assert_eq!(CheckSettings::parse(waived.as_bytes()).unwrap().open_suites().count(), 0);
 }
+
+#[test]
+fn a_suite_still_runs_if_the_manifests_command_has_the_same_tests() {
+    for (command, expected) in [
+        ("pytest -n 4 --junitxml=out.xml", "!not_run"),
+        ("pytest -c integration.ini", "in its place may run other tests"),
+        ("pytest integration", "in its place may run other tests"),
+    ] {
+        let proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &workflow(&["pip install -e . pytest", command]))]);
+        let next = proposal.without(&proposal.check_commands()).unwrap();
+        assert!(next.has_tests());
+        assert_shows(&next, &[expected]);
+    }
+}
+
+#[test]
+fn a_guess_is_no_suite_beside_those_of_ci() {
+    let web = ("web/package.json", PACKAGE.1);
+    let browser = ("web/package.json", r#"{"scripts": {"test": "playwright test"}}"#);
+    let ci = workflow(&["npm test"]);
+    let with_docker =
+        job("steps: [{run: npm test}]") + "  e2e: {steps: [{run: docker compose run e2e npm test}]}";
+    let cases: [(Files<'_>, usize, &str); 3] = [
+        (&[PACKAGE], 1, "npm test"),
+        (&[PACKAGE, web, (WORKFLOW, &ci)], 2, "ci.yml, job test"),
+        (&[PACKAGE, browser, (WORKFLOW, &with_docker)], 1, "ci.yml, job test; ci.yml, job e2e"),
+    ];
+    for (files, checks, expected) in cases {
+        let proposal = of(files);
+        let draft = CheckSettings::parse(proposal.render("").as_bytes()).unwrap();
+        let suites = proposal.suites_of(&draft, &|_| true);
+        assert_eq!(Vec::from_iter(suites.into_iter().map(|suite| suite.name)).join("; "), expected);
+        assert_eq!(proposal.checks.len(), checks, "{expected}");
+    }
+}
+
+#[test]
+fn the_setup_never_needs_a_directory_that_a_check_creates() {
+    let steps = [
+        "pip install django",
+        "django-admin startproject --template . shop",
+        "cd shop && pip install -r a.txt",
+        "cd shop && pytest",
+    ];
+    let proposal = of(&[PROJECT, (WORKFLOW, &workflow(&steps))]);
+    let commands = proposal.check_commands();
+    assert!(commands[0].contains("startproject") && commands[1].contains("a.txt"), "{commands:?}");
+}
+
+#[test]
+fn a_pinned_linter_is_installed_after_the_requirements() {
+    let hooks = (".pre-commit-config.yaml", "repos: [{repo: a, rev: v0.4.1, hooks: [{id: ruff}]}]");
+    let ci = workflow(&["pip install -r requirements.txt", "pre-commit run --all-files", "pytest"]);
+    let proposal = of(&[PROJECT, PYTEST, hooks, ("requirements.txt", "ruff"), (WORKFLOW, &ci)]);
+    assert_eq!(proposal.setup.last().unwrap().script.run, "pip install ruff==0.4.1");
+}

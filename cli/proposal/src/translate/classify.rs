@@ -114,6 +114,18 @@ pub(super) fn uses_output(tree: &Tree<'_>, plan: &Plan<'_>, effects: &Effects) -
     })
 }
 
+/// Whether a statement runs in a directory that the repository lacks, and that an earlier check has created.
+fn runs_in_output(tree: &Tree<'_>, plan: &Plan<'_>, effects: &Effects) -> bool {
+    let is_created = |name: &str| {
+        let mut checks = plan.actions.iter().filter(|action| action.purpose().is_some());
+        checks.any(|action| action.script.run.split([' ', '/', '=']).any(|word| word == name))
+    };
+    effects
+        .all
+        .iter()
+        .any(|effect| tree.dir(&effect.dir).files().next().is_none() && effect.dir.split('/').any(is_created))
+}
+
 /// What the statement does at this place in the job.
 pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effects) -> Kind {
     let is_tracked = |effect: &Effect, file: &str| {
@@ -171,6 +183,7 @@ pub(super) fn kind(tree: &Tree<'_>, plan: &Plan<'_>, text: &str, effects: &Effec
         // The setup and the refresh run before all checks, so what needs a build has to stay among those.
         Kind::Migrate if follows_build && may_need_build(effects) => Kind::Unknown,
         Kind::Install if plan.has(Kind::Build) && uses_output(tree, plan, effects) => Kind::Unknown,
+        Kind::Install | Kind::Prepare | Kind::Migrate if runs_in_output(tree, plan, effects) => Kind::Unknown,
         // Formatting what a build has generated changes no source file.
         Kind::Rewrite if effects.has(Kind::Build) && mentions(text, "build") => Kind::Build,
         Kind::Test

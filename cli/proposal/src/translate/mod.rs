@@ -16,16 +16,19 @@ use self::plan::{Action, Plan};
 use self::reader::Rejection;
 pub(crate) use self::setup::Installed;
 use crate::ci::{Job, Trigger};
-use crate::effects::{Effect, Kind};
+use crate::effects::{Effect, Effects, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
-use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, stacks, suites};
+use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, Substitute, stacks, suites};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
 const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
     pypy typeguard coverage cov codecov sonar* release benchmark* perf* load*";
 const SUITES: &str = "integ* e2e smoke acceptance functional browser";
+/// The options of test runners that change how the tests run or report, and not which.
+const NEUTRAL_OPTIONS: &str = "-v* -q --verbos* --silent --cov* -cover* --junit* --report* --color* --durations* -n -n=* auto \
+    --numprocesses* --parallel* --maxWorkers* --runInBand --ci --no-input --noinput --keepdb --timeout* -race --locked";
 /// How many jobs may test the same packages, because every check runs after every turn.
 const TEST_JOBS_MAX: usize = 3;
 
@@ -91,7 +94,9 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
             }
         }
         checks.extend(
-            plan.actions.iter().filter_map(|action| Some((position, check(tree, &plan, action, &taken)?))),
+            plan.actions
+                .iter()
+                .filter_map(|action| Some((position, check(tree, &layout, &plan, action, &taken)?))),
         );
         taken.push(plan);
     }
@@ -246,7 +251,13 @@ fn is_redundant(plan: &Plan<'_>, taken: &[Plan<'_>]) -> bool {
     main.filter(|action| !has_tests || action.kind >= Kind::Test).all(adds_nothing)
 }
 
-fn check(tree: &Tree<'_>, plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) -> Option<Check> {
+fn check(
+    tree: &Tree<'_>,
+    layout: &[Package],
+    plan: &Plan<'_>,
+    action: &Action,
+    taken: &[Plan<'_>],
+) -> Option<Check> {
     let purpose = action.purpose()?;
     let first_row =
         taken.iter().position(|other| other.job.label() == plan.job.label()).unwrap_or(taken.len());
@@ -262,7 +273,11 @@ fn check(tree: &Tree<'_>, plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) 
     Some(Check {
         script: action.script.clone(),
         without_coverage: None,
-        role: if is_required { Role::Test { simpler: simpler(tree, action) } } else { Role::Optional },
+        role: if is_required {
+            Role::Test { simpler: simpler(tree, layout, action) }
+        } else {
+            Role::Optional
+        },
         purpose,
         paths: plan.job.paths.clone(),
         covers: action.covers.clone(),
@@ -270,14 +285,32 @@ fn check(tree: &Tree<'_>, plan: &Plan<'_>, action: &Action, taken: &[Plan<'_>]) 
     })
 }
 
-/// The manifest's command for the same tests.
-fn simpler(tree: &Tree<'_>, action: &Action) -> Option<String> {
+/// The manifest's command for the tests of the same package.
+fn simpler(tree: &Tree<'_>, layout: &[Package], action: &Action) -> Option<Substitute> {
     let package = action.covers.first().filter(|package| package.dir == action.script.dir)?;
     let roots = BTreeSet::from_iter(action.covers.iter().map(|package| (package.language, package.root())));
     let script =
         crate::Script::new(&package.dir, stacks::test_command(tree, package).filter(|_| roots.len() == 1)?);
     let is_installed = !action.effects.runs("tox|nox|hatch");
-    (is_installed && !script.is_same_command(&action.script)).then_some(script.run)
+    if !is_installed || script.is_same_command(&action.script) {
+        return None;
+    }
+    let plain = Effects::of(tree, layout, &script.dir, &script.run);
+    let mut tests = action.effects.all.iter().filter(|effect| effect.kind == Kind::Test);
+    Some(if tests.all(|own| plain.all.iter().any(|other| includes_tests(other, own))) {
+        Substitute::SameTests(script.run)
+    } else {
+        Substitute::OtherTests(script.run)
+    })
+}
+
+/// Whether `own` only adds options that cannot select further tests.
+fn includes_tests(plain: &Effect, own: &Effect) -> bool {
+    let added = own.words.iter().filter(|word| !plain.words.contains(word));
+    plain.kind == Kind::Test
+        && plain.dir == own.dir
+        && plain.words.first() == own.words.first()
+        && added.into_iter().all(|word| is_in(word, NEUTRAL_OPTIONS) || word.parse::<u32>().is_ok())
 }
 
 /// Restores the order of the jobs in their files. A command that several jobs share runs at its first place.

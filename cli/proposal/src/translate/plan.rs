@@ -123,6 +123,8 @@ impl<'a> Plan<'a> {
             is_job: true,
             needs_services: self.needs_services(),
             containers: self.services.iter().filter_map(Service::container).chain(of_compose).collect(),
+            has_servers: self.services.iter().any(|service| service.container().is_none())
+                || self.compose.iter().any(|services| !services.servers.is_empty()),
             lost_steps: self.lost_steps.clone(),
             needs_virtualenv,
         }

@@ -15,6 +15,8 @@ use crate::{Language, Origin, Package, Proposal, Script, add_step, destinations,
 const INSTALL_VARIABLES: &str = "CI PIP_* UV_* POETRY_* PIPENV_* PDM_* NPM_* npm_* YARN_* BUNDLE_* \
     CYPRESS_* PUPPETEER_* PLAYWRIGHT_* HUSKY *SKIP* *FLAGS CC CXX DATABASE_URL";
 
+const LINTERS: &str = "ruff black isort flake8";
+
 /// What the setup has so far. Each method that takes a script returns the one that does its work.
 #[derive(Debug, Default)]
 pub(crate) struct Installed {
@@ -153,6 +155,15 @@ impl Installed {
         proposal.packages.extend(plan.system_packages.iter().cloned());
     }
 
+    /// CI installs a pinned linter apart from the requirements. Here those would replace it, or remove it.
+    pub(crate) fn move_pinned_linters_last(&self, proposal: &mut Proposal) {
+        let is_pinned_linter = |script: &Script| {
+            script.run.contains("==")
+                && self.helpers.iter().any(|(program, own)| is_in(program, LINTERS) && own == script)
+        };
+        proposal.setup.sort_by_key(|step| is_pinned_linter(&step.script));
+    }
+
     /// A later `npm install --omit=dev` would remove what the tests need.
     fn full_install_pruned_by(&self, action: &Action) -> Option<Script> {
         let mut effects = action.effects.all.iter().filter(|effect| effect.kind != Kind::Silent);
@@ -175,8 +186,7 @@ impl Installed {
             };
             let version =
                 plan.helpers.get(program).or_else(|| plan.helpers.get(program.strip_prefix("cargo-")?));
-            let is_dependency =
-                installs_requirements && version.is_none() && is_in(program, "ruff black isort flake8");
+            let is_dependency = installs_requirements && version.is_none() && is_in(program, LINTERS);
             if is_dependency || plan.effects().any(|effect| installs_program(effect, program)) {
                 continue;
             }

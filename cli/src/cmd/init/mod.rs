@@ -303,6 +303,12 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
     if !entries.is_empty() {
         say(&format!("its sandboxes need {}", entries.join(", ")));
     }
+    if let Some(services) = proposal.compose().filter(|services| !services.containers.is_empty()) {
+        say(&format!(
+            "note: Docker is needed for {}; on a cluster without it, `init` leaves that out and names the tests that cannot run",
+            services.containers.join(", ")
+        ));
+    }
     for (name, content) in &draft.new_files {
         say(&format!("{name} would be:"));
         show(content);
@@ -388,7 +394,10 @@ async fn prove_and_adapt(
             if measuring(&smaller) < measuring(proposal) {
                 say("trying again without measuring coverage");
             }
-            if smaller.failing != proposal.failing {
+            if smaller.failing == proposal.failing && smaller.not_run != proposal.not_run {
+                proof.show_output();
+                say("those tests may need a service that was left out, so they are listed as not run");
+            } else if smaller.failing != proposal.failing {
                 proof.show_output();
                 say(
                     "a check that already fails on the unchanged code cannot judge a task, so it is left out",
