@@ -199,7 +199,7 @@ test-long: optional-tools suite ## all areas, with more rounds and cases; PART=1
 ifeq ($(AREA)$(ONLY)$(filter-out 1,$(PART)),)
 	@$(MAKE) doc
 	@chaos/tools/agents.sh --newest
-	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents)' -- $(LONG_BUILD)
+	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents) + test(the_bill_equals_the_cost_that_claude_code_reports)' -- $(LONG_BUILD)
 endif
 
 chaos: build ## sessions, workflows, a pool and pull requests under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS

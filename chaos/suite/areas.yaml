@@ -342,6 +342,8 @@ providers:
 
 unattended:
   gate:
+    - "programs/unattended::continuing::a_task_continues"
+    - "programs/unattended::continuing::a_usage_limit"
     - "programs/unattended::limits::a_task_asks"
     - "programs/unattended::provider::a_lasting"
     - "programs/unattended::setup::a_failed_download"

@@ -19,6 +19,7 @@ pub mod plan;
 pub mod preview;
 pub mod report;
 pub mod result;
+pub mod resume;
 pub mod stage;
 pub mod start;
 mod state;
@@ -153,6 +154,12 @@ pub struct SessionSpec {
     /// The launch named no hold, so a task can get the shorter one of [`crate::command::Assign`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_default_hold: bool,
+    /// Holds for one runner only, like the next. Its host must have [`resume::FRESH_FEATURE`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_fresh: bool,
+    /// This resume makes `cost_limit` the session's limit.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub replaces_cost_limit: bool,
 }
 
 impl SessionSpec {
@@ -299,24 +306,26 @@ impl Summary {
         }
         if !state.is_version_at_least(crate::VERSION_10) {
             copy.change = None;
+            copy.report.iter_mut().for_each(|report| report.cause = None);
             copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_10());
         }
         copy.change.iter_mut().for_each(|change| change.truncate());
-        if let Some(outage) = &mut copy.outage {
-            outage.error.truncate(outage.error.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
-        }
+        let problem = copy.report.as_mut().and_then(|report| report.problem.as_mut());
+        let error = copy.outage.as_mut().map(|outage| &mut outage.error);
+        problem
+            .into_iter()
+            .chain(error)
+            .chain([&mut copy.detail])
+            .for_each(|text| report::shorten_reason(text, state));
         copy.report.iter_mut().for_each(|report| report.truncate());
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());
         if !state.is_version_at_least(crate::VERSION_8) {
             copy.withheld = 0;
         }
-        let Self { activity, detail, own_id, title, model, last_sentence, checkpoint, left_out, .. } =
-            &mut copy;
+        let Self { activity, own_id, title, model, last_sentence, checkpoint, left_out, .. } = &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
-        for text in
-            [activity, detail, own_id, title, model, last_sentence, checkpoint].into_iter().chain(left_out)
-        {
+        for text in [activity, own_id, title, model, last_sentence, checkpoint].into_iter().chain(left_out) {
             text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
         }
         copy

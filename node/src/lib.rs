@@ -61,6 +61,7 @@ mod pace;
 mod paged;
 mod peer;
 mod persons;
+mod prices;
 pub mod program;
 mod project_file;
 mod propose;

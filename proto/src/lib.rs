@@ -21,7 +21,7 @@ pub mod gather;
 mod host_answer;
 pub mod model_api;
 mod preview_state;
-mod price_list;
+pub mod price_list;
 mod session_state;
 #[cfg(feature = "quic")]
 pub mod stream_socket;

@@ -14,6 +14,8 @@ pub enum Timer {
     FirstRetry,
     /// How long a task may make no progress before it appears in the inbox.
     NoProgress,
+    /// The time between two requests that find out whether a usage limit has ended early.
+    UsageProbe,
 }
 
 impl Timer {
@@ -26,6 +28,7 @@ impl Timer {
             Self::UsageReport => "STRATAVORE_TEST_USAGE_REPORT_MS",
             Self::FirstRetry => "STRATAVORE_TEST_FIRST_RETRY_MS",
             Self::NoProgress => "STRATAVORE_TEST_NO_PROGRESS_MS",
+            Self::UsageProbe => "STRATAVORE_TEST_USAGE_PROBE_MS",
         }
     }
 

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use stratavore_adapter::provider_error::ProviderError;
 use stratavore_proto::v1::{RateLimit, Usage, UsageItem};
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
@@ -39,6 +40,8 @@ pub struct RunnerContext {
     accounting: Mutex<(Option<UsageLedger>, Tally)>,
     /// The current content of the file `waiting`, which tells the host agent that a request is waiting.
     published_waiting: Mutex<Option<Waiting>>,
+    /// Whether the file `error` might exist. An earlier process of the proxy can have left one.
+    has_error: Mutex<bool>,
 }
 
 /// A request, from its arrival until the provider has accepted it.
@@ -80,7 +83,25 @@ impl RunnerContext {
             clocks,
             accounting: Mutex::default(),
             published_waiting: Mutex::default(),
+            has_error: Mutex::new(true),
         })
+    }
+
+    /// Stores or removes the last error of the conversation. Without the file, the coding agent's summary is used.
+    pub(crate) fn set_error(&self, error: Option<&ProviderError>) {
+        let mut has_error = self.has_error.lock();
+        let path = self.path.join(files::ERROR);
+        let json = error.and_then(|error| serde_json::to_string(error).ok());
+        let is_stored = json.is_some_and(|json| files::write(&path, &json).is_ok());
+        if std::mem::replace(&mut *has_error, is_stored) && !is_stored {
+            std::fs::remove_file(path).ok();
+        }
+    }
+
+    pub(crate) fn take_error(&self) -> Option<ProviderError> {
+        let error = self.dir.last_error(&self.name);
+        self.set_error(None);
+        error
     }
 
     /// Saves a rate limit that the provider has reported, so that the host agent and the next process of the proxy know it.
@@ -153,7 +174,12 @@ impl PendingRequest {
         // overshoot.
         let max_cost =
             cost(&self.item, tariff.usage(Tokens { output: self.output_max, ..self.estimate }, &service));
-        let item = UsageItem { estimated: true, unpriced: tariff.is_unpriced, ..self.item.clone() };
+        let item = UsageItem {
+            estimated: true,
+            unpriced: tariff.is_unpriced,
+            extrapolated: tariff.is_extrapolated,
+            ..self.item.clone()
+        };
         let slot = Slot { item, usage, unix_ms: unix_ms(), reserved: Some(max_cost) };
         let ledger = match ledger {
             Some(ledger) => ledger,
@@ -170,8 +196,16 @@ impl PendingRequest {
             tariff,
             counter: None,
         };
-        self.clear_waiting();
+        if self.runner.published_waiting.lock().as_ref().is_none_or(|waiting| waiting.usage_limit.is_none()) {
+            self.clear_waiting();
+        }
         Ok(AdmitDecision::Admitted(Box::new(entry)))
+    }
+
+    /// Tells the host agent that this request waits for a usage limit that ends at `until_ms`.
+    pub(crate) fn publish_usage_limit(&self, until_ms: u64, message: String) -> io::Result<()> {
+        let waiting = Waiting { until_ms, usage_limit: Some(message), ..Waiting::default() };
+        self.publish_waiting(waiting, (self.runner.clocks.boot_ms)())
     }
 
     /// Tells the host agent, through the file `waiting`, that this request waits. The file names one request at a time. A request
@@ -182,6 +216,11 @@ impl PendingRequest {
             (self.runner.published_waiting.lock(), Waiting { request_number: self.number, ..waiting });
         if let Some(old) = &*published_waiting {
             new.written_ms = old.written_ms;
+            // A probe may need a new grant, which does not end the wait for the limit.
+            if old.usage_limit.is_some() && new.need.is_some() && new.refusal.is_empty() {
+                new.until_ms = old.until_ms;
+                new.usage_limit.clone_from(&old.usage_limit);
+            }
             let must_yield =
                 old.request_number != new.request_number && (old.need.is_some() || new.need.is_none());
             // Even an unchanged file is rewritten every `WAITING_RENEW_MS`, because the host agent ignores an old file.
@@ -196,7 +235,7 @@ impl PendingRequest {
     }
 
     /// Removes the file `waiting` if it names this request.
-    fn clear_waiting(&self) {
+    pub(crate) fn clear_waiting(&self) {
         let mut published_waiting = self.runner.published_waiting.lock();
         if published_waiting.take_if(|waiting| waiting.request_number == self.number).is_some() {
             std::fs::remove_file(self.runner.path.join(WAITING)).ok();
@@ -263,6 +302,7 @@ impl LedgerEntry {
                 model: model.clone(),
                 estimated: false,
                 unpriced: tariff.is_unpriced,
+                extrapolated: tariff.is_extrapolated,
                 ..self.slot.item.clone()
             };
             (item, tariff)

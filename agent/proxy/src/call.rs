@@ -1,5 +1,6 @@
 //! What a request's path means in each model API, and the URL that it is sent to.
 
+use http::HeaderMap;
 use percent_encoding::percent_decode_str;
 use stratavore_proto::model_api::ModelApi;
 
@@ -42,6 +43,14 @@ impl Call {
     pub(crate) fn is_metered(&self) -> bool {
         METERED_OPERATIONS.contains(&self.operation.as_str())
     }
+}
+
+/// Whether a request belongs to the conversation itself. A title, a summary or a sub-agent can fail without ending the turn.
+pub(crate) fn is_of_conversation(headers: &HeaderMap, has_tools: bool) -> bool {
+    let is_of_sub_agent =
+        ["x-claude-code-agent-id", "x-openai-subagent"].iter().any(|name| headers.contains_key(*name));
+    // Codex can leave its tools out of a request.
+    !is_of_sub_agent && (has_tools || headers.contains_key("x-codex-turn-metadata"))
 }
 
 /// Some coding agents expect the API's version in the base URL, and others add it to the path. One stored URL serves both.

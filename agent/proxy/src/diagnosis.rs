@@ -31,7 +31,7 @@ pub(crate) async fn read_json(response: reqwest::Response) -> Value {
     serde_json::from_slice(&read_body(response).await).unwrap_or_default()
 }
 
-async fn read_body(mut response: reqwest::Response) -> Vec<u8> {
+pub(crate) async fn read_body(mut response: reqwest::Response) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < BODY_BYTES_MAX
         && let Ok(Some(chunk)) = response.chunk().await
@@ -43,29 +43,13 @@ async fn read_body(mut response: reqwest::Response) -> Vec<u8> {
 
 /// The server's own explanation after a colon, if it has one.
 pub(crate) fn error_text(body: &Value) -> String {
-    let message = ["/error/message", "/error", "/message", "/Message", "/detail", "/detail/error"]
-        .into_iter()
-        .find_map(|path| body.pointer(path)?.as_str());
-    message.map(|text| format!(": {}", one_line(text))).unwrap_or_default()
+    stratavore_adapter::provider_error::explanation(body).map(|text| format!(": {text}")).unwrap_or_default()
 }
 
 /// Gemini, and LiteLLM without a database, answer a wrong key with 400.
-fn is_wrong_key(body: &Value) -> bool {
+pub(crate) fn is_wrong_key(body: &Value) -> bool {
     let mut details = body["error"]["details"].as_array().into_iter().flatten();
     details.any(|detail| detail["reason"] == "API_KEY_INVALID") || body["error"]["type"] == "no_db_connection"
-}
-
-/// Changes the status of such an answer to 401.
-pub(crate) async fn with_usual_status(response: reqwest::Response) -> reqwest::Response {
-    if response.status() != StatusCode::BAD_REQUEST {
-        return response;
-    }
-    let headers = response.headers().clone();
-    let mut copy = http::Response::new(read_body(response).await);
-    let is_refused = serde_json::from_slice(copy.body()).is_ok_and(|body| is_wrong_key(&body));
-    *copy.status_mut() = if is_refused { StatusCode::UNAUTHORIZED } else { StatusCode::BAD_REQUEST };
-    *copy.headers_mut() = headers;
-    copy.into()
 }
 
 fn one_line(text: &str) -> String {
@@ -99,7 +83,8 @@ impl Answer {
     pub(crate) fn problem(&self, unlisted: Option<Problem>) -> Problem {
         let url = &self.url;
         let said = format!("{}{}", self.status.as_u16(), error_text(&self.body));
-        match (if is_wrong_key(&self.body) { 401 } else { self.status.as_u16() }, unlisted) {
+        let is_refused = self.status == StatusCode::BAD_REQUEST && is_wrong_key(&self.body);
+        match (if is_refused { 401 } else { self.status.as_u16() }, unlisted) {
             (400..=404 | 422, Some(unlisted)) if self.status != StatusCode::UNAUTHORIZED => {
                 Problem { cause: format!("{} ({said})", unlisted.cause), ..unlisted }
             }
@@ -177,9 +162,13 @@ impl ModelList {
         ))
     }
 
-    pub(crate) fn context_warning(&self, model: &str) -> Option<String> {
+    pub(crate) fn context_window(&self, model: &str) -> Option<u64> {
         let entry = self.find(model)?;
-        let tokens = CONTEXT_FIELDS.into_iter().find_map(|path| entry.pointer(path)?.as_u64())?;
+        CONTEXT_FIELDS.into_iter().find_map(|path| entry.pointer(path)?.as_u64()).filter(|tokens| *tokens > 0)
+    }
+
+    pub(crate) fn context_warning(&self, model: &str) -> Option<String> {
+        let tokens = self.context_window(model)?;
         (1..CONTEXT_TOKENS_MIN).contains(&tokens).then(|| format!("the model's context window has {tokens} tokens, and a coding agent with its usual prompt needs at least {CONTEXT_TOKENS_MIN}; raise it on the server, for example with llama.cpp's -c"))
     }
 }
@@ -205,6 +194,7 @@ mod tests {
             (200, Value::Null, "big", "not answer like"),
             (200, json!({"error": "Unexpected endpoint"}), "big", "Unexpected endpoint"),
             (503, json!({}), "other", "server failed"),
+            (503, json!({"error": {"type": "no_db_connection"}}), "big", "server failed"),
         ] {
             let answer = Answer { url: "u".into(), status: StatusCode::from_u16(status).unwrap(), body };
             let problem = answer.problem(list.unlisted(model));

@@ -4,6 +4,7 @@
 //! - `terms`: the runner's grants.
 //! - `waiting`: the runner's oldest request that is being held back.
 //! - `limits`: the rate limits that the provider has reported.
+//! - `error`: why the last request of the conversation has failed.
 //!
 //! One further file, `prices`, holds the prices of the models for all runners.
 //!
@@ -14,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use prost::Message;
+use stratavore_adapter::provider_error::ProviderError;
 use stratavore_proto::v1::{Cost, PriceList, RateLimit, SpendingTerms};
 
 use crate::{Route, boot_ms};
@@ -22,6 +24,7 @@ pub(crate) const ROUTE: &str = "route";
 pub(crate) const TERMS: &str = "terms";
 pub(crate) const WAITING: &str = "waiting";
 pub(crate) const LIMITS: &str = "limits";
+pub(crate) const ERROR: &str = "error";
 /// How often the proxy rewrites the `waiting` file while a request waits. A file that has not been rewritten for four such
 /// intervals is ignored, since the proxy that wrote it has probably been killed.
 pub(crate) const WAITING_RENEW_MS: u64 = 3000;
@@ -73,6 +76,11 @@ impl Dir {
 
     pub fn set_prices(&self, prices: &PriceList) -> io::Result<()> {
         write(&self.0.join("prices"), prices)
+    }
+
+    /// `None` if the last request of the runner's conversation has not failed.
+    pub fn last_error(&self, runner: &str) -> Option<ProviderError> {
+        serde_json::from_str(&read::<String>(&self.runner_dir(runner).join(ERROR)).ok()?).ok()
     }
 
     pub fn waiting(&self, runner: &str) -> Option<Waiting> {
@@ -129,6 +137,9 @@ pub struct Waiting {
     /// When the file was last written, in milliseconds since boot.
     #[prost(uint64, tag = "5")]
     pub(crate) written_ms: u64,
+    /// The provider's message, if the request waits for a usage limit. It stays while the request probes whether that has ended.
+    #[prost(string, optional, tag = "6")]
+    pub usage_limit: Option<String>,
 }
 
 /// Whether the route is that of a command that is no session, and has never sent a request.

@@ -16,9 +16,11 @@
 //!     ledger-ID    proxy        the ledger, a record of the runner's requests; one file for each proxy process
 //!     waiting      proxy        the runner's oldest request that is being delayed
 //!     limits       proxy        the rate limits that the provider last reported
+//!     error        proxy        why the last request of the runner's conversation has failed
 //! ```
 
 mod admit;
+mod aws_frames;
 mod call;
 mod confine;
 mod diagnosis;

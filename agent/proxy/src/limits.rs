@@ -6,6 +6,7 @@
 use http::HeaderMap;
 use jiff::fmt::rfc2822::DateTimeParser;
 use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
 use stratavore_proto::v1::RateWindow;
 
 /// The shortest wait, so that a provider that keeps answering "retry now" is not asked in a tight loop.
@@ -13,6 +14,7 @@ const WAIT_MS_MIN: u64 = 1000;
 /// The longest wait: one day more than the longest window, which is a week. If a response asks for a longer wait, the proxy
 /// passes the response on to the coding agent instead of waiting and retrying.
 const WAIT_MS_MAX: u64 = 8 * 86_400_000;
+const RATE_LIMIT_MS_MAX: u64 = 3_600_000;
 const WINDOWS_MAX: usize = 16;
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -57,6 +59,27 @@ pub(crate) fn requested_wait_ms(status: u16, headers: &HeaderMap, now_unix_ms: u
         .or_else(|| ms_until_header_time(headers, "retry-after", now_unix_ms))
         .or_else(ms_until_reset)?;
     (matches!(status, 429 | 529) && wait <= WAIT_MS_MAX).then_some(wait.max(WAIT_MS_MIN))
+}
+
+/// The time until a *usage limit* resets. That is a subscription's allowance, or any limit of more than an hour. It ends early if
+/// somebody pays, so the proxy probes it instead of holding back the whole account.
+pub(crate) fn usage_limit_ms(
+    status: u16,
+    headers: &HeaderMap,
+    body: &Value,
+    now_unix_ms: u64,
+) -> Option<u64> {
+    let error = &body["error"];
+    let is_of_openai = error["type"] == "usage_limit_reached";
+    let in_body = || {
+        let left = error["resets_in_seconds"].as_u64().map(|seconds| seconds.saturating_mul(1000));
+        let left = left
+            .or_else(|| Some(error["resets_at"].as_u64()?.saturating_mul(1000).saturating_sub(now_unix_ms)));
+        left.filter(|wait| is_of_openai && *wait <= WAIT_MS_MAX).map(|wait| wait.max(WAIT_MS_MIN))
+    };
+    let wait = in_body().or_else(|| requested_wait_ms(status, headers, now_unix_ms))?;
+    let is_of_anthropic = header_text(headers, "anthropic-ratelimit-unified-status") == Some("rejected");
+    (status == 429 && (is_of_openai || is_of_anthropic || wait > RATE_LIMIT_MS_MAX)).then_some(wait)
 }
 
 /// Returns how much is left of each window, and when it resets. Reset times are in milliseconds since this machine booted, or 0
@@ -118,6 +141,22 @@ mod tests {
             (200, &["retry-after: 5"], None),
         ] {
             assert_eq!(requested_wait_ms(status, &headers(lines), 5), expected, "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn a_subscription_and_a_long_wait_are_usage_limits() {
+        let of_openai =
+            |key: &str, value: u64| serde_json::json!({"error": {"type": "usage_limit_reached", key: value}});
+        for (lines, body, expected) in [
+            (&["retry-after: 90"][..], Value::Null, None),
+            (&["retry-after: 7200"], Value::Null, Some(7_200_000)),
+            (&["retry-after: 90", "anthropic-ratelimit-unified-status: rejected"], Value::Null, Some(90_000)),
+            (&[], of_openai("resets_in_seconds", 60), Some(60_000)),
+            (&[], of_openai("resets_at", 65), Some(60_000)),
+            (&[], of_openai("resets_at", u64::MAX), None),
+        ] {
+            assert_eq!(usage_limit_ms(429, &headers(lines), &body, 5000), expected, "{lines:?} {body}");
         }
     }
 

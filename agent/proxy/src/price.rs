@@ -1,5 +1,6 @@
 //! What tokens cost.
 
+use stratavore_proto::price_list::ESTIMATE_MARGIN_PERCENT;
 use stratavore_proto::v1::{Price, PriceList, Surcharges, Usage};
 
 use crate::usage::Tokens;
@@ -12,8 +13,10 @@ const ONE: u128 = 1000;
 pub(crate) struct Tariff {
     price: Price,
     surcharges: Surcharges,
-    /// The list lacks the model, so these are the highest prices of its provider.
+    /// The list lacks the model, so these are the highest prices of its provider, or else they are extrapolated.
     pub(crate) is_unpriced: bool,
+    /// They are those of an earlier version of the model, to which a margin is added.
+    pub(crate) is_extrapolated: bool,
 }
 
 /// What an answer says about its price, besides its tokens.
@@ -27,9 +30,15 @@ pub(crate) struct Service {
 impl Tariff {
     /// `speaks_anthropic` tells whose API the request uses, which decides for a name that says nothing of its provider.
     pub(crate) fn of(list: &PriceList, model: &str, speaks_anthropic: bool) -> Self {
-        if let Some(name) = list.listed_name(model) {
+        let listed = list.listed_name(model);
+        if let Some(name) = listed.or_else(|| list.predecessor(model)) {
             let surcharges = list.surcharges.get(name).cloned().unwrap_or_default();
-            return Self { price: list.models[name], surcharges, is_unpriced: false };
+            return Self {
+                price: list.models[name],
+                surcharges,
+                is_unpriced: listed.is_none(),
+                is_extrapolated: listed.is_none(),
+            };
         }
         let family = ["claude", "gpt", "gemini"].into_iter().find(|family| model.contains(family));
         let family = family.unwrap_or(if speaks_anthropic { "claude" } else { "gpt" });
@@ -90,6 +99,9 @@ impl Tariff {
         let sum = factors.fold(sum, |sum, factor| sum.saturating_mul((*factor).into()) / ONE);
         let for_tokens = u64::try_from(sum.saturating_add(500_000) / 1_000_000).unwrap_or(u64::MAX);
         let micro_usd = for_tokens.saturating_add(service.web_searches.saturating_mul(*web_search));
+        let margin =
+            if self.is_extrapolated { micro_usd.saturating_mul(ESTIMATE_MARGIN_PERCENT) / 100 } else { 0 };
+        let micro_usd = micro_usd.saturating_add(margin);
         Usage { requests: 1, input, output, cache_read, cache_write, micro_usd }
     }
 }
@@ -114,6 +126,7 @@ mod tests {
         ];
         let list = PriceList {
             models: models.map(|(name, usd)| (name.into(), price(usd))).into(),
+            extrapolates: true,
             ..Default::default()
         };
         for (model, speaks_anthropic, expected) in [
@@ -122,7 +135,8 @@ mod tests {
             ("claude-4-2025-01-01", true, (54_321, false)),
             ("us.anthropic.claude-4-20250101-v1:0", true, (54_321, false)),
             ("global.anthropic.claude-4", true, (54_321, false)),
-            ("claude-4-5", false, (54_322, true)),
+            ("claude-4-5", false, (67_901, true)),
+            ("claude-3-5", false, (54_322, true)),
             ("other", true, (54_322, true)),
             ("other", false, (7, true)),
         ] {
@@ -140,7 +154,7 @@ mod tests {
         let tiers = [("fast".into(), 2000), ("us".into(), 1100)].into();
         let surcharges =
             Surcharges { tiers, long_above: 12, long_input: 3000, long_output: 5000, web_search: 7 };
-        let tariff = Tariff { price: price([100; 5]), surcharges, is_unpriced: false };
+        let tariff = Tariff { price: price([100; 5]), surcharges, ..Tariff::default() };
         let service = Service { tiers: ["fast", "standard", "us"].map(Into::into), web_searches: 2 };
         assert_eq!(tariff.usage(TOKENS, &service).micro_usd, (13 * 3 + 2 * 5) * 220 + 14);
         assert_eq!(tariff.usage(Tokens { input: 0, ..TOKENS }, &Service::default()).micro_usd, 1400);

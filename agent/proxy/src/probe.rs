@@ -20,7 +20,12 @@ pub async fn test_provider(request: ProviderTestStream) -> ProviderTestReply {
     let test = async {
         let mut probe = Probe::new(&request)?;
         let warnings = probe.run(request.model.as_deref()).await?;
-        Ok(ProviderTestReply { url: probe.url, warnings, ..Default::default() })
+        Ok(ProviderTestReply {
+            url: probe.url,
+            warnings,
+            context_window: probe.context_window,
+            ..Default::default()
+        })
     };
     let silent = |_| {
         Err(Problem::new(
@@ -42,6 +47,8 @@ struct Probe {
     api: ModelApi,
     url: String,
     key_header: (&'static str, String),
+    /// As the server lists it. Coding agents know the official services' models, and may use less than the whole window on purpose.
+    context_window: Option<u64>,
 }
 
 impl Probe {
@@ -58,7 +65,7 @@ impl Probe {
             ModelApi::Gemini if !binding.uses_bearer => ("x-goog-api-key", request.key.clone()),
             _ => ("authorization", format!("Bearer {}", request.key)),
         };
-        Ok(Self { client, api, url: request.url.clone(), key_header })
+        Ok(Self { client, api, url: request.url.clone(), key_header, context_window: None })
     }
 
     /// Returns the warnings.
@@ -103,6 +110,7 @@ impl Probe {
                 .map(|found| format!("{}, so another may have answered; {}", found.cause, found.advice)),
         );
         warnings.extend(list.context_warning(model));
+        self.context_window = list.context_window(model).filter(|_| !self.is_official());
         warnings.extend((!answer.reports_usage()).then(|| NO_USAGE_WARNING.into()));
         Ok(warnings)
     }

@@ -6,6 +6,8 @@
 //!
 //! Points in time are in milliseconds since boot.
 
+mod answer;
+
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,20 +22,26 @@ use http::header::{CONTENT_LENGTH, UPGRADE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body, Frame, Incoming};
+use stratavore_adapter::failure::Cause;
+use stratavore_adapter::provider_error::{ProviderError, TAKE_PATH};
 use stratavore_proto::model_api::ModelApi;
-use stratavore_proto::v1::{RateLimit, UsageItem};
+use stratavore_proto::v1::{RateLimit, RateWindow, UsageItem};
 use stratavore_settings::clock::unix_ms;
+use stratavore_settings::timer::Timer;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
+use self::answer::UsageLimit;
 use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
-use crate::call::{Call, provider_url};
-use crate::respond::{EVENT_STREAM_TYPE, PING_INTERVAL, has_content_type, refusal, respond_with_pings};
+use crate::call::{self, Call, provider_url};
+use crate::respond::{
+    EVENT_STREAM_TYPE, PING_INTERVAL, has_content_type, json_response, refusal, respond_with_pings,
+};
 use crate::route::Endpoint;
 use crate::serve::{Gate, Proxy};
 use crate::usage::{self, Counter, Framing, RequestFields};
-use crate::{RUNNER_ENDED_MESSAGE, boot_ms, diagnosis, limits, random_bytes, upstream};
+use crate::{RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, upstream};
 
 /// The largest request body that is relayed. It is twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -42,6 +50,7 @@ const RESERVED_BYTES_MAX: u64 = 4 << 20;
 /// The bounds on how often a waiting request checks whether it is admitted.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_mins(5);
 const AWS_EVENT_STREAM_TYPE: &str = "application/vnd.amazon.eventstream";
 const OVERLOADED: u16 = 529;
 /// How often, and how long each time, a request waits for an overloaded provider. After that the program hears of it, so that it
@@ -53,7 +62,7 @@ pub(crate) type HttpResponse = Response<BoxStream<'static, io::Result<Bytes>>>;
 
 enum Failure {
     /// The coding agent must not retry. The text is shown to the user.
-    Final(String),
+    Final(Cause, String),
     /// The coding agent should retry.
     Retryable(String),
 }
@@ -66,15 +75,33 @@ impl From<io::Error> for Failure {
     }
 }
 
-impl From<reqwest::Error> for Failure {
-    fn from(error: reqwest::Error) -> Self {
-        let variant = if error.is_builder() { Self::Final } else { Self::Retryable };
+impl Failure {
+    fn of_request(error: reqwest::Error) -> Self {
+        let is_final = error.is_builder();
+        let origin =
+            error.url().map(|url| format!(" at {}", url.origin().ascii_serialization())).unwrap_or_default();
         let cause = stratavore_settings::format_error_chain(&error.without_url());
         let advice = match cause.contains("certificate") {
             true => "name a file with its certificate, or that of its CA, in NODE_EXTRA_CA_CERTS",
             false => "check its URL and the host's network",
         };
-        variant(format!("the provider cannot be reached: {cause}; {advice}"))
+        let message = format!("the provider cannot be reached{origin}: {cause}; {advice}");
+        if is_final { Self::Final(Cause::Other, message) } else { Self::Retryable(message) }
+    }
+
+    fn to_error(&self) -> ProviderError {
+        match self {
+            Self::Final(cause, message) => ProviderError { cause: Some(*cause), message: message.clone() },
+            Self::Retryable(message) => {
+                ProviderError { cause: Some(Cause::Outage), message: message.clone() }
+            }
+        }
+    }
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        Self::of_request(error)
     }
 }
 
@@ -91,6 +118,8 @@ struct Exchange {
     /// Whether the proxy has put the real API key into `headers`. A runner is given its key only in encrypted form.
     inserted_api_key: bool,
     is_metered: bool,
+    /// See [`call::is_of_conversation`].
+    is_of_conversation: bool,
     is_waiting_for_admission: Arc<AtomicBool>,
 }
 
@@ -100,6 +129,9 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
     let Some((runner, provider, path)) = proxy.authenticate(head.uri.path()) else {
         return refusal(StatusCode::NOT_FOUND, "this address belongs to no session of this host");
     };
+    if path == TAKE_PATH {
+        return json_response(&spawn_blocking(move || runner.take_error()).await.ok().flatten());
+    }
     // The proxy cannot count model tokens in a WebSocket. Codex falls back to plain HTTP after this refusal.
     if head.headers.contains_key(UPGRADE) {
         return refusal(StatusCode::UPGRADE_REQUIRED, "the model proxy speaks plain HTTP only");
@@ -156,6 +188,7 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         pending,
         client,
         method: head.method,
+        is_of_conversation: is_metered && call::is_of_conversation(&headers, fields.has_tools()),
         url,
         headers,
         body,
@@ -170,7 +203,7 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
 async fn respond(exchange: Exchange, streamed_operation: Option<&str>) -> HttpResponse {
     let final_status = final_status(exchange.api);
     let failure_response = move |failure| match failure {
-        Failure::Final(message) => refusal(final_status, &message),
+        Failure::Final(_, message) => refusal(final_status, &message),
         Failure::Retryable(message) => refusal(StatusCode::BAD_GATEWAY, &message),
     };
     let is_waiting_for_admission = Arc::clone(&exchange.is_waiting_for_admission);
@@ -289,9 +322,19 @@ impl Exchange {
         Ok(response.map(|response| (response, entry)))
     }
 
-    /// Sends the request, and sends it again for as long as the provider answers with a rate limit.
     async fn run(self) -> Result<HttpResponse, Failure> {
-        let (mut not_before, mut overloads) = (0, 0);
+        let result = self.send_until_answered().await;
+        if let Err(failure) = &result {
+            self.error_record().set(Some(failure.to_error())).await;
+        }
+        result
+    }
+
+    /// Sends the request, and sends it again for as long as the provider answers with a rate limit or a usage limit.
+    async fn send_until_answered(&self) -> Result<HttpResponse, Failure> {
+        let mut not_before = 0;
+        let mut overloads = 0;
+        let mut was_at_usage_limit = false;
         loop {
             let admitted =
                 if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
@@ -306,64 +349,35 @@ impl Exchange {
                     None => continue,
                 },
             };
-            let response =
-                if self.inserted_api_key { diagnosis::with_usual_status(response).await } else { response };
-            let (status, is_web_page) =
-                (response.status(), has_content_type(response.headers(), "text/html"));
             if let Some(entry) = &mut entry {
-                entry.counter =
-                    (status.is_success() && !is_web_page).then(|| self.counter_for(response.headers()));
+                entry.counter = answer::is_proper(&response).then(|| self.counter_for(response.headers()));
             }
+            let answer = self.read_answer(response).await;
+            let status = answer.response.status();
             overloads += u32::from(status == OVERLOADED);
             let is_worth_waiting = |until: &u64| {
                 status != OVERLOADED
                     || (overloads <= OVERLOAD_WAITS_MAX && *until <= boot_ms() + OVERLOAD_WAIT_MS_MAX)
             };
             // When fast mode is refused, the program goes on at standard speed.
-            let is_limited = self.is_metered && !self.pending.is_fast;
-            if let Some(until) =
-                is_limited.then(|| self.record_rate_limits(&response)).flatten().filter(is_worth_waiting)
+            let is_limited = self.is_metered && !self.pending.is_fast && !answer.is_lasting_error();
+            if let Some(limit) = answer.usage_limit().filter(|_| is_limited) {
+                drop(entry);
+                was_at_usage_limit = true;
+                self.wait_for_probe(&answer.response, limit).await?;
+                continue;
+            }
+            if std::mem::take(&mut was_at_usage_limit) {
+                self.pending.clear_waiting();
+                self.save_limit(0, Vec::new()).await.ok();
+            }
+            match is_limited
+                .then(|| self.record_rate_limits(&answer.response))
+                .flatten()
+                .filter(is_worth_waiting)
             {
-                not_before = until;
-            } else if self.is_metered && (status.is_redirection() || (status.is_success() && is_web_page)) {
-                let what = if status.is_success() { "a web page" } else { "a redirect" };
-                return Err(Failure::Final(format!(
-                    "the provider has answered with {what}; check its URL and the host's network"
-                )));
-            } else if self.inserted_api_key
-                && (status == StatusCode::UNAUTHORIZED
-                    || (self.is_metered && self.api == ModelApi::Bedrock && status == StatusCode::FORBIDDEN))
-            {
-                // Make this failure final. After a 401, the coding agent would retry with the same key for minutes.
-                let command = if self.endpoint().is_stored_provider {
-                    "providers set` or, for a personal key, `stratavore secrets set"
-                } else {
-                    "secrets set"
-                };
-                let scope = if status == StatusCode::FORBIDDEN {
-                    format!(" for the model {}", self.pending.item.model)
-                } else {
-                    String::new()
-                };
-                return Err(Failure::Final(format!(
-                    "the provider refuses the key {}{scope} (HTTP {}); replace it with `stratavore {command}`, then continue or restart the session",
-                    self.pending.item.account,
-                    status.as_u16()
-                )));
-            } else if self.is_metered
-                && self.pending.runner.route.payer.is_none()
-                && self.endpoint().url_is_explicit
-                && self.api != ModelApi::Anthropic
-                && status == StatusCode::NOT_FOUND
-            {
-                // Claude Code explains this itself, or changes to its fallback model. The others retry, or report an internal error.
-                let message = diagnosis::error_text(&diagnosis::read_json(response).await);
-                return Err(Failure::Final(format!(
-                    "the provider does not know the model {:?}, or its URL is wrong (404{message}); check the model's name, and whether the URL needs /v1",
-                    self.pending.item.model
-                )));
-            } else {
-                return Ok(relay_response(response, entry));
+                Some(until) => not_before = until,
+                None => return self.pass_on(answer, entry).await,
             }
         }
     }
@@ -373,7 +387,7 @@ impl Exchange {
     /// metered skip admission.
     fn check_not_ended(&self) -> Result<(), Failure> {
         match (self.proxy.has_runner_ended)(&self.proxy.dir, &self.pending.runner.name) {
-            true => Err(Failure::Final(RUNNER_ENDED_MESSAGE.into())),
+            true => Err(Failure::Final(Cause::Other, RUNNER_ENDED_MESSAGE.into())),
             false => Ok(()),
         }
     }
@@ -402,7 +416,7 @@ impl Exchange {
                 // The provider rate-limited another request while this one was being recorded.
                 AdmitDecision::Admitted(_) if gate.closed_until_ms() > boot_ms() => gate.closed_until_ms(),
                 AdmitDecision::Admitted(entry) => return Ok((entry, sync_task)),
-                AdmitDecision::Refused(message) => return Err(Failure::Final(message)),
+                AdmitDecision::Refused(message) => return Err(Failure::Final(Cause::Other, message)),
                 AdmitDecision::Throttled(until) => until,
                 // The request waits for the cluster to grant more budget. 0 means that the end of the wait is unknown.
                 AdmitDecision::AwaitsGrant => 0,
@@ -424,7 +438,7 @@ impl Exchange {
     /// Records the rate limits that the response's headers report. If the request was rate-limited, returns the time at which to
     /// retry.
     fn record_rate_limits(&self, response: &reqwest::Response) -> Option<u64> {
-        let (headers, now, item) = (response.headers(), boot_ms() + 1, &self.pending.item);
+        let (headers, now) = (response.headers(), boot_ms() + 1);
         let until =
             limits::requested_wait_ms(response.status().as_u16(), headers, unix_ms()).map(|wait| now + wait);
         // A window is one of the provider's limits, with how much of it is left and when it resets.
@@ -432,40 +446,41 @@ impl Exchange {
         // An overload holds no other request, whose program might have a fallback.
         let shared_until = until.filter(|_| response.status() != OVERLOADED);
         if shared_until.is_some() || !windows.is_empty() {
-            let limit = RateLimit {
-                account: item.account.clone(),
-                model: item.model.clone(),
-                until_ms: shared_until.unwrap_or(0),
-                windows,
-                seen_ms: now,
-            };
-            self.proxy.gate(item).close(limit.until_ms);
-            let runner = Arc::clone(&self.pending.runner);
-            spawn_blocking(move || runner.save_limit(limit));
+            self.proxy.gate(&self.pending.item).close(shared_until.unwrap_or(0));
+            self.save_limit(shared_until.unwrap_or(0), windows);
         }
         until
     }
-}
 
-/// Streams the provider's response to the coding agent, and counts its model tokens in `entry`.
-fn relay_response(mut response: reqwest::Response, entry: Option<Box<LedgerEntry>>) -> HttpResponse {
-    let (status, headers) =
-        (response.status(), upstream::without_hop_by_hop_headers(std::mem::take(response.headers_mut())));
-    let chunks = stream::unfold((response, entry), |(mut response, mut entry)| async move {
-        let chunk = response.chunk().await.map_err(io::Error::other).transpose();
-        let bytes = chunk.as_ref().and_then(|chunk| chunk.as_deref().ok());
-        // `count_chunk` returns true once the count is final. That count must be on disk before the last byte reaches the coding
-        // agent (rule S9).
-        if let Some(position) =
-            entry.take_if(|entry| entry.count_chunk(bytes)).map(|entry| entry.position.clone())
-        {
-            spawn_blocking(move || position.sync()).await.ok();
+    fn save_limit(&self, until_ms: u64, windows: Vec<RateWindow>) -> JoinHandle<io::Result<()>> {
+        let UsageItem { account, model, .. } = self.pending.item.clone();
+        let limit = RateLimit { account, model, until_ms, windows, seen_ms: boot_ms() + 1 };
+        let runner = Arc::clone(&self.pending.runner);
+        spawn_blocking(move || runner.save_limit(limit))
+    }
+
+    /// Waits until the limit resets, or until it is time to find out whether it has ended early. No other request is held back, so a
+    /// restarted session and a new task ask the provider at once.
+    async fn wait_for_probe(&self, response: &reqwest::Response, limit: UsageLimit) -> Result<(), Failure> {
+        let resets_ms = boot_ms() + limit.wait_ms;
+        let mut windows = limits::parse_windows(response.headers(), unix_ms(), boot_ms());
+        if windows.iter().all(|window| window.percent_left > 0) {
+            windows.insert(0, RateWindow { name: "usage".into(), percent_left: 0, resets_ms });
         }
-        Some((chunk?, (response, entry)))
-    });
-    let mut relayed = Response::new(chunks.boxed());
-    (*relayed.status_mut(), *relayed.headers_mut()) = (status, headers);
-    relayed
+        self.save_limit(0, windows);
+        self.is_waiting_for_admission.store(true, Ordering::Relaxed);
+        let probe_at = Instant::now()
+            + Timer::UsageProbe.length(PROBE_INTERVAL).min(Duration::from_millis(limit.wait_ms));
+        while let Some(left) = probe_at.checked_duration_since(Instant::now()) {
+            self.check_not_ended()?;
+            let pending = Arc::clone(&self.pending);
+            let message = limit.message.clone();
+            // The wait goes on even if it cannot be shown.
+            spawn_blocking(move || pending.publish_usage_limit(resets_ms, message)).await.ok();
+            sleep(left.min(POLL_INTERVAL_MAX)).await;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -285,6 +285,7 @@ pub fn record_estimated_usage(
         subscription: route.subscription,
         estimated: true,
         unpriced: tariff.is_unpriced,
+        extrapolated: tariff.is_extrapolated,
     };
     // A `Slot` is one record in a ledger.
     let slot = Slot {

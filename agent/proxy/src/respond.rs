@@ -52,6 +52,10 @@ pub(crate) fn refusal(status: StatusCode, message: &str) -> HttpResponse {
     response_with_type(status, "application/json", single_chunk(body.to_string()))
 }
 
+pub(crate) fn json_response(body: &impl serde::Serialize) -> HttpResponse {
+    response_with_type(StatusCode::OK, "application/json", single_chunk(json!(body).to_string()))
+}
+
 fn single_chunk(bytes: impl Into<Bytes>) -> BoxStream<'static, io::Result<Bytes>> {
     stream::iter([Ok(bytes.into())]).boxed()
 }

@@ -2,7 +2,7 @@
 //! holds the state that requests share: each runner's *route* (its providers and provider accounts), the HTTP clients, and the
 //! *gates*, which hold requests back while a provider's rate limit is in force.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
@@ -38,8 +38,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay between two requests that have waited for a rate limit, and the delay after a failed `accept`.
 const SHORT_DELAY: Duration = Duration::from_millis(100);
-/// The longest time for which a gate stays closed. A provider's limit can last for days, but might end early if the account's
-/// owner pays. Other requests must therefore get a chance to try again.
+/// The longest time for which a gate stays closed.
 const GATE_CLOSED_MS_MAX: u64 = 3_600_000;
 
 #[derive(Debug)]
@@ -53,6 +52,8 @@ pub(crate) struct Proxy {
     clients: Mutex<BTreeMap<Network, reqwest::Client>>,
     /// One gate for each provider account and model, since providers limit each such pair separately.
     gates: Mutex<BTreeMap<(String, String), Arc<Gate>>>,
+    /// The accounts whose endpoint has answered a model request properly.
+    answered: Mutex<BTreeSet<String>>,
 }
 
 /// Holds requests back until a provider's rate limit ends. Times are in milliseconds since boot.
@@ -112,12 +113,21 @@ impl Proxy {
         Arc::clone(self.gates.lock().entry((item.account.clone(), item.model.clone())).or_default())
     }
 
+    pub(crate) fn note_answer(&self, account: &str) {
+        self.answered.lock().insert(account.into());
+    }
+
+    pub(crate) fn has_answered(&self, account: &str) -> bool {
+        self.answered.lock().contains(account)
+    }
+
     /// Drops the runners whose directory is gone, and the clients and gates that are no longer in use.
     fn drop_unused(&self) {
         let mut runners = self.runners.lock();
         runners.retain(|_, runner| runner.path.exists());
         let endpoints = || runners.values().flat_map(|runner| runner.route.endpoints.values());
         self.clients.lock().retain(|network, _| endpoints().any(|endpoint| endpoint.network == *network));
+        self.answered.lock().retain(|account| endpoints().any(|endpoint| endpoint.account == *account));
         self.gates.lock().retain(|_, gate| Arc::strong_count(gate) > 1 || gate.closed_until_ms() > boot_ms());
     }
 }
@@ -135,6 +145,7 @@ pub(crate) async fn serve(
         runners: Mutex::default(),
         clients: Mutex::default(),
         gates: Mutex::default(),
+        answered: Mutex::default(),
     });
     let (connections, mut cleanup) = (TaskTracker::new(), tokio::time::interval(CLEANUP_INTERVAL));
     loop {

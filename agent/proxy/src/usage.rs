@@ -3,8 +3,10 @@
 
 use serde::Deserialize;
 use serde_json::Value;
+use stratavore_adapter::provider_error::ProviderError;
 use stratavore_proto::v1::{Cost, Usage, UsageItem};
 
+use crate::aws_frames::{aws_exception, aws_frame};
 use crate::price::Service;
 
 const BYTES_PER_TOKEN: usize = 4;
@@ -101,9 +103,14 @@ pub(crate) struct RequestFields {
     #[serde(alias = "max_output_tokens", alias = "max_completion_tokens")]
     max_tokens: Option<u64>,
     pub(crate) speed: Option<String>,
+    tools: Option<Vec<serde::de::IgnoredAny>>,
 }
 
 impl RequestFields {
+    pub(crate) fn has_tools(&self) -> bool {
+        self.tools.as_ref().is_some_and(|tools| !tools.is_empty())
+    }
+
     pub(crate) fn output_tokens_max(&self) -> u64 {
         self.max_tokens.unwrap_or(DEFAULT_OUTPUT_TOKENS_MAX).min(TOKENS_MAX)
     }
@@ -146,21 +153,6 @@ pub(crate) enum Framing {
     AwsEvents,
 }
 
-const AWS_PRELUDE_BYTES: usize = 12;
-const AWS_CHECKSUM_BYTES: usize = 4;
-
-/// The length and the payload of the frame at the start of `bytes`, or `None` if it is incomplete or damaged.
-fn aws_frame(bytes: &[u8]) -> Option<(usize, &[u8])> {
-    let length_at = |at: usize| usize::try_from(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?)).ok();
-    let frame = bytes.get(..length_at(0)?)?;
-    Some((
-        frame.len(),
-        frame.get(
-            AWS_PRELUDE_BYTES.checked_add(length_at(4)?)?..frame.len().checked_sub(AWS_CHECKSUM_BYTES)?,
-        )?,
-    ))
-}
-
 /// Reads the token counts from a response that arrives in chunks. A chunk can end anywhere.
 #[derive(Debug, Default)]
 pub struct Counter {
@@ -183,6 +175,8 @@ pub struct Counter {
     delta_bytes: usize,
     /// The provider has reported a failure before any output.
     pub(crate) has_failed: bool,
+    /// Why the response has ended without a usable answer, although its status was a success.
+    pub(crate) error: Option<ProviderError>,
     /// Whether the response's final event has arrived.
     pub(crate) has_final_event: bool,
 }
@@ -214,6 +208,7 @@ impl Counter {
         }
         let mut parsed = 0;
         while let Some((length, payload)) = aws_frame(&buffer[parsed..]) {
+            let exception = aws_exception(&buffer[parsed..parsed + length]);
             parsed += length;
             let event: Value = serde_json::from_slice(payload).unwrap_or_default();
             // `InvokeModel` wraps the model's own event in base64, and an exception has only a message.
@@ -221,9 +216,9 @@ impl Counter {
                 event["bytes"].as_str().and_then(|text| data_encoding::BASE64.decode(text.as_bytes()).ok());
             match inner.and_then(|bytes| serde_json::from_slice(&bytes).ok()) {
                 Some(inner) => self.record_event(&inner),
-                None if event["message"].is_string() => {
-                    self.record_event(&serde_json::json!({"error": event}))
-                }
+                None if exception.is_some() || event["message"].is_string() => self.record_event(
+                    &serde_json::json!({"error": {"type": exception, "message": event["message"]}}),
+                ),
                 None => self.record_event(&event),
             }
         }
@@ -271,6 +266,11 @@ impl Counter {
             self.record_iterations(usage["iterations"].as_array().map_or(&[], Vec::as_slice));
         }
         let is_failure = matches!(kind, "error" | "response.failed") || event["error"].is_object();
+        if is_failure {
+            self.error = Some(ProviderError::of_event(event));
+        } else if event["delta"]["stop_reason"] == "refusal" {
+            self.error = Some(ProviderError::of_refusal(&event["delta"]["stop_details"]));
+        }
         self.has_failed |=
             is_failure && self.deltas == 0 && !(self.is_output_reported && self.tokens.output > 0);
         self.has_final_event |=
@@ -283,8 +283,10 @@ impl Counter {
         if has_input && !std::mem::replace(&mut self.is_input_reported, true) {
             self.tokens.input = 0;
         }
-        // Gemini can report in a later chunk that part of the same prompt came from its cache.
-        if usage.get("cachedContentTokenCount").is_some() && has_input {
+        // A later event can report that part of the same prompt came from the cache.
+        let has_more_cached =
+            reported.cache_read > self.tokens.cache_read || reported.cache_write > self.tokens.cache_write;
+        if has_input && (has_more_cached || usage.get("cachedContentTokenCount").is_some()) {
             self.tokens.input = 0;
         }
         self.is_output_reported |= has_output && is_output_final;
@@ -307,6 +309,9 @@ impl Counter {
             if let Some(name) = usage[key].as_str().or_else(|| response[key].as_str()) {
                 *tier = crate::sanitize_name(name);
             }
+        }
+        if let Some(name) = usage["serviceTier"].as_str() {
+            self.service.tiers[1] = crate::sanitize_name(&name.to_lowercase());
         }
         let calls = response["output"]
             .as_array()

@@ -70,6 +70,8 @@ pub fn ensure_running(dir: &Dir, allow_new_port: bool) -> io::Result<u16> {
     files::write(&dir.0.join("port"), &u32::from(port))?;
     let mut command = tokio::process::Command::new(CURRENT_EXE);
     command.arg0(PROCESS_NAME).arg(SUBCOMMAND).env_clear().current_dir(&dir.0);
+    let timer = stratavore_settings::timer::Timer::UsageProbe.variable();
+    command.envs(std::env::var_os(timer).map(|value| (timer, value)));
     let mut child = command.stdin(OwnedFd::from(listener)).stdout(lock).stderr(Stdio::null()).spawn()?;
     tokio::spawn(async move { child.wait().await });
     Ok(port)

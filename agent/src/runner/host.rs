@@ -231,6 +231,12 @@ impl HostCapabilities {
             match &cgroup {
                 Some(cgroup) if wants_cgroup && self.v2_controllers.iter().any(|name| name == controller) => {
                     add_v2_limit(&mut settings, cgroup, controller, value);
+                    // A coding agent outlives a build that takes too much memory, and can do something about it.
+                    if controller == "memory"
+                        && start.session.as_ref().is_none_or(|session| session.agent == "command")
+                    {
+                        settings.limits.push(control_file(cgroup, "memory.oom.group", "1".into()));
+                    }
                 }
                 _ => {
                     if let Some(base) = self.v1_base(controller) {
@@ -259,10 +265,7 @@ fn cpu_quota_us(cpu_milli: u64) -> u64 {
 
 fn add_v2_limit(settings: &mut FenceSettings, cgroup: &Path, controller: &str, value: u64) {
     match controller {
-        "memory" => {
-            settings.limits.push(control_file(cgroup, "memory.max", value.to_string()));
-            settings.limits.push(control_file(cgroup, "memory.oom.group", "1".into()));
-        }
+        "memory" => settings.limits.push(control_file(cgroup, "memory.max", value.to_string())),
         "cpu" => settings.limits.push(control_file(
             cgroup,
             "cpu.max",

@@ -110,9 +110,14 @@ impl Meter {
         let until = now_ms().saturating_add(waiting.until_ms).saturating_sub(boottime_ms());
         Some((
             SessionState::Throttled,
-            String::new(),
+            waiting.usage_limit.unwrap_or_default(),
             if until.abs_diff(shown_until_ms) < END_TIME_TOLERANCE_MS { shown_until_ms } else { until },
         ))
+    }
+
+    /// Why the coding agent is retrying a request. Empty if the proxy has not seen it fail.
+    pub(super) fn last_error(&self, runner: &str) -> String {
+        self.dir.last_error(runner).map(|error| error.message).unwrap_or_default()
     }
 
     /// Passes a node's answer on to the proxy. `answer.terms` says how much each of `runners` is allowed to spend, in the same

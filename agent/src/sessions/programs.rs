@@ -57,6 +57,7 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
         "changes",
         "check-port",
         "services",
+        "fresh-conversations",
         PROVIDERS_FEATURE,
     ]
     .map(str::to_owned)

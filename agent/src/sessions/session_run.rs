@@ -376,7 +376,7 @@ impl SessionRun {
                 Activity::Waiting { what } => (SessionState::Waiting, what, 0),
                 Activity::Idle => (SessionState::Idle, String::new(), 0),
                 Activity::Throttled { until_ms } => {
-                    (SessionState::Throttled, String::new(), until_ms.unwrap_or(0))
+                    (SessionState::Throttled, sessions.meter.last_error(&plan.runner), until_ms.unwrap_or(0))
                 }
                 Activity::Failed { error } => (SessionState::Failed, error, 0),
             };
@@ -407,6 +407,7 @@ impl SessionRun {
                 detail: redact(secrets, detail),
                 until_ms,
                 outage,
+                cause: status.cause.filter(|_| state == SessionState::Failed),
                 is_attached,
                 asking,
             };

@@ -10,6 +10,15 @@ pub(crate) fn frame(events: &str) -> Vec<u8> {
     events.lines().filter_map(|line| line.strip_prefix("data: ")).flat_map(chunk).collect()
 }
 
+/// The exception follows the last finished block of content.
+pub(crate) fn ending_in_exception(events: &str, name: &str) -> Vec<u8> {
+    let length = u16::try_from(name.len()).unwrap_or(u16::MAX).to_be_bytes();
+    let others = b"\x0d:content-type\x07\x00\x10application/json\x0d:message-type\x07\x00\x09exception";
+    let headers = [&b"\x0f:exception-type\x07"[..], &length, name.as_bytes(), others].concat();
+    let begun = events.split("event: message_delta").next().unwrap_or_default();
+    [frame(begun), message(&headers, br#"{"message": "The provider's own words."}"#)].concat()
+}
+
 fn chunk(event: &str) -> Vec<u8> {
     // Each header is its name's length, the name, 7 for a string, the value's length in two bytes, and the value.
     const HEADERS: &[u8] = b"\x0b:event-type\x07\x00\x05chunk\

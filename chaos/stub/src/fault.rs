@@ -27,6 +27,10 @@ pub enum Fault {
     Instead { status: u16, header: &'static str, body: &'static str },
     /// In every response, the first text is replaced by the second.
     Replace(&'static str, &'static str),
+    /// A streamed response of Bedrock has this exception in place of its last two events.
+    Exception(&'static str),
+    /// Only the requests that contain this text get the fault.
+    When(&'static str, Box<Self>),
 }
 
 impl Fault {
@@ -45,7 +49,7 @@ impl Fault {
             }
             Self::Instead { status, .. } => Some((*status, None)),
             Self::HangUp => Some((503, None)),
-            Self::Break | Self::Stall | Self::LimitFor(_) | Self::Replace(..) => None,
+            _ => None,
         }
     }
 }
@@ -55,12 +59,15 @@ impl Shared {
         self.fault.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn next_fault(&self) -> Option<Fault> {
+    pub(crate) fn next_fault(&self, request: &Request) -> Option<Fault> {
         let mut fault = self.fault();
         if let Some(Fault::LimitFor(length)) = *fault {
             *fault = Some(Fault::LimitUntil(SystemTime::now() + length));
         }
-        fault.take_if(|fault| *fault == Fault::Break).or_else(|| fault.clone())
+        match fault.take_if(|fault| *fault == Fault::Break).or_else(|| fault.clone())? {
+            Fault::When(text, fault) => request.body.contains(text).then_some(*fault),
+            fault => Some(fault),
+        }
     }
 
     /// The rate limit of a `limit:` step in the user's message. It starts at the first attempt of the request.

@@ -206,6 +206,10 @@ impl Shared {
             let status = if self.is_registry_down.load(Ordering::SeqCst) { 503 } else { 200 };
             return http::write(stream, status, "content-type: text/plain", "");
         }
+        let list = self.rules().model_list().filter(|_| request.route().ends_with("/models"));
+        if let Some(list) = list {
+            return http::write(stream, 200, http::JSON, list.to_string());
+        }
         let api = request.api().filter(|api| self.rules().allows_path(*api, &request));
         let (Some(api), Ok(body)) = (api, serde_json::from_str::<Value>(&request.body)) else {
             self.record(request)?;
@@ -240,7 +244,7 @@ impl Shared {
             conversation.message = script;
         }
         let mut answer = script::answer(&conversation);
-        let fault = self.next_fault().or_else(|| Some(self.limit(&request, answer.limit?)));
+        let fault = self.next_fault(&request).or_else(|| Some(self.limit(&request, answer.limit?)));
         answer.refusal = fault.as_ref().and_then(|fault| fault.refusal(&request)).or(answer.refusal);
         if answer.refusal.is_none() {
             let call_bytes = answer.call.as_ref().map_or(0, |call| call.input.to_string().len());
@@ -276,6 +280,8 @@ impl Shared {
         });
         if is_cut {
             self.cut(stream, api, &events, fault == Some(Fault::Stall), (number, output))
+        } else if let Some(Fault::Exception(name)) = fault {
+            http::write(stream, 200, api.stream_header(), bedrock::ending_in_exception(&events, name))
         } else if is_streamed {
             http::write(stream, 200, api.stream_header(), api.frame(&events))
         } else {

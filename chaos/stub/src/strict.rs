@@ -63,6 +63,13 @@ impl Rules {
         )
     }
 
+    /// The answer for `/v1/models` as vLLM gives it, if there is one model with a context window.
+    pub(crate) fn model_list(&self) -> Option<Value> {
+        Some(
+            json!({"object": "list", "data": [{"id": self.model.as_ref()?, "max_model_len": self.context_window?}]}),
+        )
+    }
+
     pub(crate) fn refusal(&self, api: Api, request: &Request) -> Option<Refusal> {
         let key = match api {
             Api::Messages => request.header("x-api-key").or_else(|| request.bearer()),

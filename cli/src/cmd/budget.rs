@@ -96,15 +96,10 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
     };
     view::spending::print_budgets(app.output(), &answer.budgets)?;
     let in_dollars = answer.budgets.iter().filter(|budget| budget.unit == unit_name(true));
-    if let Some(since) = in_dollars.map(|budget| budget.since_unix_ms.unsigned_abs()).min() {
-        let models = prices::unpriced_models(app, since).await;
-        if !models.is_empty() {
-            view::print_message(&format!(
-                "{}; {}",
-                prices::describe_unpriced(&models),
-                prices::UNPRICED_ADVICE
-            ));
-        }
+    if let Some(since) = in_dollars.map(|budget| budget.since_unix_ms.unsigned_abs()).min()
+        && let Some(models) = prices::unpriced_models(app, since).await
+    {
+        view::print_message(&format!("{models}; {}", prices::UNPRICED_ADVICE));
     }
     OK
 }

@@ -214,8 +214,7 @@ async fn check_prices(app: &App) -> Option<Check> {
     let since_s =
         stratavore_settings::clock::unix_s().saturating_sub(Duration::from_hours(31 * 24).as_secs());
     let models = prices::unpriced_models(app, since_s * 1000).await;
-    (!models.is_empty())
-        .then(|| Check::warn("prices", prices::describe_unpriced(&models), prices::UNPRICED_ADVICE))
+    models.map(|models| Check::warn("prices", models, prices::UNPRICED_ADVICE))
 }
 
 /// Checks that the session store has a majority and room.

@@ -7,20 +7,23 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use stratavore_adapter::CodingAgent;
 use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, ModelApi};
+use stratavore_proto::price_list::ESTIMATE_MARGIN_PERCENT;
 use stratavore_proto::v1::{
     ModelProvider, RemoveProviderRequest, SetPricesRequest, SetProviderRequest, SetProviderResponse,
     SetSecretRequest,
 };
 use url::Url;
 
-use super::secrets;
+use super::{prices, secrets};
 use crate::app::App;
 use crate::errors::{Failure, OK, Result};
 use crate::filter::one_line;
 use crate::view::json::non_empty;
 use crate::view::table::Table;
 use crate::view::time;
-use crate::{client, complete, view};
+use crate::{client, cluster_reads, complete, view};
+
+const MODEL_RECORDS_VERSION: u32 = 10;
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProvidersArgs {
@@ -72,6 +75,12 @@ struct SetArgs {
     /// The model's price in dollars per million tokens. It applies to the whole cluster, and needs the admin role.
     #[arg(long, value_name = "INPUT,OUTPUT[,CACHED]", requires = "model", value_parser = parse_price)]
     price: Option<Price>,
+    /// The model is a gateway's alias for this one, and shares its prices and context window. Needs the admin role.
+    #[arg(long, value_name = "MODEL", requires = "model")]
+    same_as: Option<String>,
+    /// The model's context window in tokens, if the server does not list it. Needs the admin role.
+    #[arg(long, value_name = "TOKENS", requires = "model")]
+    context_window: Option<u64>,
     /// The server needs no key.
     #[arg(long)]
     no_key: bool,
@@ -93,7 +102,19 @@ struct SetArgs {
 struct Price {
     input: f64,
     output: f64,
-    cache_read: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cache_read: Option<f64>,
+}
+
+/// What is to be added to a model's record in the price list.
+#[derive(Debug, Serialize)]
+struct ModelRecord {
+    #[serde(flatten)]
+    price: Option<Price>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    same_as: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context_window: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -121,8 +142,8 @@ fn parse_price(text: &str) -> std::result::Result<Price, &'static str> {
     let dollars =
         |part: &str| part.trim().trim_start_matches('$').parse().ok().filter(|usd| (0.0..=1e6).contains(usd));
     match text.split(',').map(dollars).collect::<Option<Vec<f64>>>().as_deref() {
-        Some(&[input, output]) => Ok(Price { input, output, cache_read: input }),
-        Some(&[input, output, cache_read]) => Ok(Price { input, output, cache_read }),
+        Some(&[input, output]) => Ok(Price { input, output, cache_read: None }),
+        Some(&[input, output, cache_read]) => Ok(Price { input, output, cache_read: Some(cache_read) }),
         _ => Err("write the dollars for a million input and output tokens, like 0.5,2 or 0,0"),
     }
 }
@@ -165,6 +186,12 @@ async fn set(app: &App, project: &str, args: SetArgs) -> Result<()> {
         })?),
     };
     let api = args.api.to_lowercase();
+    let record =
+        ModelRecord { price: args.price, same_as: args.same_as, context_window: args.context_window };
+    if record.same_as.is_some() || record.context_window.is_some() {
+        cluster_reads::require_version(app, MODEL_RECORDS_VERSION, "store an alias or a context window")
+            .await?;
+    }
     let request = SetProviderRequest {
         request_id: String::new(),
         project: project.into(),
@@ -177,12 +204,24 @@ async fn set(app: &App, project: &str, args: SetArgs) -> Result<()> {
         host: args.host,
     };
     let stored = store(app, request).await?;
-    if let Some((model, price)) = args.model.zip(args.price) {
-        set_price(app, model.trim(), price).await?;
-    } else if stored.is_unpriced {
-        view::print_message(
-            "warning: the model has no price, so budgets are charged the highest listed prices; an admin can add --price INPUT,OUTPUT",
-        );
+    if let Some(tokens) = stored.context_window {
+        view::print_message(&format!(
+            "the server lists a context window of {tokens} tokens, so coding agents compact before that"
+        ));
+    }
+    let sets_price = record.price.is_some() || record.same_as.is_some();
+    if let Some(model) = args.model.filter(|_| sets_price || record.context_window.is_some()) {
+        set_record(app, model.trim(), &record).await?;
+    }
+    match &stored.estimated_from {
+        _ if sets_price || !stored.is_unpriced => {}
+        Some(earlier) => view::print_message(&format!(
+            "note: the model has no price yet, so its cost is estimated from {earlier}, and budgets are charged {ESTIMATE_MARGIN_PERCENT}% more"
+        )),
+        None => view::print_message(
+            "warning: the model has no price, so budgets are charged the highest listed prices; an admin can add --same-as MODEL \
+             for a gateway's alias, or --price INPUT,OUTPUT,CACHED",
+        ),
     }
     if args.personal_keys {
         view::print_message(&format!(
@@ -213,26 +252,27 @@ pub(super) async fn store(app: &App, request: SetProviderRequest) -> Result<SetP
     Ok(stored)
 }
 
-async fn set_price(app: &App, model: &str, price: Price) -> Result<()> {
-    let now = humantime::format_rfc3339(std::time::SystemTime::now()).to_string();
-    let text = serde_json::json!({"date": now.split('T').next(), "models": {model: price}}).to_string();
-    let call = async |channel, request_id| {
-        client::budgets(channel)
-            .set_prices(SetPricesRequest { request_id, text: text.clone(), add: true })
-            .await
-    };
-    let result = app.client()?.mutate("set the model's price", None, call).await;
-    view::print_message(&match result {
-        Ok(_) => format!(
-            "in the whole cluster, {model} now costs ${} for a million input tokens and ${} for output",
-            price.input, price.output
-        ),
-        Err(_) => "the provider is stored, but its price is not".into(),
-    });
-    result.map(drop)
+async fn set_record(app: &App, model: &str, record: &ModelRecord) -> Result<()> {
+    let text = serde_json::json!({"date": prices::today(), "models": {model: record}}).to_string();
+    let list = prices::set(app, SetPricesRequest { text, add: true, ..Default::default() })
+        .await
+        .inspect_err(|_| view::print_message("the provider is stored, but the model's record is not"))?;
+    view::print_message(&format!(
+        "in the whole cluster, {model} now has this record, in dollars per million tokens: {}",
+        view::prices::describe(&list, model)
+    ));
+    let has_no_discount =
+        list.models.get(model).is_some_and(|price| price.input > 0 && price.cache_read >= price.input);
+    if has_no_discount && record.price.is_some_and(|price| price.cache_read.is_none()) {
+        view::print_message(
+            "warning: no cache price is known for this model, so cached input is charged like fresh input, which can multiply a \
+             task's cost; give it with --price INPUT,OUTPUT,CACHED, or name the model behind an alias with --same-as",
+        );
+    }
+    Ok(())
 }
 
-async fn allow(app: &App, project: &str, url: &Url) -> Result<()> {
+pub(super) async fn allow(app: &App, project: &str, url: &Url) -> Result<()> {
     let url = url.as_str().trim_end_matches('/');
     let stored = secrets::list(app, project).await?.secrets;
     let before = match stored

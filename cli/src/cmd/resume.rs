@@ -8,7 +8,8 @@ use clap::Args;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_journal::Point;
 use stratavore_proto::v1::{
-    ChangeAction, LaunchRunnersRequest, RunnerSpec, Session, SessionOrigin, SessionSpec, Workspace,
+    ChangeAction, LaunchRunnersRequest, ResumeChoices, RunnerSpec, Session, SessionOrigin, SessionSpec,
+    Workspace,
 };
 use uuid::Uuid;
 
@@ -167,11 +168,24 @@ pub(super) async fn resume_for(app: &App, name: &str, message: Option<&str>, sen
 }
 
 /// Resumes a session as a task, and prints nothing. Without a message it takes those that wait.
-pub(super) async fn resume_as_task(app: &App, session: &Session, message: Option<&str>) -> Result<()> {
+pub(super) async fn resume_as_task(
+    app: &App,
+    session: &Session,
+    message: Option<&str>,
+    resume: Option<ResumeChoices>,
+) -> Result<()> {
     let options =
         ResumeOptions { message: message.map(String::from), task: true, detach: true, ..Default::default() };
     let session_spec = SessionSpec { origin: None, ..session::session_launch_settings(session) };
-    let request = Box::pin(build_request(app, session, session_spec, &options)).await?;
+    let mut request = LaunchRunnersRequest {
+        resume,
+        ..Box::pin(build_request(app, session, session_spec, &options)).await?
+    };
+    // A conversation that has not begun is fresh anyway.
+    request
+        .resume
+        .iter_mut()
+        .for_each(|choices| choices.fresh &= !session::latest_report(session).own_id.is_empty());
     launch::send(app, &format!("resume {}", session.name), None, &request).await.map(drop)
 }
 
@@ -242,7 +256,9 @@ fn continuation(session: &Session, prompt: &str) -> String {
     if session::latest_report(session).turns == 0 && stratavore_adapter::mail::is_slash_command(prompt) {
         return prompt.into();
     }
-    let result = session.result.as_ref().filter(|result| !result.reason.is_empty());
+    // The reason for a failed request is nothing that the model could act on.
+    let has_cause = session::latest_report(session).report.is_some_and(|report| report.cause.is_some());
+    let result = session.result.as_ref().filter(|result| !result.reason.is_empty() && !has_cause);
     let reason =
         result.map(|result| format!(" It has not succeeded ({}).", result.reason)).unwrap_or_default();
     format!("Continue the task.{reason} End with your whole report on the task.")

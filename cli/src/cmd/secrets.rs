@@ -7,12 +7,13 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde::Serialize;
-use stratavore_proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest};
+use stratavore_proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, WithheldKey};
 
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::session::failed_to;
 use crate::term::input::Input;
+use crate::term::prompt::{Usually, offer};
 use crate::view::json::non_empty;
 use crate::view::table::Table;
 use crate::view::time;
@@ -93,7 +94,9 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
             value: value.clone(),
             plain,
         };
-        set(app, request).await?;
+        for withheld in set_and_check(app, request).await? {
+            Box::pin(offer_consent(app, withheld)).await?;
+        }
     }
     // Every action ends by listing the secrets.
     let secrets = list(app, &project).await?.secrets;
@@ -137,10 +140,31 @@ pub(super) async fn list(app: &App, project: &str) -> Result<ListSecretsResponse
 }
 
 pub(super) async fn set(app: &App, request: SetSecretRequest) -> Result<()> {
+    set_and_check(app, request).await.map(drop)
+}
+
+/// Returns the endpoints that the caller's key needs their consent for.
+async fn set_and_check(app: &App, request: SetSecretRequest) -> Result<Vec<WithheldKey>> {
     let call = async |channel, request_id| {
         client::secrets(channel).set_secret(SetSecretRequest { request_id, ..request.clone() }).await
     };
-    app.client()?.mutate("change the secret", None, call).await.map(drop)
+    Ok(app.client()?.mutate("change the secret", None, call).await?.withheld)
+}
+
+async fn offer_consent(app: &App, WithheldKey { url, note }: WithheldKey) -> Result<()> {
+    view::print_message(&format!(
+        "warning: {}, so your sessions there cannot start",
+        crate::filter::one_line(&note)
+    ));
+    let Ok(parsed) = url.parse() else { return Ok(()) };
+    if offer(app, &format!("Allow your model keys to go to {parsed}?"), Usually::No)? {
+        return Box::pin(super::providers::allow(app, "", &parsed)).await;
+    }
+    view::print_message(&format!(
+        "to allow it, run `stratavore providers allow {}`",
+        crate::suggested_commands::shell_quote(&url)
+    ));
+    Ok(())
 }
 
 /// A guard that keeps the terminal's echo off. It holds the terminal's previous settings and restores them when it is dropped,

@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
+use stratavore_proto::price_list::ESTIMATE_MARGIN_PERCENT;
 use stratavore_proto::v1::GetBillRequest;
 
 use crate::app::App;
@@ -17,7 +19,7 @@ pub(crate) struct TokensArgs {
     /// Group the bill by this comma-separated list of fields. Each group is printed as one line. With pr, the bill has only the
     /// work on pull requests.
     #[arg(long, value_delimiter = ',', default_value = "project")]
-    #[arg(value_parser = ["project", "person", "model", "host", "account", "day", "pr"])]
+    #[arg(value_parser = field_parser())]
     by: Vec<String>,
     /// Start with this day (UTC): a date such as 2026-01-01, or 7d for seven days ago.
     #[arg(long, value_name = "TIME", value_parser = parse_day)]
@@ -25,6 +27,12 @@ pub(crate) struct TokensArgs {
     /// End before this day (UTC), written as for --since.
     #[arg(long, value_name = "TIME", value_parser = parse_day)]
     until: Option<i64>,
+}
+
+fn field_parser() -> impl TypedValueParser<Value = String> {
+    let fields = ["project", "person", "model", "host", "account", "day", "pr"].map(PossibleValue::new);
+    let fields = fields.map(|field| if field.get_name() == "person" { field.alias("user") } else { field });
+    PossibleValuesParser::new(fields).map(|name| if name == "user" { "person".into() } else { name })
 }
 
 /// Parses a date, an RFC 3339 time, or a duration. A date means the start of that day in UTC. A duration counts back from now, so
@@ -64,8 +72,17 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
     }
     if !bill.unpriced_models.is_empty() {
         let models = &bill.unpriced_models;
+        let how = match bill.lines.iter().any(|line| line.extrapolated_tokens > 0) {
+            false => "at their provider's highest".into(),
+            true if bill.lines.iter().any(|line| line.unpriced_tokens > line.extrapolated_tokens) => format!(
+                "at an estimate plus {ESTIMATE_MARGIN_PERCENT}% if an earlier version has a price, and otherwise at their provider's highest"
+            ),
+            true => {
+                format!("at an estimate, which is an earlier version's price plus {ESTIMATE_MARGIN_PERCENT}%")
+            }
+        };
         view::print_message(&format!(
-            "these models had no price, and were charged at their provider's highest: {models:?}; {}",
+            "these models had no price, and were charged {how}: {models:?}; {}",
             super::prices::UNPRICED_ADVICE
         ));
     }

@@ -30,6 +30,7 @@ struct AttemptJson<'a> {
     tokens: u64,
     micro_usd: u64,
     is_unpriced: bool,
+    is_extrapolated: bool,
     chosen: bool,
     outcome: Option<String>,
     edited_tests: &'a [String],
@@ -53,6 +54,7 @@ pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
         tokens: attempt.tokens,
         micro_usd: attempt.micro_usd,
         is_unpriced: attempt.is_unpriced,
+        is_extrapolated: attempt.is_extrapolated,
         chosen: attempt.chosen,
         outcome: non_empty(&attempt.outcome),
         edited_tests: &attempt.edited_tests,
@@ -105,7 +107,9 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         attempt.files_changed.to_string().into(),
         lines.map_or_else(nothing, Cell::from),
         abbreviated_count(attempt.tokens).into(),
-        if attempt.is_unpriced {
+        if attempt.is_extrapolated {
+            format!("${} (estimate)", format_dollars(attempt.micro_usd.next_multiple_of(1000))).into()
+        } else if attempt.is_unpriced {
             "unknown".into()
         } else {
             format!("${}", format_dollars(attempt.micro_usd.next_multiple_of(1000))).into()

@@ -191,6 +191,7 @@ fn state_cell(host: &v1::Host) -> Cell {
 /// Returns the host's state, followed by the conditions that keep new runners away, as in `ready,cordoned`.
 pub(crate) fn format_state(host: &v1::Host) -> String {
     let cordon_suffix = match (host.draining, host.cordoned) {
+        (true, _) if host.runners == 0 => ",drained",
         (true, _) => ",draining",
         (false, true) => ",cordoned",
         (false, false) => "",

@@ -52,7 +52,11 @@ impl Metrics {
     pub(super) fn to_text(&self) -> String {
         let (requests, tokens, usd) =
             (self.requests_today, self.tokens_today, format_dollars(self.micro_usd_today));
-        let remark = if self.is_unpriced { " (may be too high, because a model has no price)" } else { "" };
+        let remark = if self.is_unpriced {
+            " (an estimate that may be too high, because a model has no price)"
+        } else {
+            ""
+        };
         format_fields(&[
             ("slots", format!("{} of {} used", self.slots_used, self.slots).into()),
             ("uptime", time::format_duration(self.uptime_ms.cast_signed()).into()),

@@ -21,6 +21,7 @@ pub(crate) mod metrics;
 pub(crate) mod outcomes;
 pub(crate) mod pool;
 mod preview;
+pub(crate) mod prices;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod quota;

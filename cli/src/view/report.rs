@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use stratavore_proto::SETUP_FAILURE_NOTE;
+use stratavore_proto::price_list::ESTIMATE_MARGIN_PERCENT;
 use stratavore_proto::v1::{BillLine, ChangedFile, CheckReport, GetDiffResponse, Session};
 
 use super::json::{self, Object};
@@ -34,6 +35,9 @@ pub(crate) struct Cost {
     tokens: u64,
     micro_usd: u64,
     unpriced_tokens: u64,
+    /// As in the bill, like the next.
+    extrapolated_tokens: u64,
+    margin_micro_usd: u64,
     estimated_tokens: u64,
     /// The money is what it would have cost with a key.
     is_subscription: bool,
@@ -77,6 +81,11 @@ impl Cost {
             micro_usd,
             unpriced_tokens,
             estimated_tokens,
+            extrapolated_tokens: lines
+                .iter()
+                .map(|line| line.extrapolated_tokens)
+                .fold(0, u64::saturating_add),
+            margin_micro_usd: lines.iter().map(|line| line.margin_micro_usd).fold(0, u64::saturating_add),
             is_subscription: !lines.is_empty() && lines.iter().all(|line| line.subscription),
             is_complete: output >= output_in_transcripts,
         }
@@ -89,6 +98,20 @@ impl Cost {
         } else {
             ""
         };
+        if self.extrapolated_tokens > 0 && self.extrapolated_tokens == self.unpriced_tokens {
+            let charged = match self.is_subscription {
+                true => "The subscription covers it".into(),
+                false => format!(
+                    "Budgets were charged {}, with a margin of {ESTIMATE_MARGIN_PERCENT}% on the estimate",
+                    format_cost(self.micro_usd)
+                ),
+            };
+            return format!(
+                "about {} for {bound}{} tokens, estimated from an earlier model because this one has no price yet{estimated}. {charged}",
+                format_cost(self.micro_usd.saturating_sub(self.margin_micro_usd)),
+                abbreviated_count(self.tokens)
+            );
+        }
         if self.unpriced_tokens > 0 && !self.is_subscription {
             return format!(
                 "unknown for {bound}{} tokens, because a model has no price. Budgets were charged {} at the highest listed prices{estimated}; `stratavore prices set --add FILE` adds its price",
@@ -300,6 +323,17 @@ mod tests {
                 BillLine { unpriced_tokens: 5, ..line.clone() },
                 10,
                 "unknown for 10 tokens, because a model has no price. Budgets were charged $0.01 at the highest listed prices; `stratavore prices set --add FILE` adds its price",
+            ),
+            (
+                BillLine {
+                    usage: Some(Usage { output: 10, micro_usd: 500_000, ..Default::default() }),
+                    unpriced_tokens: 10,
+                    extrapolated_tokens: 10,
+                    margin_micro_usd: 100_000,
+                    ..line.clone()
+                },
+                10,
+                "about $0.40 for 10 tokens, estimated from an earlier model because this one has no price yet. Budgets were charged $0.50, with a margin of 25% on the estimate",
             ),
             (BillLine { subscription: true, ..line }, 10, "$0.01 for 10 tokens, covered by the subscription"),
         ] {

@@ -2,13 +2,10 @@
 //!
 //! Money is stored in millionths of a dollar.
 
-use std::collections::BTreeMap;
-
 use serde::Serialize;
 use serde_json::Value;
 use stratavore_proto::v1::{
-    Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, Price, PriceList, RateLimit, RateWindow,
-    Surcharges,
+    Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, RateLimit, RateWindow,
 };
 
 use super::json::{self, Object, non_empty};
@@ -257,86 +254,6 @@ pub(crate) fn format_bill_as_csv(group_by: &[String], lines: &[BillLine]) -> Str
         )
     };
     lines.iter().fold(header_line, |text, line| text + &row(line).join(",") + "\r\n")
-}
-
-#[derive(Debug, Serialize)]
-struct PriceListJson {
-    date: String,
-    micro_usd_per_million_tokens: BTreeMap<String, Value>,
-    surcharges: BTreeMap<String, SurchargesJson>,
-}
-
-/// The keys of a price list's line that follow the prices of tokens.
-#[derive(Debug, Serialize)]
-struct SurchargesJson {
-    /// Dollars for one search.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    web_search: Option<f64>,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    tiers: BTreeMap<String, f64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    long: Option<LongRequestJson>,
-}
-
-/// The factors on the prices of a request whose prompt has more than `above` tokens.
-#[derive(Debug, Serialize)]
-struct LongRequestJson {
-    above: u64,
-    input: f64,
-    output: f64,
-}
-
-impl From<&Surcharges> for SurchargesJson {
-    fn from(all: &Surcharges) -> Self {
-        let factor = |thousandths: u64| thousandths as f64 / 1e3;
-        let long = LongRequestJson {
-            above: all.long_above,
-            input: factor(all.long_input),
-            output: factor(all.long_output),
-        };
-        Self {
-            web_search: (all.web_search > 0).then_some(all.web_search as f64 / 1e6),
-            tiers: all.tiers.iter().map(|(tier, thousandths)| (tier.clone(), factor(*thousandths))).collect(),
-            long: (all.long_above > 0).then_some(long),
-        }
-    }
-}
-
-pub(crate) fn print_prices(output: Output, list: &PriceList) -> Result<()> {
-    let price_per_token_kind = |price: &Price| {
-        [
-            ("input", price.input),
-            ("output", price.output),
-            ("cache_read", price.cache_read),
-            ("cache_write", price.cache_write),
-            ("cache_write_1h", price.cache_write_1h),
-        ]
-    };
-    if output == Output::Json {
-        let models = list
-            .models
-            .iter()
-            .map(|(name, price)| (name.clone(), Value::from_iter(price_per_token_kind(price))));
-        let surcharges = list.surcharges.iter().map(|(name, all)| (name.clone(), SurchargesJson::from(all)));
-        let prices = PriceListJson {
-            date: list.date.clone(),
-            micro_usd_per_million_tokens: models.collect(),
-            surcharges: surcharges.collect(),
-        };
-        return json::print(&Object::new("Prices", prices));
-    }
-    let mut text = format!("# US dollars for a million tokens\ndate: {}\nmodels:\n", list.date);
-    for (name, price) in &list.models {
-        let standard =
-            price_per_token_kind(price).map(|(kind, micro)| format!("{kind}: {}", format_dollars(micro)));
-        let surcharges = json::to_value(&list.surcharges.get(name).map(SurchargesJson::from))?;
-        let surcharges = surcharges.as_object().into_iter().flatten();
-        let fields: Vec<_> =
-            standard.into_iter().chain(surcharges.map(|(key, value)| format!("{key}: {value}"))).collect();
-        text +=
-            &format!("  {}: {{{}}}\n", Value::from(name.replace(char::is_control, " ")), fields.join(", "));
-    }
-    super::print(&text)
 }
 
 #[derive(Debug, Serialize)]

@@ -28,7 +28,7 @@ impl CommandHandler for AskAboutTask {
             let asked = QuestionContent {
                 kind: OPTIONS.into(),
                 text: self.text.clone(),
-                choices: self.concern.choices().map(String::from).into(),
+                choices: self.concern.choices().iter().copied().map(String::from).collect(),
                 hidden: true,
                 ..QuestionContent::default()
             };

@@ -83,10 +83,12 @@ impl CommandHandler for SetSecret {
         }
         let is_plain = self.is_plain && tx.state().is_version_at_least(crate::VERSION_8);
         // Storing the same value again, as a set-up script does, does not change where it may go.
+        // Nor does a new value of a key. A new URL is another endpoint.
+        let is_rotation = tx.state().is_version_at_least(crate::VERSION_10) && !name.ends_with("_URL");
         let unchanged = tx
             .state()
             .secrets_of(holder.clone())
-            .find(|secret| secret.name == name && secret.secret_value == value);
+            .find(|secret| secret.name == name && (is_rotation || secret.secret_value == value));
         let is_scoped = unchanged
             .map_or_else(|| tx.state().is_version_at_least(crate::VERSION_9), |secret| secret.is_scoped);
         store(

@@ -14,6 +14,7 @@ use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::change::CHANGES_FEATURE;
 use crate::session::checks::TEST_REPORTS_FEATURE;
 use crate::session::checks::{CHECK_PORT_FEATURE, SERVICES_FEATURE};
+use crate::session::resume::FRESH_FEATURE;
 
 /// What a runner needs of its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -42,6 +43,8 @@ pub struct Need<'a> {
     pub needs_services: bool,
     /// Whether the host must have [`CHANGES_FEATURE`].
     pub has_action: bool,
+    /// Likewise for [`FRESH_FEATURE`].
+    pub is_fresh: bool,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
     /// Whether it counts towards [`HostRecord::busy_tasks_max`].
@@ -89,6 +92,7 @@ impl<'a> Need<'a> {
             needs_check_port: spec.session.as_ref().is_some_and(|session| session.needs_check_port),
             needs_services: spec.session.as_ref().is_some_and(|session| session.needs_services),
             has_action: spec.session.as_ref().is_some_and(|session| session.action.is_some()),
+            is_fresh: spec.session.as_ref().is_some_and(|session| session.is_fresh),
             is_busy_task: is_paced(spec),
             has_repository: spec.session.as_ref().is_some_and(|session| {
                 session.repository.is_some()
@@ -267,6 +271,7 @@ impl Misfit {
                     || (need.needs_check_port && lacks(CHECK_PORT_FEATURE))
                     || (need.needs_services && lacks(SERVICES_FEATURE))
                     || (need.has_action && lacks(CHANGES_FEATURE))
+                    || (need.is_fresh && lacks(FRESH_FEATURE))
             }
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),

@@ -39,6 +39,9 @@ pub struct ProviderSettings {
     pub url: String,
     pub model: Option<String>,
     pub uses_bearer: bool,
+    /// That of `model`, in tokens, if the server lists it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub context_window: Option<u64>,
 }
 
 /// The name of a provider's row is this prefix and its API. No variable can have such a name.

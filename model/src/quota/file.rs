@@ -155,8 +155,10 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         };
         store_budget(tx, budget);
     }
-    if let Some(amount) = session.cost_limit.filter(|_| !session.resumes) {
-        cost_limit::create(tx, session.id, amount);
+    match session.cost_limit {
+        Some(amount) if !session.resumes => cost_limit::create(tx, session.id, amount),
+        Some(amount) if session.replaces_cost_limit => cost_limit::replace(tx, session.id, amount),
+        _ => {}
     }
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {
         let new = new_file_budget(tx, runner, amount);

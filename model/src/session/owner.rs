@@ -98,6 +98,7 @@ pub(crate) fn validate_and_complete_session_spec(
         (session_spec.has_default_hold || inherits_default) && state.is_version_at_least(crate::VERSION_10);
     session_spec.complete_plan(state)?;
     session_spec.check_action(state)?;
+    session_spec.check_resume_choices(state)?;
     if session_spec.workspace == Workspace::Auto
         && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
     {

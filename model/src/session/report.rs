@@ -8,6 +8,8 @@ use super::SHORT_TEXT_BYTES_MAX;
 const ANSWER_BYTES_MAX: usize = 2048;
 const REPLIES_BYTES_MAX: usize = 4096;
 const REPLIES_MAX: usize = 32;
+/// It has room for a provider's message and for advice.
+const REASON_BYTES_MAX: usize = 640;
 const ENTRIES_MAX: usize = 8;
 /// A longer answer that ends with a question is a report with an offer to do more.
 const QUESTION_BYTES_MAX: usize = 600;
@@ -34,6 +36,8 @@ pub struct TaskReport {
     pub setup_failure: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub later_replies: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cause: Option<String>,
 }
 
 impl TaskReport {
@@ -51,7 +55,7 @@ impl TaskReport {
         if bytes > REPLIES_BYTES_MAX || self.later_replies.len() > REPLIES_MAX {
             self.later_replies = vec!["[… more replies are in the transcript …]".into()];
         }
-        self.problem.iter_mut().for_each(shorten);
+        self.cause.iter_mut().for_each(shorten);
         self.assessment.iter_mut().for_each(|assessment| assessment.truncate());
         for list in [
             &mut self.denied,
@@ -100,6 +104,15 @@ impl super::Summary {
     /// How many files its program has changed.
     pub(crate) fn own_changes(&self) -> u32 {
         self.files_changed.saturating_sub(self.report.as_ref().map_or(0, |report| report.by_products))
+    }
+}
+
+/// Cuts the text that says why a session has failed or waits.
+pub(super) fn shorten_reason(text: &mut String, state: &crate::State) {
+    if state.is_version_at_least(crate::VERSION_10) {
+        super::assessment::shorten(text, REASON_BYTES_MAX);
+    } else {
+        text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
     }
 }
 

@@ -26,6 +26,9 @@ pub enum Action {
     Answer,
     Message,
     Continue,
+    /// Continue with a fresh conversation.
+    Fresh,
+    OtherModel,
     /// Continue with a command that allows what was denied.
     Allow,
     /// Run a plain command again.
@@ -74,6 +77,8 @@ impl Action {
             Self::Answer => "answer",
             Self::Message => "message",
             Self::Continue => "continue",
+            Self::Fresh => "fresh",
+            Self::OtherModel => "other_model",
             Self::Allow => "allow",
             Self::Rerun => "rerun",
             Self::Logs => "logs",
@@ -99,6 +104,8 @@ impl Action {
             Self::Answer => format!("run --continue {name} ANSWER"),
             Self::Message => format!("run --continue {name} TASK"),
             Self::Continue => format!("run --continue {name} 'go on'"),
+            Self::Fresh => format!("run --continue {name} --fresh"),
+            Self::OtherModel => format!("run --continue {name} --model MODEL"),
             Self::Allow => format!("resume {name} --task -- COMMAND  # one that allows more"),
             Self::Rerun => format!("resume {name}"),
             Self::Logs => format!("logs {name} --tail 40"),
@@ -166,6 +173,17 @@ impl SessionRecord {
         if self.spec.has_coding_agent() { Action::Continue } else { Action::Rerun }
     }
 
+    /// Repeating a request helps only if its cause is outside the conversation. The host's words are those of the API's `TaskReport`.
+    fn after_failed_request(&self) -> Option<Vec<Action>> {
+        let first = match self.summary.report.as_ref()?.cause.as_deref()? {
+            "context" | "rejected" => &[Action::Fresh, Action::OtherModel][..],
+            "model" => &[Action::OtherModel],
+            "outage" => &[Action::Continue, Action::OtherModel],
+            _ => return None,
+        };
+        Some([first, &[Action::Logs]].concat())
+    }
+
     fn after_failure(&self, result: &TaskResult) -> Vec<Action> {
         let was_blocked = self.summary.report.as_ref().is_some_and(|report| report.was_blocked);
         let has_problem = self.summary.report.as_ref().is_some_and(|report| report.problem.is_some());
@@ -176,6 +194,7 @@ impl SessionRecord {
             Outcome::Skipped => return Vec::new(),
             Outcome::Unstored if result.checkpoint.is_none() => return vec![Action::Logs],
             Outcome::NeedsAnswer => vec![Action::Answer],
+            Outcome::Failed if let Some(actions) = self.after_failed_request() => actions,
             Outcome::Failed if is_update && !has_problem => vec![Action::Update, Action::Check, Action::Logs],
 
             Outcome::Failed if was_blocked => vec![Action::Allow, Action::Logs],

@@ -53,6 +53,18 @@ pub(crate) fn create(tx: &mut Tx<'_>, session: Uuid, amount: u64) {
     store(tx, budget);
 }
 
+/// Leaves a budget that an operator or the forge has set.
+pub(crate) fn replace(tx: &mut Tx<'_>, session: Uuid, amount: u64) {
+    match budget(tx.state(), session).cloned() {
+        None => create(tx, session, amount),
+        Some(old) if old.increment.is_some() => {
+            let amount = amount.clamp(1, AMOUNT_MAX);
+            store(tx, Budget { amount, increment: Some(amount), warned: 0, wanted: 0, ..old });
+        }
+        Some(_) => {}
+    }
+}
+
 fn store(tx: &mut Tx<'_>, budget: Budget) {
     Budget::emit_event(&budget.scope, tx, EventKind::BudgetSet, &budget.to_string());
     tx.put(Spending::Budget(budget).into());

@@ -96,6 +96,9 @@ pub struct Item {
     pub estimated: bool,
     /// The price list did not have the model.
     pub unpriced: bool,
+    /// It is unpriced, and was charged at the prices of an earlier version, plus a margin.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub extrapolated: bool,
 }
 
 /// The highest running total that one ledger has reported for one [`Item`] (rule S9).
@@ -172,8 +175,8 @@ pub struct Charge {
 impl Charge {
     pub(crate) fn key(&self) -> String {
         let Self { day, project, person, host, item, .. } = self;
-        let flags = [item.subscription, item.estimated, item.unpriced].map(u8::from);
-        let flags = flags[0] * 4 + flags[1] * 2 + flags[2];
+        let flags = [item.subscription, item.estimated, item.unpriced, item.extrapolated].map(u8::from);
+        let flags = flags[3] * 8 + flags[0] * 4 + flags[1] * 2 + flags[2];
         format!("charge\0{day:012}\0{project}\0{person}\0{host}\0{}\0{}\0{flags}", item.model, item.account)
     }
 
@@ -271,12 +274,25 @@ row_iterators! {
     meters Meter "meter\0",
 }
 
-/// Whether the session has used a model without a price, so that its cost is unknown. A subscription's usage needs no price.
+/// How well a cost is known, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Pricing {
+    #[default]
+    Listed,
+    /// See [`Item::extrapolated`].
+    Extrapolated,
+    Unknown,
+}
+
+/// The worst among the models that the session has used. A subscription's usage needs no price.
 #[must_use]
-pub fn is_unpriced(state: &State, session: Uuid) -> bool {
+pub fn pricing(state: &State, session: Uuid) -> Pricing {
     meters(state, Some(&session.to_string()))
         .flat_map(|meter| &meter.readings)
-        .any(|reading| reading.item.unpriced && !reading.item.subscription && reading.usage.tokens() > 0)
+        .filter(|reading| reading.item.unpriced && !reading.item.subscription && reading.usage.tokens() > 0)
+        .map(|reading| if reading.item.extrapolated { Pricing::Extrapolated } else { Pricing::Unknown })
+        .max()
+        .unwrap_or_default()
 }
 
 /// All lines of the bill, oldest day first.

@@ -164,6 +164,7 @@ fn relaunch(tx: &mut Tx<'_>, session: SessionRecord) -> bool {
     let (mut spec, person) = ((*session.spec).clone(), session.person(tx.state()).clone());
     // The first message still waits in its mailbox.
     spec.session.iter_mut().for_each(|own| (own.resumes, own.message) = (true, String::new()));
+    spec.session.iter_mut().for_each(|own| own.forget_resume_choices());
     let hash = canonical::hash(&(session.id, session.runner, tx.epoch()));
     let ids = vec![RunnerId::from_random(std::array::from_fn(|at| hash[at]))];
     let launch = Launch { project: session.project.clone(), ids, name: None, spec, no_queue: false };

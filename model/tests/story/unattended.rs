@@ -62,8 +62,12 @@ pub(super) fn play(lab: &mut Lab) {
     lab.apply_as_admin(answer("Stop")).unwrap();
     assert!(!lab.runner_of("night").is_live());
 
-    let settings =
-        ProviderSettings { url: "http://llm.invalid".into(), model: Some("small".into()), uses_bearer: true };
+    let settings = ProviderSettings {
+        url: "http://llm.invalid".into(),
+        model: Some("small".into()),
+        uses_bearer: true,
+        context_window: None,
+    };
     for (settings, is_accepted) in [(Some(settings), true), (None, true), (None, false)] {
         let key = Some(stratavore_model::SecretBytes::new(b"key".into()));
         let command = SetProvider { project: None, api: "openai".into(), settings, key };

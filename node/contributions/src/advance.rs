@@ -87,6 +87,7 @@ impl Contribution {
             report.cost.tokens += session.cost.tokens.saturating_sub(report.metered.tokens);
             report.cost.micro_usd += session.cost.micro_usd.saturating_sub(report.metered.micro_usd);
             report.cost.is_unpriced |= session.cost.is_unpriced;
+            report.cost.is_extrapolated |= session.cost.is_extrapolated;
             report.metered = session.cost;
         }
     }

@@ -118,6 +118,8 @@ pub enum Permission {
     /// To use the tool of this name.
     Tool(String),
     Plan,
+    /// To spend more than its cost limit.
+    Spending,
     Other,
 }
 
@@ -172,6 +174,9 @@ pub struct Cost {
     /// Some tokens are of a model without a price, and `micro_usd` counts them at the highest listed prices.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_unpriced: bool,
+    /// Some tokens are of a new model, and `micro_usd` counts them at an earlier version's prices, plus a margin.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_extrapolated: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

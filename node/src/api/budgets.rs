@@ -15,7 +15,8 @@ use crate::api::Api;
 use crate::api::caller::{Administer, Authorized, Manage, Read};
 use crate::convert;
 use crate::error::ApiError;
-use crate::spending::{bill, calendar, prices};
+use crate::prices;
+use crate::spending::{bill, calendar};
 
 impl Api {
     pub(crate) async fn set_budget(
@@ -132,7 +133,15 @@ impl Api {
         request: v1::SetPricesRequest,
     ) -> Result<PriceList, ApiError> {
         self.prepare_read(None).await?;
-        let (text, list) = self.raft.read(prices::Current::of).change(&request.text, request.add)?;
+        let change = match (request.is_public, request.add) {
+            (true, _) => prices::Change::Import,
+            (false, true) => prices::Change::Add,
+            (false, false) => prices::Change::Replace,
+        };
+        let (text, list) = self.raft.read(prices::Current::of).change(&request.text, change)?;
+        if request.dry_run {
+            return Ok(list);
+        }
         let command = Command::SetPrices(SetPrices { date: list.date.clone(), text });
         self.propose_and_respond(
             &caller,
@@ -149,7 +158,7 @@ impl Api {
         _: v1::GetPricesRequest,
     ) -> Result<PriceList, ApiError> {
         self.prepare_read(None).await?;
-        Ok(prices::parse(&self.raft.read(prices::current_text))?)
+        Ok(self.raft.read(prices::current)?.list.clone())
     }
 
     /// Lists the accounts at model providers, each with its rate limits and the sessions that use it.

@@ -36,6 +36,38 @@ impl Api {
         Ok(())
     }
 
+    /// Puts the model and the cost limit that a resume has chosen into its spec.
+    pub(super) async fn prepare_resume(
+        &self,
+        request: &mut v1::LaunchRunnersRequest,
+    ) -> Result<(), ApiError> {
+        let Some(choices) = &request.resume else { return Ok(()) };
+        self.check_cluster_version(
+            stratavore_model::VERSION_10,
+            "changing the model, the cost limit or the conversation",
+        )
+        .await?;
+        let resumes =
+            |spec: &&mut v1::RunnerSpec| spec.session.as_ref().is_some_and(|session| !session.id.is_empty());
+        let Some(spec) = request.spec.as_mut().filter(resumes) else {
+            let message = "these choices are only for a session that is resumed";
+            return Err(Rejected::bad_argument("resume", message, "use `choices` for a new one").into());
+        };
+        if let Some(model) = &choices.model {
+            stratavore_launch::change_model(spec, model).map_err(|refusal| {
+                Rejected::bad_argument(
+                    "resume.model",
+                    format!("{}: {}", refusal.what, refusal.why),
+                    refusal.next,
+                )
+            })?;
+        }
+        if let Some((session, micro_usd)) = spec.session.as_mut().zip(choices.cost_limit_micro_usd) {
+            session.cost_limit = Some(v1::CostLimit { micro_usd, from_file: false });
+        }
+        Ok(())
+    }
+
     /// Replaces the choices of `request`, if it has any, by what they mean in the project as it is now, or as one of `creates`
     /// would make it.
     pub(super) async fn complete_launch(

@@ -6,7 +6,7 @@ use stratavore_model::command::SetProvider;
 use stratavore_model::identity::secret::holder_key;
 use stratavore_model::state::query;
 use stratavore_model::{
-    Actor, Command, HostId, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9,
+    Actor, Command, HostId, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9, VERSION_10,
 };
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use tokio::time::{Instant, sleep, timeout_at};
@@ -17,7 +17,7 @@ use crate::convert::credentials::binding_for_test;
 use crate::convert::{id, provider};
 use crate::error::ApiError;
 use crate::peer::terminal::HostRoute;
-use crate::spending::prices;
+use crate::prices;
 
 /// A little longer than a host allows the provider.
 const TEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -66,6 +66,11 @@ impl Api {
             if reply.url.trim_end_matches("/v1") == settings.url.trim_end_matches("/v1") {
                 settings.url = reply.url;
             }
+            // Nodes of earlier releases would not store it.
+            settings.context_window = reply
+                .context_window
+                .filter(|_| self.raft.read(|state| state.is_version_at_least(VERSION_10)));
+            response.context_window = settings.context_window;
             response.tested_on = Some(host);
             response.warnings = reply.warnings;
         } else if settings.model.is_none() && settings.url != api.default_url() {
@@ -73,8 +78,10 @@ impl Api {
                 .warnings
                 .push("without --model, each coding agent asks for its own default model".into());
         }
-        let list = prices::parse(&self.raft.read(prices::current_text))?;
-        response.is_unpriced = settings.model.as_ref().is_some_and(|model| list.listed_name(model).is_none());
+        let prices = self.raft.read(prices::current)?;
+        let unpriced = settings.model.as_ref().filter(|model| prices.list.listed_name(model).is_none());
+        response.is_unpriced = unpriced.is_some();
+        response.estimated_from = unpriced.and_then(|model| prices.list.predecessor(model)).map(Into::into);
         response.url.clone_from(&settings.url);
         let command = SetProvider {
             project,

@@ -124,6 +124,7 @@ impl Api {
         let has_predecessors = request.choices.as_ref().is_some_and(|choices| !choices.after.is_empty());
         self.complete_launch(caller, request, creates).await?;
         Box::pin(self.prepare_action(caller, request)).await?;
+        Box::pin(self.prepare_resume(request)).await?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut() {

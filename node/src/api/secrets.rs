@@ -10,6 +10,7 @@ use stratavore_proto::v1::{
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
+use crate::convert::credentials::Run;
 use crate::convert::{id, provider};
 use crate::error::ApiError;
 
@@ -29,15 +30,24 @@ impl Api {
         // A request without a value removes the secret.
         let command = Command::SetSecret(SetSecret {
             project: id::parse_optional("project", &request.project)?,
-            name: request.name,
+            name: request.name.clone(),
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
             is_plain: request.plain,
         });
         // Refuse if the cluster version is too old for secrets. Secrets need the same version as coding-agent sessions, so the
         // check for sessions is reused.
         let command = self.require_session_support(command);
-        self.propose_and_respond(&caller, &request.request_id, command, |_, _| Some(SetSecretResponse {}))
-            .await
+        let respond = |state: &stratavore_model::State, _: &_| {
+            let projects = state.projects().filter(|project| caller.is_allowed(state, Some(&project.name)));
+            let of_project = |project: &stratavore_model::ProjectRecord| {
+                Run::new(caller.actor(), &project.name).credentials(state).withheld_keys(&request.name)
+            };
+            let mut withheld = Vec::from_iter(projects.flat_map(of_project));
+            withheld.sort_by(|one, other| one.url.cmp(&other.url));
+            withheld.dedup_by(|one, other| one.url == other.url);
+            Some(SetSecretResponse { withheld })
+        };
+        self.propose_and_respond(&caller, &request.request_id, command, respond).await
     }
 
     /// Lists the secrets of the requested project. If the request names no project, lists the caller's personal secrets and

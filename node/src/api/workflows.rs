@@ -95,7 +95,8 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         lines_removed: None,
         tokens: usage.tokens().max(summary.tokens()),
         micro_usd: usage.micro_usd,
-        is_unpriced: spending::is_unpriced(state, record.id),
+        is_unpriced: spending::pricing(state, record.id) != spending::Pricing::Listed,
+        is_extrapolated: spending::pricing(state, record.id) == spending::Pricing::Extrapolated,
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
         edited_tests: record.edited_tests().into(),
@@ -231,7 +232,7 @@ impl Api {
         };
         let (mut attempts, mut notes): (Vec<_>, _) = (self.raft.read(read), Vec::new());
         if attempts.iter().any(|attempt: &v1::Attempt| attempt.is_unpriced) {
-            notes.push("a cost is unknown because its model has no price; add the price with `stratavore prices set --add FILE`".into());
+            notes.push("a cost is estimated or unknown because its model has no price; add the price with `stratavore prices set --add FILE`".into());
         }
         for attempt in attempts.iter_mut().filter(|_| request.count_lines) {
             let asked = v1::GetDiffRequest { session: attempt.session.clone(), ..Default::default() };

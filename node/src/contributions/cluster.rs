@@ -132,7 +132,11 @@ impl ProjectCluster {
             })]
         };
         match act {
-            Act::Allow(id) => answer(id, ALLOW),
+            Act::Allow(id) => {
+                let is_about_cost =
+                    self.term.raft.read(|state| state.question(&id).is_some_and(|row| row.concern.is_some()));
+                answer(id, if is_about_cost { stratavore_model::inbox::concern::CONTINUE } else { ALLOW })
+            }
             Act::Choose(choice) => answer(question, choice),
             Act::SetBudget(unit, amount) => {
                 let scope = format!("session:{}", contribution.session.unwrap_or_default());

@@ -6,10 +6,11 @@ use stratavore_contributions::{
     Activity, Answer, Budget, Contribution, Cost, Facts, OpenQuestion, Permission, Question, Session,
 };
 use stratavore_journal::publishing::NOT_COMMITTED;
+use stratavore_model::inbox::concern::Concern;
 use stratavore_model::inbox::{NETWORK, OPTIONS, PLAN, TOOL};
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::{SessionState, mailbox};
-use stratavore_model::spending::{self, Period, Unit, Usage};
+use stratavore_model::spending::{self, Period, Pricing, Unit, Usage};
 use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
 
 use super::secrets::Secrets;
@@ -44,12 +45,12 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
     });
     let session = session_of(state, project, contribution).map(|session| {
         let mut usage = Usage::default();
-        let mut is_unpriced = false;
+        let mut pricing = Pricing::Listed;
         // The attempts that have lost are part of what the work has cost.
         let attempts = session.attempt().into_iter().flat_map(|attempt| state.attempts(attempt.task));
         let own = row.iter().flat_map(|row| &row.sessions).chain([&session.id]);
         for id in BTreeSet::from_iter(own.chain(attempts.map(|attempt| &attempt.id))) {
-            is_unpriced |= spending::is_unpriced(state, *id);
+            pricing = pricing.max(spending::pricing(state, *id));
             for reading in spending::meters(state, Some(&id.to_string())).flat_map(|meter| &meter.readings) {
                 usage = usage.plus(reading.usage);
             }
@@ -103,7 +104,12 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
 
             is_planning: session.is_planning(),
             plan: session.waiting_plan(state),
-            cost: Cost { tokens: usage.tokens(), micro_usd: usage.micro_usd, is_unpriced },
+            cost: Cost {
+                tokens: usage.tokens(),
+                micro_usd: usage.micro_usd,
+                is_unpriced: pricing == Pricing::Unknown,
+                is_extrapolated: pricing == Pricing::Extrapolated,
+            },
             ..Session::default()
         }
         .with_checks_of(session, state)
@@ -116,7 +122,9 @@ fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion>
     // The oldest, so that none gives way to another before it has ended.
     let row = state
         .pending_questions_of(owner.id)
-        .filter(|row| row.is_open() && Some(row.epoch) == owner.epoch)
+        .filter(|row| {
+            row.is_open() && (Some(row.epoch) == owner.epoch || row.concern == Some(Concern::CostLimit))
+        })
         .min_by_key(|row| row.asked_at.0)?;
     let secrets = Secrets::of(state, session);
     let asked = Question {
@@ -124,6 +132,7 @@ fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion>
         choices: row.asked.choices.iter().map(|choice| secrets.hide(choice)).collect(),
     };
     let permission = match row.asked.kind.as_str() {
+        _ if row.concern.is_some() => Some(Permission::Spending),
         OPTIONS => None,
         // The other lines explain the choices of the inbox.
         NETWORK => Some(Permission::Network(asked.text.lines().next().unwrap_or_default().into())),

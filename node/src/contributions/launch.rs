@@ -111,6 +111,7 @@ fn resumed(session: &SessionRecord, is_guarded: bool, is_same_person: bool) -> R
         (spec.priority.min(0), String::new(), RestartPolicy::Never);
     if let Some(own) = &mut spec.session {
         (own.resumes, own.origin, own.message) = (true, None, String::new());
+        own.forget_resume_choices();
     }
     spec
 }

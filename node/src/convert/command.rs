@@ -76,6 +76,9 @@ pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, 
     if let Some(session) = &mut spec.session {
         session.action =
             request.action.and_then(|action| super::change::action_from_proto(*action)).map(Box::new);
+        let resume = request.resume.unwrap_or_default();
+        session.is_fresh = resume.fresh;
+        session.replaces_cost_limit = resume.cost_limit_micro_usd.is_some();
     }
     Ok(Launch {
         project,

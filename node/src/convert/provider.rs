@@ -1,12 +1,15 @@
 //! Validates a model provider, and converts it for the API.
 
+use stratavore_adapter::providers::CONTEXT_WINDOWS_VARIABLE;
 use stratavore_model::identity::secret::{ProviderSettings, SecretRecord};
-use stratavore_model::{HostRecord, Rejected};
+use stratavore_model::{HostRecord, Rejected, State};
 use stratavore_proto::model_api::{ModelApi, PROVIDERS_FEATURE};
 use stratavore_proto::v1;
 use url::Url;
 
+use super::credentials::Credentials;
 use super::id;
+use crate::prices;
 
 const TEXT_BYTES_MAX: usize = 1024;
 const KEY_BYTES_MAX: usize = 8192;
@@ -28,6 +31,16 @@ pub(crate) fn to_proto(row: &SecretRecord, project: &str) -> Option<v1::ModelPro
         has_key: !row.secret_value.reveal().is_empty(),
         set_at_unix_ms: id::millis_to_proto(row.set_at),
     })
+}
+
+/// The variable that tells a coding agent the context windows that it cannot know by itself. Of two limits, the lower one holds.
+pub(super) fn context_windows(state: &State, credentials: &Credentials<'_>) -> Option<v1::EnvVar> {
+    let mut windows = prices::current(state).map(|prices| prices.own_windows.clone()).unwrap_or_default();
+    for (model, tokens) in credentials.context_windows() {
+        windows.entry(model.clone()).and_modify(|known| *known = tokens.min(*known)).or_insert(tokens);
+    }
+    let value = serde_json::to_string(&windows).ok().filter(|_| !windows.is_empty())?;
+    Some(v1::EnvVar { name: CONTEXT_WINDOWS_VARIABLE.into(), value })
 }
 
 pub(crate) fn parse_api(name: &str) -> Result<ModelApi, Rejected> {
@@ -63,6 +76,7 @@ pub(crate) fn settings_from_proto(
         url: base_url(api, request.url.as_deref().unwrap_or_else(|| api.default_url()))?,
         model: model.map(Into::into),
         uses_bearer: request.bearer,
+        context_window: None,
     })
 }
 

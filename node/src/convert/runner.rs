@@ -277,8 +277,9 @@ pub(crate) fn environment(
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
+    let windows = super::provider::context_windows(state, &credentials).filter(|_| spec.has_coding_agent());
     Environment {
-        env: credentials.environment(claude_settings),
+        env: credentials.environment(claude_settings.chain(windows)),
         secrets: credentials.secret_names(),
         refusal: credentials.refusal().map(|(what, next)| format!("{what}; next: {next}")),
     }

@@ -7,6 +7,7 @@ use stratavore_model::session::plan::Plan;
 use stratavore_model::session::preview::{PreviewReport, PreviewSpec};
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
+use stratavore_model::spending::Pricing;
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
@@ -116,6 +117,8 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         }
     }
     let advice = record.advice(state);
+    let pricing =
+        owning_runner.map(|_| stratavore_model::spending::pricing(state, record.id)).unwrap_or_default();
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
@@ -140,7 +143,8 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         wait: super::wait::describe(record, state),
         cost_micro_usd: owning_runner
             .map(|_| stratavore_model::spending::cost_limit::spent(state, record.id)),
-        is_unpriced: owning_runner.is_some() && stratavore_model::spending::is_unpriced(state, record.id),
+        is_unpriced: pricing != Pricing::Listed,
+        is_extrapolated: pricing == Pricing::Extrapolated,
         cost_limit_micro_usd: owning_runner.and_then(|_| super::cost_limit::enforced(record, state)),
         has_weak_fence: owning_runner.is_some_and(|runner| {
             runner.state.is_placed() && runner.on_disconnect != runner.spec.on_disconnect
@@ -223,6 +227,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         // Clients and runners send a spec back to resume it, which must approve nothing.
         approves_plan: None,
         action: spec.action.as_deref().cloned().map(change::action_to_proto).map(Box::new),
+        is_fresh: spec.is_fresh,
         has_default_hold: spec.has_default_hold,
     }
 }
@@ -282,6 +287,8 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         plan: spec.plan.then_some(Plan::Unapproved),
         // A spec that is sent back must not repeat it. A launch request has a field of its own.
         action: None,
+        is_fresh: false,
+        replaces_cost_limit: false,
         has_default_hold: spec.has_default_hold,
     });
     if let Some(plan) = spec.approves_plan {

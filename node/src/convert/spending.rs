@@ -116,10 +116,11 @@ pub(crate) fn report_from_proto(report: v1::UsageReport) -> UsageReport {
 /// Converts a running total of usage. `item` names the model and account that are billed, and `ledger` names the file in which
 /// the host counts the usage.
 fn total_from_proto(total: v1::UsageTotal) -> Total {
-    let v1::UsageItem { model, account, subscription, estimated, unpriced } = total.item.unwrap_or_default();
+    let v1::UsageItem { model, account, subscription, estimated, unpriced, extrapolated } =
+        total.item.unwrap_or_default();
     let v1::Usage { requests, input, output, cache_read, cache_write, micro_usd } =
         total.usage.unwrap_or_default();
-    let item = Item { model, account, subscription, estimated, unpriced };
+    let item = Item { model, account, subscription, estimated, unpriced, extrapolated };
     let usage = Usage { requests, input, output, cache_read, cache_write, micro_usd };
     Total { reading: Reading { ledger: total.ledger, item, usage }, age_ms: total.age_ms }
 }

@@ -58,8 +58,16 @@ SessionState::Parked => cost_limit::reached(state, runner)
                 time(outage.deadline_ms),
                 outage.error
             ),
+            None if is_at_usage_limit(session) => format!(
+                "waiting until {}, and asking the model provider every few minutes, because {}",
+                time(session.summary.until_ms),
+                session.summary.detail
+            ),
             None if is_rate_limited(session) => {
                 format!("the model provider has asked it to wait until {}", time(session.summary.until_ms))
+            }
+            None if !session.summary.detail.is_empty() => {
+                format!("the coding agent is retrying a request, because {}", session.summary.detail)
             }
             None => {
                 "the model provider has not accepted a request, and the coding agent is retrying it".into()
@@ -88,6 +96,11 @@ fn has_new_answer(session: &SessionRecord, runner: &RunnerRecord, state: &State)
 /// A coding agent's own retries follow each other within a minute.
 pub(crate) fn is_rate_limited(session: &SessionRecord) -> bool {
     Millis(session.summary.until_ms).since(session.active_at) > 60_000
+}
+
+/// A host gives the provider's message only for a limit that can end early.
+pub(crate) fn is_at_usage_limit(session: &SessionRecord) -> bool {
+    is_rate_limited(session) && !session.summary.detail.is_empty()
 }
 
 /// How a lost runner goes on.

@@ -1,4 +1,4 @@
-//! The leader's loop over running tasks. It asks about those at their cost limit or without progress, and recovers those whose
+//! The leader's loop over running tasks. It asks about those at a cost or usage limit or without progress, and recovers those whose
 //! host fell silent before it stored the result. A new leader measures the time without progress from its election.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use stratavore_model::session::SessionState;
 use stratavore_model::session::checks::CheckState;
 use stratavore_model::spending::{cost_limit, format_dollars};
 use stratavore_model::{
-    Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, VERSION_9, Want,
+    Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, VERSION_9,
+    VERSION_10, Want,
 };
 use stratavore_settings::timer::Timer;
 use tokio_util::sync::CancellationToken;
@@ -43,6 +44,8 @@ struct Progress {
     epoch: Option<Epoch>,
     steps: u64,
     output_tokens: u64,
+    /// What to ask after `patience`.
+    concern: Concern,
     patience: Duration,
 }
 
@@ -85,13 +88,17 @@ impl TaskWatch {
                 let known = earlier.get(&runner.id);
                 let new = Watched { progress, since: clock, was_asked: false };
                 let mut watched = known.copied().filter(|known| known.progress == progress).unwrap_or(new);
-                watched.was_asked |= asked == Some(Concern::NoProgress)
-                    && known.is_none_or(|known| known.progress == progress);
+                watched.was_asked |=
+                    asked == Some(progress.concern) && known.is_none_or(|known| known.progress == progress);
                 if watched.was_asked {
-                    concerns.insert(runner.id, Concern::NoProgress);
-                } else if clock - watched.since >= progress.patience {
+                    concerns.insert(runner.id, progress.concern);
+                } else if clock - watched.since >= progress.patience && asked.is_none() {
                     watched.was_asked = true;
-                    ask(Concern::NoProgress, stall_question(state, session, runner, progress.patience));
+                    let text = match progress.concern {
+                        Concern::UsageLimit => limit_question(state, session),
+                        _ => stall_question(state, session, runner, progress.patience),
+                    };
+                    ask(progress.concern, text);
                 }
                 self.tasks.insert(runner.id, watched);
             }
@@ -120,8 +127,24 @@ impl TaskWatch {
     fn progress(&self, state: &State, session: &SessionRecord, runner: &RunnerRecord) -> Option<Progress> {
         let summary = &session.summary;
         let is_checking = summary.check_state() == CheckState::Running;
+        let progress = |concern, patience| Progress {
+            epoch: runner.epoch,
+            steps: summary.steps,
+            output_tokens: summary.output_tokens,
+            concern,
+            patience,
+        };
+        let is_long_wait =
+            Duration::from_millis(Millis(summary.until_ms).since(session.active_at)) > PATIENCE;
         let factor = match session.shown_state(state) {
             _ if !runner.spec.is_agent_task() && !summary.task => return None,
+            SessionState::Throttled
+                if is_long_wait
+                    && wait::is_at_usage_limit(session)
+                    && state.is_version_at_least(VERSION_10) =>
+            {
+                return Some(progress(Concern::UsageLimit, Duration::ZERO));
+            }
             SessionState::Waiting | SessionState::Paused => return None,
             SessionState::Pending if runner.reason != Code::NoSuitableHost.as_str() => return None,
             SessionState::Throttled if summary.outage.is_some() || wait::is_rate_limited(session) => {
@@ -135,12 +158,7 @@ impl TaskWatch {
             _ if is_checking || session.start_waits_for(state).is_some() => SLOW_STEP_FACTOR,
             _ => 1,
         };
-        Some(Progress {
-            epoch: runner.epoch,
-            steps: summary.steps,
-            output_tokens: summary.output_tokens,
-            patience: self.patience * factor,
-        })
+        Some(progress(Concern::NoProgress, self.patience * factor))
     }
 }
 
@@ -149,6 +167,13 @@ fn cost_question(cost_limit::Reached { budget, raised }: cost_limit::Reached<'_>
     let [spent, limit, raised] = [cents.saturating_mul(10_000), budget.amount, raised].map(format_dollars);
     format!(
         "This task has spent {spent}, and its next request would exceed its cost limit of {limit}. Continue with a limit of {raised}?"
+    )
+}
+
+fn limit_question(state: &State, session: &SessionRecord) -> String {
+    format!(
+        "This task is {}. It continues by itself when the limit ends. If you have bought more usage or changed the key, answer retry.",
+        wait::detail(session, state).trim_end_matches('.')
     )
 }
 

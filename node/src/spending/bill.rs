@@ -91,6 +91,43 @@ pub(crate) fn copy_charges(
     }
 }
 
+/// The sums for one line of a bill.
+#[derive(Debug, Default)]
+pub(crate) struct LineSums {
+    total: Usage,
+    /// The parts of `total` that have the flag of the same name in [`spending::Item`].
+    estimated: Usage,
+    unpriced: Usage,
+    extrapolated: Usage,
+}
+
+impl LineSums {
+    pub(crate) fn add(&mut self, item: &spending::Item, usage: Usage) {
+        for (sum, applies) in [
+            (&mut self.total, true),
+            (&mut self.estimated, item.estimated),
+            (&mut self.unpriced, item.unpriced),
+            (&mut self.extrapolated, item.extrapolated),
+        ] {
+            if applies {
+                *sum = sum.plus(usage);
+            }
+        }
+    }
+
+    pub(crate) fn into_line(self, group: Vec<String>, subscription: bool) -> BillLine {
+        BillLine {
+            group,
+            subscription,
+            usage: Some(convert::spending::usage_to_proto(self.total)),
+            estimated_tokens: self.estimated.tokens(),
+            unpriced_tokens: self.unpriced.tokens(),
+            extrapolated_tokens: self.extrapolated.tokens(),
+            margin_micro_usd: stratavore_proto::price_list::margin_in(self.extrapolated.micro_usd),
+        }
+    }
+}
+
 /// Sums the charges into one line for each combination of the requested columns.
 pub(crate) fn summarize(
     BillInput { bill, of_pulls, projects, incomplete }: BillInput,
@@ -108,8 +145,8 @@ pub(crate) fn summarize(
             "make --until later than --since",
         ));
     }
-    // Each line has three sums: all usage, the part that is only estimated, and the part whose model has no price.
-    let (mut sums, mut unpriced_models) = (BTreeMap::<_, [Usage; 3]>::new(), BTreeSet::new());
+    let mut sums = BTreeMap::<_, LineSums>::new();
+    let mut unpriced_models = BTreeSet::new();
     let charges = bill
         .charges()
         .map(|charge| ("", charge))
@@ -117,25 +154,14 @@ pub(crate) fn summarize(
     for (pull, charge) in charges.filter(|(_, charge)| projects.contains(&charge.project)) {
         let group: Vec<_> = columns.iter().map(|read_column| read_column(charge, pull)).collect();
         // Usage that is paid for by a subscription at the model provider gets separate lines.
-        let line_sums = sums.entry((charge.item.subscription, group)).or_default();
-        for (sum, applies) in line_sums.iter_mut().zip([true, charge.item.estimated, charge.item.unpriced]) {
-            if applies {
-                *sum = sum.plus(charge.usage);
-            }
-        }
+        sums.entry((charge.item.subscription, group)).or_default().add(&charge.item, charge.usage);
         unpriced_models.extend(charge.item.unpriced.then_some(&charge.item.model));
         if sums.len() > LINES_MAX {
             let message = format!("this bill has more than {LINES_MAX} lines");
             return Err(Rejected::new(Code::TooMany, message, "ask for fewer days or columns"));
         }
     }
-    let lines = sums.into_iter().map(|((subscription, group), [all, estimated, unpriced])| BillLine {
-        group,
-        subscription,
-        usage: Some(convert::spending::usage_to_proto(all)),
-        estimated_tokens: estimated.tokens(),
-        unpriced_tokens: unpriced.tokens(),
-    });
+    let lines = sums.into_iter().map(|((subscription, group), sums)| sums.into_line(group, subscription));
     Ok(GetBillResponse {
         lines: lines.collect(),
         unpriced_models: unpriced_models.into_iter().cloned().collect(),

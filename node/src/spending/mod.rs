@@ -8,6 +8,5 @@
 
 pub(crate) mod bill;
 pub(crate) mod calendar;
-pub(crate) mod prices;
 mod pulls;
 pub(crate) mod reports;

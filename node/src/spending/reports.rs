@@ -60,10 +60,8 @@ impl HostUsageReports {
                 find_meter(state, report.session, report.epoch).filter(|meter| meter.host == self.host);
             host_meter.map(|meter| build_spending_terms(state, now, meter)).unwrap_or_default()
         };
-        let price_list_text = prices::current_text(state);
-        let prices = (prices::version(&price_list_text) != self.prices_version)
-            .then(|| prices::parse(&price_list_text).ok())
-            .flatten();
+        let prices = prices::current(state).ok().filter(|prices| prices.list.version != self.prices_version);
+        let prices = prices.map(|prices| prices.list.clone());
         UsageAnswer { terms: self.reports.iter().map(terms_for).collect(), prices }
     }
 }

@@ -114,7 +114,7 @@ message!(model::session::variables::FormerVariables as FormerVariables { person,
 message!(model::session::mailbox::Mailbox as MailboxRow { session, messages });
 message!(model::profile::ProfileRecord as ProfileRow { holder, name, description, options, set_by, set_at: set_at_ms });
 message!(model::SecretRecord as SecretRow { holder, name, secret_value, set_at: set_at_ms, is_plain, is_scoped, provider });
-message!(model::identity::secret::ProviderSettings as ProviderSettings { url, model, uses_bearer });
+message!(model::identity::secret::ProviderSettings as ProviderSettings { url, model, uses_bearer, context_window });
 message!(model::TokenRecord as TokenRow {
     id, role, secret_sha256, labels, created_at: created_at_ms, expires_at: expires_at_ms, created_by, state, roles, uses
 });

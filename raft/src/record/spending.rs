@@ -41,7 +41,7 @@ impl Stored for Spending {
 
 message!(spending::Usage as Usage { requests, input, output, cache_read, cache_write, micro_usd });
 message!(spending::Cost as Cost { tokens, micro_usd });
-message!(spending::Item as UsageItem { model, account, subscription, estimated, unpriced });
+message!(spending::Item as UsageItem { model, account, subscription, estimated, unpriced, extrapolated });
 message!(spending::Reading as Reading { ledger, item, usage });
 // `opened` is the Raft log position at which the budget's current period began.
 message!(spending::Grant as BudgetGrant { budget, opened, left });

@@ -88,6 +88,10 @@ impl Grammar {
 }
 
 impl Arguments {
+    pub(crate) fn option_value(&self, names: &str) -> Option<&str> {
+        self.options.iter().rfind(|option| is_in_list(names, &option.name))?.value.as_deref()
+    }
+
     pub(crate) fn has_option(&self, names: &str) -> bool {
         self.options.iter().any(|option| is_in_list(names, &option.name))
     }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::provider_error::ProviderError;
+
 /// What was observed when something failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Symptom {
@@ -11,6 +13,8 @@ pub enum Symptom {
     NoResponse,
     /// The account has no credit or quota left. OpenAI reports that with the status of a rate limit.
     NoCredit,
+    /// The model proxy has seen the provider's answer.
+    Seen(Cause),
     /// Nothing points to a service outside the task.
     #[default]
     Other,
@@ -23,14 +27,78 @@ pub enum Class {
     NeedsPerson,
 }
 
-impl Symptom {
-    pub const fn classify(self) -> Class {
-        match self {
-            Self::NoCredit | Self::Status(401..=403 | 407 | 511) => Class::NeedsPerson,
+/// Why a model request has failed. The cluster chooses its advice by this.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Cause {
+    Outage,
+    Key,
+    Credit,
+    /// The conversation does not fit the context window.
+    Context,
+    /// The model is unknown or retired.
+    Model,
+    /// The provider does not accept something in the conversation.
+    Rejected,
+    /// Such as a wrong URL or a budget of the cluster. Also stands for a word of a later release.
+    #[serde(other)]
+    Other,
+}
+
+impl Cause {
+    pub(crate) const fn of_status(status: u16) -> Option<Self> {
+        Some(match status {
+            401 | 403 | 407 | 511 => Self::Key,
+            402 => Self::Credit,
+            404 | 410 => Self::Model,
+            413 => Self::Context,
+            400 | 422 => Self::Rejected,
             // The server does not implement the request, and waiting will not change that.
-            Self::Status(501 | 505) => Class::Own,
-            Self::NoResponse | Self::Status(408 | 409 | 425 | 429 | 500..=599) => Class::Transient,
-            Self::Status(_) | Self::Other => Class::Own,
+            501 | 505 => Self::Other,
+            408 | 409 | 425 | 429 | 500..=599 => Self::Outage,
+            _ => return None,
+        })
+    }
+
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Outage => "outage",
+            Self::Key => "key",
+            Self::Credit => "credit",
+            Self::Context => "context",
+            Self::Model => "model",
+            Self::Rejected => "rejected",
+            Self::Other => "other",
+        }
+    }
+}
+
+impl Symptom {
+    pub const fn cause(self) -> Option<Cause> {
+        match self {
+            Self::Status(status) => Cause::of_status(status),
+            Self::NoResponse => Some(Cause::Outage),
+            Self::NoCredit => Some(Cause::Credit),
+            Self::Seen(cause) => Some(cause),
+            Self::Other => None,
+        }
+    }
+
+    pub const fn classify(self) -> Class {
+        match self.cause() {
+            Some(Cause::Key | Cause::Credit) => Class::NeedsPerson,
+            Some(Cause::Outage) => Class::Transient,
+            Some(Cause::Context | Cause::Model | Cause::Rejected | Cause::Other) | None => Class::Own,
+        }
+    }
+
+    /// Prefers what the proxy has seen to the coding agent's summary, which is `self` with its `error`.
+    pub(crate) fn corrected(self, error: String, seen: Option<ProviderError>) -> (Self, String) {
+        let Some(ProviderError { cause, message }) = seen else { return (self, error) };
+        match (cause, self) {
+            // Anthropic's empty account is a bad request without a code, which Claude Code recognises.
+            (Some(Cause::Rejected), Self::NoCredit) | (None, _) => (self, message),
+            (Some(cause), _) => (Self::Seen(cause), message),
         }
     }
 
@@ -59,7 +127,8 @@ impl Symptom {
         status.unwrap_or_else(|| match name.replace('_', "").to_lowercase().as_str() {
             "usagelimitexceeded" => Self::NoCredit,
             "unauthorized" => Self::Status(401),
-            "badrequest" | "contextwindowexceeded" => Self::Status(400),
+            "badrequest" => Self::Status(400),
+            "contextwindowexceeded" => Self::Status(413),
             "ratelimitexceeded" => Self::Status(429),
             "internalservererror" => Self::Status(500),
             "serveroverloaded" => Self::Status(503),

@@ -28,6 +28,7 @@ mod home;
 pub mod images;
 mod login;
 pub mod mail;
+pub mod provider_error;
 pub mod providers;
 pub mod questions;
 mod reader;

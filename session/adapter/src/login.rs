@@ -6,7 +6,12 @@ use crate::{CodingAgent, Kind, claude, codex};
 
 /// Replaces Claude Code's own advice, which needs its terminal and would log in only one session.
 pub(crate) fn with_cluster_advice(error: &str) -> String {
-    error.replace("Please run /login", "Run `stratavore secrets set ANTHROPIC_API_KEY`, or `stratavore providers set anthropic --url URL` if your settings name an endpoint")
+    without_proxy_status(error).replace("Please run /login", "Run `stratavore secrets set ANTHROPIC_API_KEY`, or `stratavore providers set anthropic --url URL` if your settings name an endpoint")
+}
+
+/// The proxy stops Claude Code's retries with the status 402, which people would take for a problem with billing.
+pub(crate) fn without_proxy_status(error: &str) -> &str {
+    error.strip_prefix("API Error: 402 Stratavore: ").unwrap_or(error)
 }
 
 impl CodingAgent {

@@ -10,6 +10,14 @@ use crate::{CodingAgent, Env, Kind};
 /// Names the API of the preferred provider, for a coding agent that can use several.
 pub const DEFAULT_API_VARIABLE: &str = "STRATAVORE_MODEL_API";
 
+/// Holds a JSON object with the context windows, in tokens, of the models that a coding agent cannot know.
+pub const CONTEXT_WINDOWS_VARIABLE: &str = "STRATAVORE_CONTEXT_WINDOWS";
+
+/// A coding agent that knows the window compacts its conversation in time.
+pub(crate) fn context_window(model: Option<&str>, env: Env) -> Option<u64> {
+    json::parse(env(CONTEXT_WINDOWS_VARIABLE)?.as_bytes())?.get(model?)?.as_u64()
+}
+
 /// The variable with the default model of the provider for `api`.
 pub fn model_variable(api: &str) -> String {
     format!("STRATAVORE_{}_MODEL", api.to_uppercase())
@@ -32,6 +40,12 @@ pub(crate) fn default_model(kind: Kind, env: Env) -> Option<String> {
 /// The URL behind the model proxy, if `url_variable` was pointed at the proxy.
 pub(crate) fn proxied_url(url_variable: &str, env: Env) -> Option<String> {
     env(&format!("STRATAVORE_REPLACED_{url_variable}"))
+}
+
+/// Whether `url_variable` of this process points at the model proxy.
+pub(crate) fn is_proxied(url_variable: &str) -> bool {
+    // The value is empty for an official service.
+    proxied_url(url_variable, &|name| std::env::var(name).ok()).is_some()
 }
 
 /// A provider that a person has configured for a coding agent on their own machine.

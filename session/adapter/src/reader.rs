@@ -107,7 +107,8 @@ impl Thread {
     pub(crate) fn end_turn(&mut self, error: Option<&str>) {
         if std::mem::take(&mut self.in_turn) && self.parent.is_none() {
             self.turns = self.turns.saturating_add(1);
-            self.error = error.map(transcript_text::one_line);
+            self.error =
+                error.map(|text| transcript_text::error_line(crate::login::without_proxy_status(text)));
         }
     }
 

@@ -14,8 +14,12 @@ pub const FIRST_DELAY: Duration = Duration::from_secs(15);
 /// The longest delay, as a multiple of the first.
 const DELAY_FACTOR_MAX: u32 = 20;
 /// It begins like the other requests to continue, so that the reply counts as the answer to the failed turn.
-pub(crate) const CONTINUE_TEXT: &str =
+const AFTER_OUTAGE_TEXT: &str =
     "Continue. The session was interrupted by a temporary error at the model provider.";
+const AFTER_CRASH_TEXT: &str =
+    "Continue. The session was interrupted by a crash of the coding agent, and has been started again.";
+/// In one run. A program that crashes more often probably does so at the same place.
+const CRASHES_MAX: u32 = 2;
 
 /// The default policy never retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -80,11 +84,25 @@ pub struct Retries {
     /// With the time of its first failure.
     outage: Option<(Outage, Instant)>,
     due_at: Option<Instant>,
+    crashes: u32,
 }
 
 impl Retries {
     pub fn new(policy: RetryPolicy, service: Service, dir: &Path) -> Self {
-        Self { policy, service, dir: dir.into(), outage: None, due_at: None }
+        Self { policy, service, dir: dir.into(), outage: None, due_at: None, crashes: 0 }
+    }
+
+    /// Returns whether another attempt is now due.
+    pub(crate) fn after_crash(&mut self) -> bool {
+        self.reset();
+        self.crashes += 1;
+        self.due_at = (self.crashes <= CRASHES_MAX && !self.policy.limit.is_zero()).then(Instant::now);
+        self.due_at.is_some()
+    }
+
+    /// The message with which an attempt begins.
+    pub(crate) const fn continue_text(&self) -> &'static str {
+        if self.outage.is_some() { AFTER_OUTAGE_TEXT } else { AFTER_CRASH_TEXT }
     }
 
     pub fn after_failure(&mut self, symptom: Symptom, error: &str) -> Next {
@@ -122,11 +140,13 @@ impl Retries {
 
     /// Sleeps until the next attempt is due. Returns false if none is planned.
     pub fn await_attempt(&mut self) -> bool {
-        let Some((left, (outage, _))) = self.time_left().zip(self.outage.as_mut()) else { return false };
+        let Some(left) = self.time_left() else { return false };
         std::thread::sleep(left);
         self.due_at = None;
-        outage.retry_at_ms = None;
-        Outage::publish(Some(outage), &self.dir);
+        if let Some((outage, _)) = &mut self.outage {
+            outage.retry_at_ms = None;
+            Outage::publish(Some(outage), &self.dir);
+        }
         true
     }
 

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::adapter::{Host, Launch};
 use crate::drive::{UserInput, drive, terminal};
 use crate::mail::{MailStart, NOTICE_MARK, quoted};
+use crate::provider_error::ProviderError;
 use crate::retry::{self, Outage, Retries, RetryPolicy};
 use crate::{Activity, Error, Kind, Mode, Result, Status, conversation, files, git, status, transcript_text};
 
@@ -250,7 +251,7 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
                 user_input.retries.reset();
                 return Ok(u8::try_from(code).unwrap_or(1));
             }
-            start.message = Some(retry::CONTINUE_TEXT.into());
+            start.message = Some(user_input.retries.continue_text().into());
             start.own_id = None;
             start.new_conversation = false;
             host = inspect_host(&start);
@@ -262,7 +263,7 @@ fn run_to_end(mut start: Start, user_input: &mut UserInput) -> Result<u8> {
         // `drive` runs the program to its end. Messages that the user has typed but that were not sent stay in `user_input`.
         let code = drive(&start, command, dialogue, launch.message, user_input).map_err(program_error)?;
         start.message = if user_input.retries.await_attempt() {
-            Some(retry::CONTINUE_TEXT.into())
+            Some(user_input.retries.continue_text().into())
         } else if takes_one_message && code == 0 {
             user_input.mail.queue.end_turn();
             user_input.mail.await_last_message(start.mode)
@@ -286,8 +287,11 @@ fn await_retry_without_driver(start: &Start, before: &crate::Summary, retries: &
     if after.output_tokens > before.output_tokens {
         retries.reset();
     }
-    if let retry::Next::RetryIn(delay) = retries.after_failure(reader.symptom(), &error) {
+    let (symptom, error) = reader.symptom().corrected(error, ProviderError::take(inspect_host(start).env));
+    if let retry::Next::RetryIn(delay) = retries.after_failure(symptom, &error) {
         print_note(&format!("the model provider failed; retrying in {} s", delay.as_secs()));
+    } else {
+        status::save(&start.dir, &Status { cause: symptom.cause(), ..status::load(&start.dir) }).ok();
     }
     let is_retried = retries.await_attempt();
     // Nothing would report the recovery before the program ends.

@@ -50,6 +50,8 @@ pub struct Status {
     pub pid_space: Option<u64>,
     /// Whether the coding agent shows its own terminal interface, and so can stand in a dialog.
     pub has_screen: bool,
+    /// Why a task's last turn has failed, if a model request is the reason.
+    pub cause: Option<crate::failure::Cause>,
 }
 
 /// Removes the files that describe an earlier run. Call it only while no coding agent runs in `home`.

@@ -80,6 +80,11 @@ pub(crate) fn one_line(text: &str) -> String {
     sanitize(text, SHORT_TEXT_BYTES).replace(['\n', '\t'], " ")
 }
 
+/// Like [`one_line`], with room for a provider's message and for advice.
+pub(crate) fn error_line(text: &str) -> String {
+    sanitize(text, 2 * SHORT_TEXT_BYTES).replace(['\n', '\t'], " ")
+}
+
 pub(crate) fn last_sentence(text: &str) -> String {
     let line = text.lines().rfind(|line| line.contains(char::is_alphanumeric)).unwrap_or("").trim();
     // The rest of the line after each possible end of a sentence.

@@ -1,7 +1,7 @@
 //! Builds the command line of a launch.
 
 use stratavore_adapter::{AgentChoice, Kind, recognise_kind};
-use stratavore_proto::v1::LaunchChoices;
+use stratavore_proto::v1::{LaunchChoices, RunnerSpec};
 
 use crate::{ProjectDefaults, Refusal};
 
@@ -64,6 +64,25 @@ fn add_task(command: &mut Vec<String>, kind: Kind, task: &str) -> Result<(), Ref
     }
     command.push(task.into());
     Ok(())
+}
+
+/// Gives the spec of a session that is resumed another model. It stays a task or a chat, although its command changes.
+///
+/// # Errors
+/// If its program has no option for the model.
+pub fn change_model(spec: &mut RunnerSpec, model: &str) -> Result<(), Refusal> {
+    if model.trim().is_empty() {
+        let next = "name a model, or leave out --model";
+        return Err(Refusal {
+            field: "resume.model",
+            what: "the model cannot be changed",
+            why: "its name is empty",
+            next,
+        });
+    }
+    let kind = crate::kind_of(spec);
+    remove_model(&mut spec.command, kind);
+    add_model(&mut spec.command, kind, model.trim())
 }
 
 fn model_options(command: &[String], kind: Kind) -> &'static [&'static str] {

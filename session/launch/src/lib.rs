@@ -16,6 +16,7 @@ use stratavore_proto::v1::{
     Workspace,
 };
 
+pub use self::command::change_model;
 use self::command::{build_command, names_model, takes_task_as_message};
 pub use self::mode::{continue_from, mode_of};
 pub use self::profile::with_profile;
@@ -183,6 +184,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         plan,
         approves_plan: None,
         action: None,
+        is_fresh: false,
         has_default_hold: false,
     }
 }

@@ -29,7 +29,7 @@ pub struct ChangeLog {
     is_recording: bool,
     has_gap: bool,
     title: Option<String>,
-    description: Option<String>,
+    pub(super) description: Option<String>,
     /// The newest last.
     results: VecDeque<CheckedTree>,
     /// How often work was lost, and the newest description of it.

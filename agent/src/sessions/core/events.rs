@@ -46,6 +46,8 @@ pub struct Look {
     pub detail: String,
     pub until_ms: u64,
     pub outage: Option<stratavore_proto::v1::Outage>,
+    /// Why the last turn has failed.
+    pub cause: Option<stratavore_adapter::failure::Cause>,
     pub is_attached: bool,
     /// `None` if the journal could not be brought up to date.
     pub asking: Option<Asking>,

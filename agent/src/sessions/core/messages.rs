@@ -9,6 +9,8 @@ use stratavore_adapter::TranscriptEntry;
 use stratavore_adapter::mail::{Message, NOTICE_MARK};
 use stratavore_journal::{MessageRecord, MessageSource, Record};
 
+use super::fresh::Requests;
+
 /// At least as many as can wait in the cluster, so that each of those can be confirmed.
 const RECENT_MAX: usize = 512;
 /// Begins the id of a notice that changes to files are missing.
@@ -29,6 +31,8 @@ pub struct Messages {
     pub(super) missing: String,
     /// The newest notice of a loss that another turn cannot repair.
     pub(super) missing_for_good: String,
+    /// What people have asked for, as far as the transcripts have it.
+    pub(super) requests: Requests,
 }
 
 /// The text between line ends, without the blanks and control characters that programs drop.
@@ -111,6 +115,7 @@ impl Messages {
         }
         for (at, (record, text)) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             if found.contains(&at) {
+                self.requests.add(&record);
                 self.note_delivery(record.id, record.source == MessageSource::Sent);
             } else {
                 self.pending.push((record, text));

@@ -17,6 +17,7 @@ pub mod check_runs;
 mod events;
 pub mod evidence;
 mod feedback;
+mod fresh;
 pub(super) mod gaps;
 mod history;
 mod lost_steps;

@@ -13,7 +13,7 @@ use stratavore_proto::v1::mail_call::Take;
 use super::lost_steps::{LostSteps, general_advice};
 use super::messages::FILE_LOSS_PREFIX;
 use super::verdict::CHECKS_FAILED;
-use super::{History, PreviousRun};
+use super::{History, PreviousRun, fresh};
 
 const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has been started again.";
@@ -47,6 +47,8 @@ pub struct Circumstances {
     pub is_woken: bool,
     /// The runner is only to check or update the files, so it does not take up an earlier runner's turn.
     pub has_action: bool,
+    /// The runner is to begin a fresh conversation with its launch message.
+    pub is_fresh: bool,
     /// The run ends with a commit, which can be repeated without the program's work.
     pub can_commit_again: bool,
     /// The tree is the one that the previous run left on this host.
@@ -251,6 +253,8 @@ impl Circumstances {
         let mut opening = Opening { finished_with: self.finished_with(history), ..Opening::default() };
         let has_model = history.reader.summary().own_id.is_some();
         let (launch_message, losses) = (self.unsent_launch_message(history), self.losses(history));
+        // Once the transcript has that message, a later run of the same runner continues the fresh conversation.
+        let is_fresh = self.is_fresh && has_model && launch_message.is_some();
         // Only a chat can wait for a person's next message.
         let must_redo = self.mode != Mode::Chat && losses.iter().any(|loss| loss.is_certain);
         let awaits_background = self.awaits_background(history);
@@ -294,6 +298,9 @@ impl Circumstances {
             opening.write(history, hint.into_iter().chain(retry));
         }
         opening.write(history, repetition);
+        if is_fresh {
+            self.introduce_fresh(&mut opening, history);
+        }
         // The person says what comes next.
         if launch_message.is_some() || (self.has_action && self.previous_run(history).is_none()) {
             opening.drop_pending(history, MessageSource::Continue);
@@ -302,16 +309,29 @@ impl Circumstances {
         let unqueued = launch_message.filter(|message| !waiting.contains(&message.id));
         let (records, sent) = history.messages.accept(given.into_iter().chain(unqueued).collect());
         opening.write(history, records);
-        opening.is_new_conversation = has_model
-            && self.mode == Mode::Task
-            && history.messages.pending().all(|record| record.source != MessageSource::Continue)
-            && !self.is_woken
-            && self.is_wanted_restart(history);
+        opening.is_new_conversation = is_fresh || (has_model && self.starts_over(history));
         if self.is_wanted_restart(history) && history.verdict != Default::default() {
             opening.write(history, [Record::Verdict(Box::default())]);
         }
         self.compose(&mut opening, history, sent);
         opening
+    }
+
+    fn starts_over(&self, history: &History) -> bool {
+        self.mode == Mode::Task
+            && history.messages.pending().all(|record| record.source != MessageSource::Continue)
+            && !self.is_woken
+            && self.is_wanted_restart(history)
+    }
+
+    /// The other hints are about the earlier conversation.
+    fn introduce_fresh(&self, opening: &mut Opening, history: &mut History) {
+        let text = fresh::notice(history, self.prompt.as_deref());
+        opening.drop_pending(history, MessageSource::Hint);
+        opening.write(
+            history,
+            [note(fresh::NOTE.into()), self.own_message(fresh::ID_PREFIX, MessageSource::Hint, text)],
+        );
     }
 
     fn own_message(&self, name: &str, source: MessageSource, text: String) -> Record {

@@ -280,7 +280,12 @@ impl Run {
             activity: state.as_activity().into(),
             detail: detail.clone(),
             checks,
-            report: self.settings.task.as_ref().filter(|_| has_ended).map(|task| task.report(&self.journal)),
+            report: self
+                .settings
+                .task
+                .as_ref()
+                .filter(|_| has_ended)
+                .map(|task| task.report(&self.journal, self.look.cause)),
             until_ms: self.look.until_ms,
             outage: self.look.outage.clone(),
             attached: self.look.is_attached && self.look.process == Process::Running,

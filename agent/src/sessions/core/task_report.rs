@@ -1,6 +1,7 @@
 //! Puts together what the host knows of a task's run that has ended. The cluster decides the result from it.
 
 use stratavore_adapter::answer::fit;
+use stratavore_adapter::failure::Cause;
 use stratavore_journal::Verdict;
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
 use stratavore_proto::CheckState;
@@ -39,6 +40,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         answer_is_cut: answer.len() > ANSWER_BYTES_MAX,
         later_replies: fit(history.answer.later_replies().to_vec(), REPLIES_BYTES_MAX),
         was_blocked: facts.was_blocked(),
+        cause: None,
         problem: facts.error,
         denied: facts.denied.into(),
         left_running: history.verdict.left_running.iter().cloned().chain(facts.timed_out).collect(),
@@ -109,7 +111,7 @@ impl Expectations {
         (assessment != Assessment::default()).then(|| assessment.into_proto(0).into())
     }
 
-    pub(super) fn report(&self, journal: &JournalFacts) -> TaskReport {
+    pub(super) fn report(&self, journal: &JournalFacts, cause: Option<Cause>) -> TaskReport {
         let summary = &journal.summary;
         let problem = if self.has_checks && verdict::report(&journal.verdict, true).is_none() {
             Some("its checks have not run".into())
@@ -123,6 +125,7 @@ impl Expectations {
             journal.task.problem.clone().filter(|_| self.has_request).or(unfinished)
         };
         TaskReport {
+            cause: cause.map(|cause| cause.as_str().into()),
             problem,
             was_blocked: journal.task.was_blocked && self.has_request,
             assessment: self

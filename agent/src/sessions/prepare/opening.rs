@@ -33,6 +33,7 @@ impl Preparation<'_> {
             after_lack_of_memory: self.plan.after_lack_of_memory,
             is_woken: start.is_woken,
             has_action: self.plan.work.action.is_some(),
+            is_fresh: self.plan.work.is_fresh,
             can_commit_again: self.plan.work.publishing.is_some()
                 && !self.plan.work.is_planning
                 && (start.is_woken || (start.mode == Mode::Task && journal.turns > 0)),

@@ -106,7 +106,7 @@ impl Steward<'_> {
         let sources = build.sources.clone();
         let rebuilt = self.rebuild(&mut build);
         let saved = if build.sources == sources { Ok(()) } else { build.save(&self.start.dir) };
-        rebuilt.and(saved.map_err(Outdated::Unwritten))
+        rebuilt.and_then(|()| saved.map_err(Outdated::Unwritten))
     }
 
     fn rebuild(&self, build: &mut Build) -> Result<(), Outdated> {

@@ -25,6 +25,8 @@ pub struct Work {
     pub is_task: bool,
     /// The run only proposes a plan, so nothing is checked, assessed or committed.
     pub is_planning: bool,
+    /// See [`v1::ResumeChoices::fresh`].
+    pub is_fresh: bool,
     /// See [`v1::LaunchChoices::task_if_checked`].
     pub task_if_checked: bool,
     /// The tree is not the project's own directory.
@@ -146,6 +148,7 @@ impl Work {
                 .map(|api| (*api).into())
                 .collect(),
             publishing: spec.publishing.clone().map(Into::into),
+            is_fresh: spec.is_fresh,
             action: spec.action.as_ref().and_then(|asked| asked.action.clone()).map(Into::into),
             ..Self::default()
         }

@@ -17,7 +17,7 @@ fn a_new_price_list_changes_no_old_charge_and_subscription_usage_is_listed_separ
         farm.await_sessions(done, "resting");
         if done == 1 {
             run(&farm, "budget status").ok().says(&["no price", "light"]);
-            assert!(run(&farm, "doctor").stdout.contains("[\"light\"]"));
+            assert!(run(&farm, "doctor").stdout.contains("light"));
         }
         let text = format!(
             "\u{feff}date: 2027-01-0{done}\r\nmodels:\r\n  light: {{input: {price}, output: {price}.0}}\r\n"

@@ -38,6 +38,7 @@ fn the_bill_equals_the_cost_that_claude_code_reports_and_a_budget_binds_any_comm
         ("fable", r#""usage":{"inference_geo":"us","server_tool_use":{"web_search_requests":3},"#),
         ("opus", r#""usage":{"speed":"fast","#),
         ("default", ADVISOR),
+        ("default", CACHE),
     ] {
         farm.stub.set_fault(Some(Fault::Replace("\"usage\":{", usage)));
         let output = output_of(&farm, &["claude", "-p", "hi", "--model", model, "--output-format", "json"]);
@@ -71,7 +72,7 @@ fn the_bill_equals_the_cost_that_claude_code_reports_and_a_budget_binds_any_comm
         bill.iter().filter(|line| line["unpriced_tokens"] != 0).map(|line| text(line, "model")).collect();
     assert!(
         unpriced.is_empty(),
-        "deploy/prices.yaml lacks defaults or aliases of the pinned agents: {unpriced:?}"
+        "deploy/prices.yaml lacks defaults or aliases of these agents: {unpriced:?}"
     );
     assert!(bill.iter().all(|line| line["project"] == "web" && line["person"] == "admin"), "{bill:?}");
 

@@ -104,3 +104,14 @@ fn an_endpoint_that_appears_while_a_task_waits_does_not_get_its_key() {
     farm.cli(&words("run --continue task again")).ok();
     assert!(farm.request_with("again").contains("hello"));
 }
+
+#[test]
+fn storing_a_key_says_at_once_where_it_needs_consent() {
+    let farm = farm();
+    farm.cli(&words("new web --path /tmp")).ok();
+    with_key(&farm, None, "secrets set ANTHROPIC_BASE_URL --project web", "http://127.0.0.1:9").ok();
+    let store = || with_key(&farm, None, "secrets set ANTHROPIC_API_KEY", "the-key").ok();
+    store().says(&["is not sent to http://127.0.0.1:9", "providers allow"]);
+    farm.cli(&words("providers allow http://127.0.0.1:9")).ok();
+    assert!(!store().stderr.contains("not sent"));
+}

@@ -2,6 +2,7 @@
 
 mod agents;
 mod keys;
+mod records;
 mod setup;
 
 use std::path::Path;

@@ -56,7 +56,15 @@ fn stored_tasks_are_shown_as_recorded_and_continue_before_finalize(record: &Path
     for (file, command) in SHOWN {
         let now = farm.cli_until_ok(&Vec::from_iter(command.split(' ').chain(["-o", "json"])));
         assert!(!items(&now.stdout).is_empty(), "{file}");
-        is_kept(&read_json(&farm.path(file)), &now.json(), file);
+        let mut then = read_json(&farm.path(file));
+        if file == "prices.json" {
+            // The recorded cluster uses the built-in list, which each release updates. No model may lose its price.
+            let models = then["micro_usd_per_million_tokens"].as_object().unwrap().keys();
+            let models = serde_json::Map::from_iter(models.map(|name| (name.clone(), serde_json::json!({}))));
+            assert!(models.keys().all(|name| now.json()["micro_usd_per_million_tokens"][name]["input"].is_u64()));
+            then = serde_json::json!({"micro_usd_per_million_tokens": models});
+        }
+        is_kept(&then, &now.json(), file);
     }
     assert_tasks_continue(farm);
 }

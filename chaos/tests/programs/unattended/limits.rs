@@ -13,7 +13,7 @@ use stratavore_stub::Fault;
 use super::{Night, TASK, plan, words};
 
 /// Each tool call of the returned task costs $3.
-fn expensive(night: &Night, calls: usize) -> String {
+pub(super) fn expensive(night: &Night, calls: usize) -> String {
     night.farm.stub.set_fault(Some(Fault::Replace(
         "\"input_tokens\":",
         "\"cache_read_input_tokens\":10000000,\"input_tokens\":",

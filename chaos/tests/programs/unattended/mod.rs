@@ -1,5 +1,7 @@
 //! A task reaches its result without a person, whatever fails around it, and cannot spend without limit.
 
+mod continuing;
+mod errors;
 mod failover;
 mod full_disks;
 mod hosts;

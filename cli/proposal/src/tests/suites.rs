@@ -119,14 +119,13 @@ fn a_suite_still_runs_if_the_manifests_command_has_the_same_tests() {
 
 #[test]
 fn a_guess_is_no_suite_beside_those_of_ci() {
-    let web = ("web/package.json", PACKAGE.1);
     let browser = ("web/package.json", r#"{"scripts": {"test": "playwright test"}}"#);
     let ci = workflow(&["npm test"]);
     let with_docker =
         job("steps: [{run: npm test}]") + "  e2e: {steps: [{run: docker compose run e2e npm test}]}";
     let cases: [(Files<'_>, usize, &str); 3] = [
         (&[PACKAGE], 1, "npm test"),
-        (&[PACKAGE, web, (WORKFLOW, &ci)], 2, "ci.yml, job test"),
+        (&[PACKAGE, PROJECT, PYTEST, (WORKFLOW, &ci)], 2, "ci.yml, job test"),
         (&[PACKAGE, browser, (WORKFLOW, &with_docker)], 1, "ci.yml, job test; ci.yml, job e2e"),
     ];
     for (files, checks, expected) in cases {

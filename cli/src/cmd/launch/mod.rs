@@ -270,6 +270,7 @@ async fn build_request_with(
         count: args.count,
         name: args.name.clone().unwrap_or_default(),
         spec: None,
+        resume: None,
         choices: None,
         no_queue: args.no_queue,
         action: None,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use stratavore_adapter::{ChatCommand, Kind, Mode};
 use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session};
 
+use super::changes::{Changes, still_running};
 use super::checks;
 use super::prompt::Prompt;
 use crate::app::App;
@@ -23,7 +24,7 @@ pub(super) async fn begin(
     app: &App,
     name: &str,
     prompt: Option<Prompt>,
-    max_runtime: Option<Duration>,
+    changes: &Changes,
 ) -> Result<Vec<Followed>> {
     if name.trim().contains(' ') {
         return Err(Failure::usage("the session is missing")
@@ -32,21 +33,16 @@ pub(super) async fn begin(
     }
     preflight::offer_local_cluster(app).await?;
     let mut sessions = find(app, name).await?;
-    if max_runtime.is_some() && (prompt.is_none() || sessions.iter().any(|session| session.live)) {
+    Box::pin(changes.check_cluster_version(app)).await?;
+    let starts_again = prompt.is_some() || changes.needs_new_run();
+    if changes.max_runtime.is_some() && (!starts_again || sessions.iter().any(|session| session.live)) {
         return Err(Failure::usage("cannot change the time limit")
             .cause("a task gets its time limit when it starts")
             .advise("when the task has ended, pass --max-runtime together with a message"));
     }
-    let Some(prompt) = prompt else {
-        let mut all = Vec::new();
-        for session in sessions {
-            let turn = (!ends_by_itself(&session)).then(Turn::default);
-            let mut followed = Followed::from_now_on(app, session).await?;
-            followed.turn = turn;
-            all.push(followed);
-        }
-        return Ok(all);
-    };
+    if !starts_again {
+        return Box::pin(only_follow(app, sessions)).await;
+    }
     if sessions.len() > 1 {
         sessions.retain(|session| session.chosen);
     }
@@ -60,7 +56,16 @@ pub(super) async fn begin(
             .cause("it is a plain command")
             .advise("run `stratavore send` to type into it"));
     }
-    if session.live && has_own_screen(&session) && prompt.has_images() {
+    let mut changes = changes;
+    let unchanged = Changes::default();
+    if session.live && changes.needs_new_run() {
+        Box::pin(changes.apply_to_running(app, &session)).await?;
+        changes = &unchanged;
+        if prompt.is_none() {
+            return Box::pin(only_follow(app, vec![session])).await;
+        }
+    }
+    if session.live && has_own_screen(&session) && prompt.as_ref().is_some_and(Prompt::has_images) {
         return Err(Failure::new(Exit::Conflict, format!("{name} cannot be given an image"))
             .cause("it runs the coding agent's terminal UI")
             .advise(format!("run `stratavore kill {name}`, and then this command again")));
@@ -76,14 +81,28 @@ pub(super) async fn begin(
         });
         followed.billing_note.iter().for_each(|note| view::print_message(&format!("note: {note}")));
     }
-    followed.turn =
-        Box::pin(deliver(app, &followed.session.id, &prompt.upload(app).await?, max_runtime)).await?;
+    let text = match prompt {
+        Some(prompt) => Some(prompt.upload(app).await?),
+        None => None,
+    };
+    followed.turn = Box::pin(deliver(app, &followed.session.id, text.as_deref(), changes)).await?;
     let now = chat::get_with_retries(app, &followed.session.id).await?;
     // It has ended meanwhile, and the message has resumed it at the caller's expense.
     followed.billing_note.take_if(|_| now.runner != followed.session.runner);
     followed.session = now;
     Box::pin(checks::warn_of_new(app, &followed.session)).await;
     Ok(vec![followed])
+}
+
+async fn only_follow(app: &App, sessions: Vec<Session>) -> Result<Vec<Followed>> {
+    let mut all = Vec::new();
+    for session in sessions {
+        let turn = (!ends_by_itself(&session)).then(Turn::default);
+        let mut followed = Followed::from_now_on(app, session).await?;
+        followed.turn = turn;
+        all.push(followed);
+    }
+    Ok(all)
 }
 
 /// Says who pays for a live session, unless that is the caller.
@@ -125,14 +144,16 @@ fn has_own_screen(session: &Session) -> bool {
     mode_of(session) == Some(Mode::Terminal) && !session::latest_report(session).takes_messages
 }
 
-/// Returns the turn to wait for, unless the session ends when it is done.
-async fn deliver(app: &App, id: &str, text: &str, max_runtime: Option<Duration>) -> Result<Option<Turn>> {
+/// Returns the turn to wait for, unless the session ends when it is done. Without a `message`, the task is told to continue.
+async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) -> Result<Option<Turn>> {
     let mut waiting = None;
+    let text = message.unwrap_or_default();
     loop {
         let mut session = chat::get_with_retries(app, id).await?;
-        if let Some((spec, limit)) = session.spec.as_mut().zip(max_runtime) {
-            spec.max_runtime_ms = limit.as_millis().try_into().unwrap_or(u64::MAX);
+        if session.live && changes.needs_new_run() {
+            return Err(still_running(&session));
         }
+        changes.apply_to(&mut session);
         // On a program's own screen, Enter would answer a question that comes up at that moment.
         if session.live && chat::is_busy(&session) && !session::latest_report(&session).takes_messages {
             waiting.get_or_insert_with(|| {
@@ -147,7 +168,7 @@ async fn deliver(app: &App, id: &str, text: &str, max_runtime: Option<Duration>)
         }
         waiting.take().into_iter().for_each(OnInterrupt::cancel);
         let sent = match session.live {
-            false => resume(app, &session, Some(text)).await,
+            false => Box::pin(resume(app, &session, message, changes)).await,
             true if has_own_screen(&session) => paste(app, &session, text).await,
             true => chat::type_text(app, &session, &ChatCommand::Say(text.into()).encode()).await,
         };
@@ -165,7 +186,12 @@ async fn deliver(app: &App, id: &str, text: &str, max_runtime: Option<Duration>)
     }
 }
 
-pub(super) async fn resume(app: &App, session: &Session, text: Option<&str>) -> Result<()> {
+pub(super) async fn resume(
+    app: &App,
+    session: &Session,
+    text: Option<&str>,
+    changes: &Changes,
+) -> Result<()> {
     let spec = session.spec.clone().unwrap_or_default();
     let request = ResolveLaunchRequest {
         project: session.project.clone(),
@@ -177,7 +203,7 @@ pub(super) async fn resume(app: &App, session: &Session, text: Option<&str>) -> 
         ..Default::default()
     };
     preflight::check(app, &request).await?;
-    resume::resume_as_task(app, session, text).await
+    resume::resume_as_task(app, session, text, changes.choices()).await
 }
 
 /// Returns whether the session was resumed. After a failure its messages wait for the person, who is told so.
@@ -186,7 +212,7 @@ pub(super) async fn resume_for_waiting(app: &App, session: &Session) -> Result<b
         return Ok(false);
     }
     if session.result.as_ref().is_some_and(|result| result.succeeded) {
-        return Box::pin(resume(app, session, None)).await.map(|()| true);
+        return Box::pin(resume(app, session, None, &Changes::default())).await.map(|()| true);
     }
     view::print_message(&format!(
         "a message has not reached the model, and waits until {} continues",

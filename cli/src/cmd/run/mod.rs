@@ -1,5 +1,6 @@
 //! `stratavore run`: launches a task with the node's defaults, follows it, and reports what has come of it.
 
+mod changes;
 mod checks;
 mod continuation;
 mod plan;
@@ -14,6 +15,7 @@ use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{ListAttemptsRequest, Session};
 use stratavore_settings::project::ProjectFile;
 
+use self::changes::Changes;
 use self::prompt::Prompt;
 use super::launch::uncommitted::OnUncommitted;
 use super::launch::workflow::{Attempts, parse_attempts};
@@ -44,7 +46,7 @@ pub(crate) struct RunArgs {
     task: Vec<String>,
     /// Send the prompt to an existing session. Without a prompt, follow its progress.
     #[arg(short = 'c', long = "continue", value_name = "SESSION", add = complete::sessions())]
-    #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "model", "profile", "name", "project", "isolation", "max_cost"])]
+    #[arg(conflicts_with_all = ["checks", "pr", "attempts", "agent", "profile", "name", "project", "isolation"])]
     session: Option<String>,
     /// A PNG or JPEG file for the model to see; can be repeated.
     #[arg(short = 'i', long = "image", value_name = "FILE")]
@@ -56,12 +58,15 @@ pub(crate) struct RunArgs {
     #[arg(long)]
     pr: bool,
     /// Have the agent propose a plan first, and wait for your approval.
-    #[arg(long, conflicts_with_all = ["session", "attempts", "approve"])]
+    #[arg(long, conflicts_with_all = ["attempts", "approve"])]
     plan: bool,
+    /// With --continue: begin a fresh conversation on the same files, for example after the context window has filled up.
+    #[arg(long, requires = "session", conflicts_with = "approve")]
+    fresh: bool,
     /// With --continue: approve the plan with this id and start the work.
     #[arg(long, value_name = "PLAN", requires = "session", conflicts_with_all = ["task", "images", "max_runtime"])]
     approve: Option<String>,
-    /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
+    /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml. With --continue, it replaces the earlier limit.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit)]
     max_cost: Option<u64>,
     /// Stop the task after this time, like 2h; 0 means no limit. With --continue, it replaces the earlier limit.
@@ -76,7 +81,7 @@ pub(crate) struct RunArgs {
     /// The coding agent; by default the project's.
     #[arg(long, value_parser = value::coding_agent_parser())]
     agent: Option<AgentChoice>,
-    /// The model for the coding agent to use.
+    /// The model for the coding agent to use. With --continue, it replaces the earlier one.
     #[arg(long, value_name = "MODEL")]
     model: Option<String>,
     /// Name of the session; by default PROJECT-<n>.
@@ -109,9 +114,9 @@ async fn begin_and_follow(app: &App, args: &RunArgs) -> Result<Option<Vec<Follow
     let has_prompt = prompt.is_some();
     let all = match (&args.session, prompt) {
         (Some(name), _) if let Some(id) = &args.approve => {
-            vec![Box::pin(plan::approve(app, name, id)).await?]
+            vec![Box::pin(plan::approve(app, name, id, &Changes::of(args))).await?]
         }
-        (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt, args.max_runtime)).await?,
+        (Some(name), prompt) => Box::pin(continuation::begin(app, name, prompt, &Changes::of(args))).await?,
         (None, Some(prompt)) => Box::pin(start(app, args, prompt)).await?,
         (None, None) => return Err(prompt::missing()),
     };
@@ -145,7 +150,7 @@ async fn follow_to_end(
     );
     if detach {
         if let Some(first) = all.iter().find(|one| one.session.live) {
-            view::print_message(&format!("{name}: {}", setting_of(&first.session)));
+            view::print_message(&format!("{name}: {}", setting_of(&first.session, all.len())));
         }
         view::print_message(&goes_on);
         match app.output() {
@@ -157,7 +162,10 @@ async fn follow_to_end(
         return Ok(None);
     }
     if let Some(first) = all.iter().find(|one| one.session.live) {
-        view::print_message(&format!("{name}: {}; Ctrl-C leaves it running", setting_of(&first.session)));
+        view::print_message(&format!(
+            "{name}: {}; Ctrl-C leaves it running",
+            setting_of(&first.session, all.len())
+        ));
     }
     let interrupt = OnInterrupt::say(goes_on);
     let ended = Box::pin(async {
@@ -182,7 +190,7 @@ async fn follow_to_end(
     Ok(Some(all))
 }
 
-fn setting_of(session: &Session) -> String {
+fn setting_of(session: &Session, attempts: usize) -> String {
     let spec = session.spec.clone().unwrap_or_default();
     let program = spec.command.first().map_or("a shell", String::as_str);
     let agent = stratavore_adapter::CodingAgent::of_program(program).map_or(program, |agent| agent.label);
@@ -192,6 +200,12 @@ fn setting_of(session: &Session) -> String {
         _ => "without a sandbox",
     };
     let limit = match session.cost_limit_micro_usd {
+        Some(limit) if attempts > 1 => {
+            format!(
+                "a cost limit of {} for each of the {attempts} attempts",
+                view::report::format_cost(limit)
+            )
+        }
         Some(limit) => format!("a cost limit of {}", view::report::format_cost(limit)),
         // Its host may not have read the file yet.
         None if spec.session.as_ref().is_some_and(|own| own.origin.is_none()) => {

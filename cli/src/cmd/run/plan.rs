@@ -2,7 +2,7 @@
 
 use stratavore_proto::v1::Session;
 
-use super::{RunArgs, continuation};
+use super::{Changes, RunArgs, continuation};
 use crate::app::App;
 use crate::cmd::launch::is_interactive_output;
 use crate::cmd::shared::follow::Followed;
@@ -18,15 +18,16 @@ pub(super) async fn check_cluster_version(app: &App) -> Result<()> {
     cluster_reads::require_version(app, PLANS_VERSION, "plan first").await
 }
 
-pub(super) async fn approve(app: &App, name: &str, id: &str) -> Result<Followed> {
+pub(super) async fn approve(app: &App, name: &str, id: &str, changes: &Changes) -> Result<Followed> {
     preflight::offer_local_cluster(app).await?;
     check_cluster_version(app).await?;
+    changes.check_cluster_version(app).await?;
     let mut followed = Followed::from_now_on(app, session::get(app, name).await?).await?;
     if let Some(own) = followed.session.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
         own.approves_plan = Some(id.into());
     }
     // The node writes the message.
-    Box::pin(continuation::resume(app, &followed.session, Some(""))).await?;
+    Box::pin(continuation::resume(app, &followed.session, Some(""), changes)).await?;
     followed.session = chat::get_with_retries(app, &followed.session.id).await?;
     Ok(followed)
 }
@@ -57,6 +58,10 @@ pub(super) fn ask(app: &App, session: &Session, args: RunArgs) -> Result<Option<
         task,
         images: Vec::new(),
         max_runtime: None,
+        max_cost: None,
+        model: None,
+        plan: false,
+        fresh: false,
         ..args
     }))
 }

@@ -199,7 +199,9 @@ impl Followed {
             .cost_limit_micro_usd
             .map(|limit| format!(" of {}", view::report::format_cost(limit)));
         let amount = view::report::format_cost(self.cost_shown) + &limit.unwrap_or_default();
-        Some(if self.session.is_unpriced {
+        Some(if self.session.is_extrapolated {
+            format!("charged to budgets so far: {amount} (estimated from an earlier model, with a margin)")
+        } else if self.session.is_unpriced {
             format!(
                 "charged to budgets so far: {amount} (at the highest listed prices, because a model has no price)"
             )

@@ -99,10 +99,16 @@ pub(super) fn mention(setting: &Setting, words: &str) -> String {
     format!("`@{}{words}`", setting.forge.login.name.trim_end_matches("[bot]"))
 }
 
-fn cost(Cost { tokens, micro_usd, is_unpriced }: Cost) -> String {
+fn cost(Cost { tokens, micro_usd, is_unpriced, is_extrapolated }: Cost) -> String {
     if is_unpriced {
         return format!(
             "an unknown amount for {tokens} tokens, because a model has no price. Budgets were charged {}",
+            dollars(micro_usd)
+        );
+    }
+    if is_extrapolated {
+        return format!(
+            "an estimated {} for {tokens} tokens, at the prices of an earlier model plus a safety margin",
             dollars(micro_usd)
         );
     }
@@ -379,6 +385,7 @@ pub(crate) fn asked(question: &OpenQuestion, verb: &str) -> String {
         }
         Some(Permission::Tool(name)) => (format!("permission to use the tool {}", code(name)), text),
         Some(Permission::Plan) => ("permission to carry out this plan".into(), text),
+        Some(Permission::Spending) => ("a higher cost limit".into(), text),
         Some(Permission::Other) => ("a permission".into(), text),
         None => {
             let choices = question.asked.choices.iter().map(|choice| format!("- {}", inert_line(choice)));
@@ -389,7 +396,13 @@ pub(crate) fn asked(question: &OpenQuestion, verb: &str) -> String {
 }
 
 pub(crate) fn question(question: &OpenQuestion, setting: &Setting) -> String {
-    let next = if question.permission.is_some() {
+    let next = if question.permission == Some(Permission::Spending) {
+        format!(
+            "A linked developer can comment {} to raise the limit. Comment {} to stop the work instead.",
+            mention(setting, " approve"),
+            mention(setting, " stop")
+        )
+    } else if question.permission.is_some() {
         format!(
             "A linked developer can comment {} to allow it. Any other comment that mentions {} denies it.",
             mention(setting, " approve"),

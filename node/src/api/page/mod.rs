@@ -11,27 +11,15 @@ mod test_list;
 
 use std::collections::BTreeMap;
 
-use stratavore_model::spending::{self, Usage};
-use stratavore_proto::v1::{
-    BillLine, GetSessionCostsRequest, GetSessionCostsResponse, GetSessionRequest, Session,
-};
+use stratavore_model::spending;
+use stratavore_proto::v1::{GetSessionCostsRequest, GetSessionCostsResponse, GetSessionRequest, Session};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::convert;
 use crate::error::ApiError;
+use crate::spending::bill::LineSums;
 
 pub(crate) use overview::OverviewCache;
-
-/// The sums for one line of a session's bill. A `Usage` holds model tokens and their cost.
-#[derive(Default)]
-struct UsageSums {
-    total: Usage,
-    /// The part of `total` whose token counts are estimates.
-    estimated: Usage,
-    /// The part of `total` that has no known price.
-    unpriced: Usage,
-}
 
 impl Api {
     /// Looks a session up by name or id, and checks that the caller is allowed to read it. Sessions have private content, so
@@ -53,30 +41,17 @@ impl Api {
     ) -> Result<GetSessionCostsResponse, ApiError> {
         let session = self.get_session_checked(&caller, request.session).await?;
         // The key is a pair: the language model's name, and whether a subscription pays for the usage.
-        let mut sums = BTreeMap::<(String, bool), UsageSums>::new();
+        let mut sums = BTreeMap::<(String, bool), LineSums>::new();
         self.raft.read(|state| {
             // A *meter* records the usage of one run of the session, as a list of *readings*. Each reading has an amount
             // (`usage`) and an `item`, which says which model was used and how the amount is billed.
             for reading in spending::meters(state, Some(&session.id)).flat_map(|meter| &meter.readings) {
                 let item = &reading.item;
-                let sum = sums.entry((item.model.clone(), item.subscription)).or_default();
-                sum.total = sum.total.plus(reading.usage);
-                if item.estimated {
-                    sum.estimated = sum.estimated.plus(reading.usage);
-                }
-                if item.unpriced {
-                    sum.unpriced = sum.unpriced.plus(reading.usage);
-                }
+                sums.entry((item.model.clone(), item.subscription)).or_default().add(item, reading.usage);
             }
         });
-        let lines = sums.into_iter().map(|((model, subscription), sum)| BillLine {
-            // `group` holds the values by which the lines are grouped, here only the model.
-            group: vec![model],
-            subscription,
-            usage: Some(convert::spending::usage_to_proto(sum.total)),
-            estimated_tokens: sum.estimated.tokens(),
-            unpriced_tokens: sum.unpriced.tokens(),
-        });
+        let lines =
+            sums.into_iter().map(|((model, subscription), sum)| sum.into_line(vec![model], subscription));
         Ok(GetSessionCostsResponse { lines: lines.collect() })
     }
 }

@@ -214,11 +214,33 @@ impl<'a> Credentials<'a> {
             if pairing.api == ModelApi::Bedrock || (pairing.api == ModelApi::Anthropic && !uses_bedrock) {
                 env.push(variable("ANTHROPIC_MODEL", model));
                 // Claude Code asks for these in sub-agents and summaries, and a server of another model does not have them.
-                let aliases = CLAUDE_ALIASES.iter().filter(|_| !model.contains("claude"));
+                // Nor does a gateway that has its own name for Claude, such as `team-claude`.
+                let is_official = model.contains("claude-") && model.contains(|c: char| c.is_ascii_digit());
+                let aliases = CLAUDE_ALIASES.iter().filter(|_| !is_official);
                 env.extend(aliases.map(|alias| variable(&format!("ANTHROPIC_DEFAULT_{alias}_MODEL"), model)));
             }
         }
         env
+    }
+
+    /// The context windows that the providers' servers have listed for their models.
+    pub(crate) fn context_windows(&self) -> impl Iterator<Item = (&String, u64)> {
+        let providers = self.pairings.iter().filter_map(Pairing::provider);
+        providers.filter_map(|provider| provider.model.as_ref().zip(provider.context_window))
+    }
+
+    /// The endpoints that a person's key does not go to without their consent, where the variable `name` is the key or the endpoint.
+    pub(crate) fn withheld_keys(&self, name: &str) -> Vec<v1::WithheldKey> {
+        let affected = self
+            .pairings
+            .iter()
+            .filter(|pairing| pairing.api.is_login_variable(name) || pairing.api.url_variable() == name);
+        let withheld = affected.filter(|pairing| pairing.withholds_personal_key());
+        withheld
+            .filter_map(|pairing| {
+                Some(v1::WithheldKey { url: pairing.shown_url(), note: pairing.withheld_note(&self.run)? })
+            })
+            .collect()
     }
 
     /// The APIs that have a provider, the preferred one first.

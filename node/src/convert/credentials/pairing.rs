@@ -273,6 +273,12 @@ impl<'a> Pairing<'a> {
         self.unconfirmed.iter().map(warning).collect()
     }
 
+    /// Whether the person's consent would give the endpoint a key, where it has none now.
+    pub(super) fn withholds_personal_key(&self) -> bool {
+        self.keys.is_empty()
+            && self.withheld.is_some_and(|key| key.scope == Scope::Person && key.provider().is_none())
+    }
+
     pub(super) fn withheld_note(&self, run: &Run<'_>) -> Option<String> {
         let key = self.withheld?.describe_key(run);
         let instead = self.keys.last().map(|used| format!("; it gets {}", used.describe_key(run)));

@@ -28,6 +28,7 @@ fn rows(words: &str) -> Vec<SecretRecord> {
             is_plain: false,
             is_scoped: !word.starts_with("old:"),
             provider: provider.map(|(api, url)| ProviderSettings {
+                context_window: None,
                 url: url.into(),
                 model: Some(format!("{api}-model")),
                 uses_bearer: false,

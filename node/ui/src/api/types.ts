@@ -126,6 +126,7 @@ export interface Attempt {
   edited_tests: string[];
   evidence?: Evidence;
   files_changed: number;
+  is_extrapolated: boolean;
   is_unpriced: boolean;
   lines_added?: number;
   lines_removed?: number;
@@ -159,7 +160,9 @@ export interface AuditEntry {
 
 export interface BillLine {
   estimated_tokens: number;
+  extrapolated_tokens: number;
   group: string[];
+  margin_micro_usd: number;
   subscription: boolean;
   unpriced_tokens: number;
   usage?: Usage;
@@ -694,6 +697,7 @@ export interface LaunchRunnersRequest {
   no_queue: boolean;
   project: string;
   request_id: string;
+  resume?: ResumeChoices;
   spec?: RunnerSpec;
 }
 
@@ -1395,6 +1399,12 @@ export interface RestartRunnerResponse {
   runner?: Runner;
 }
 
+export interface ResumeChoices {
+  cost_limit_micro_usd?: number;
+  fresh: boolean;
+  model?: string;
+}
+
 export interface Roles {
   global: string;
   projects: Record<string, string>;
@@ -1523,6 +1533,7 @@ export interface Session {
   has_weak_fence: boolean;
   host: string;
   id: string;
+  is_extrapolated: boolean;
   is_unpriced: boolean;
   left_behind: string[];
   live: boolean;
@@ -1591,6 +1602,7 @@ export interface SessionSpec {
   id: string;
   inputs: string;
   instructions: string;
+  is_fresh: boolean;
   message: string;
   mode: string;
   needs_check_port: boolean;
@@ -1670,6 +1682,8 @@ export interface SetProviderRequest {
 }
 
 export interface SetProviderResponse {
+  context_window?: number;
+  estimated_from?: string;
   is_unpriced: boolean;
   tested_on?: string;
   url: string;
@@ -1685,6 +1699,7 @@ export interface SetSecretRequest {
 }
 
 export interface SetSecretResponse {
+  withheld: WithheldKey[];
 }
 
 export interface StartPhase {
@@ -1732,6 +1747,7 @@ export interface TaskReport {
   answer_is_cut: boolean;
   assessment?: Assessment;
   by_products: number;
+  cause?: string;
   denied: string[];
   edited_tests: string[];
   elsewhere: string[];
@@ -1886,4 +1902,9 @@ export interface WithdrawMessageRequest {
 }
 
 export interface WithdrawMessageResponse {
+}
+
+export interface WithheldKey {
+  note: string;
+  url: string;
 }

@@ -15,13 +15,13 @@ export function UsageTable({ column, lines }: { column: string; lines: BillLine[
         numbersFrom={1}
         rows={sorted
           .slice(0, LINES_MAX)
-          .map(({ group, subscription, usage, unpriced_tokens }) => [
+          .map(({ group, subscription, usage, unpriced_tokens, extrapolated_tokens }) => [
             `${group[0] || "unknown"}${subscription ? " (subscription)" : ""}`,
             number(usage!.requests),
             compact(usage!.input),
             compact(usage!.output),
             compact(usage!.cache_read + usage!.cache_write),
-            dollars(usage!.micro_usd) + (unpriced_tokens > 0 ? "*" : ""),
+            dollars(usage!.micro_usd) + (unpriced_tokens > extrapolated_tokens ? "*" : unpriced_tokens > 0 ? "†" : ""),
           ])}
       />
       {lines.length > LINES_MAX && (
@@ -29,7 +29,12 @@ export function UsageTable({ column, lines }: { column: string; lines: BillLine[
           These are the first {LINES_MAX} of {number(lines.length)}. All of them: <code>stratavore tokens</code>
         </p>
       )}
-      {lines.some((line) => line.unpriced_tokens > 0) && (
+      {lines.some((line) => line.extrapolated_tokens > 0) && (
+        <p class="quiet">
+          † A new model has no price yet. This is an estimate from its previous version, plus a safety margin.
+        </p>
+      )}
+      {lines.some((line) => line.unpriced_tokens > line.extrapolated_tokens) && (
         <p class="quiet">* A model had no price, so the real cost is unknown. This is the amount charged to budgets.</p>
       )}
       {lines.some((line) => line.subscription) && (

@@ -80,7 +80,9 @@ function HostCard({ host, runners }: { host: Host; runners: Item[] }) {
     <section class="card padded host">
       <header>
         <h2>{host.name}</h2>
-        {(host.draining || host.cordoned) && <Badge tone="queued">{host.draining ? "draining" : "cordoned"}</Badge>}
+        {(host.draining || host.cordoned) && (
+          <Badge tone="queued">{host.draining ? (host.runners > 0 ? "draining" : "drained") : "cordoned"}</Badge>
+        )}
         {host.memory_pressure && <Badge tone="waiting">short of memory</Badge>}
         <Badge tone={isReady(host) ? "good" : state === "joined" ? "resting" : "failed"}>{state}</Badge>
       </header>

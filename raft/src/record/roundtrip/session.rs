@@ -71,6 +71,8 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         needs_services: true,
         plan: Some(model::session::plan::Plan::Approved("1".into())),
         has_default_hold: true,
+        is_fresh: true,
+        replaces_cost_limit: true,
         action: Some(
             ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
         ),
@@ -233,7 +235,12 @@ pub(super) fn sample_rows() -> [Row; 5] {
 }
 
 fn provider() -> model::identity::secret::ProviderSettings {
-    model::identity::secret::ProviderSettings { url: "u".into(), model: Some("m".into()), uses_bearer: true }
+    model::identity::secret::ProviderSettings {
+        url: "u".into(),
+        model: Some("m".into()),
+        uses_bearer: true,
+        context_window: Some(1),
+    }
 }
 
 #[test]

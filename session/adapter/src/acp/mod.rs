@@ -58,8 +58,12 @@ impl Adapter for Acp {
     fn plan(&self, start: &Start, host: &Host) -> Result<Launch> {
         // Start the program like any ordinary command, and add the first message to send to it.
         // A task's prompt comes as a message, except when it is done again.
-        let message =
-            start.message.clone().or_else(|| start.prompt.clone().filter(|_| start.new_conversation));
+        let message = match (start.prompt.clone().filter(|_| start.new_conversation), start.message.clone()) {
+            (Some(prompt), Some(message)) if !message.contains(&prompt) => {
+                Some(format!("{prompt}\n\n{message}"))
+            }
+            (prompt, message) => message.or(prompt),
+        };
         Ok(Launch { message, ..command::PlainCommand.plan(start, host)? })
     }
 

@@ -96,6 +96,11 @@ impl Api {
         };
         if let Some(model) = model {
             provider["models"] = json!({model: {}});
+            if let Some(tokens) = crate::providers::context_window(Some(model), env) {
+                // OpenCode needs both limits, and keeps the second one free for the answer.
+                provider["models"][model]["limit"] =
+                    json!({"context": tokens, "output": (tokens / 4).min(32_000)});
+            }
             config["model"] = format!("{id}/{model}").into();
             if !is_official {
                 provider["npm"] = self.package.into();

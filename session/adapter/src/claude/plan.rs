@@ -15,7 +15,7 @@ use crate::adapter::{Adapter, Host, Launch};
 use crate::home::json::{self, set_nested};
 use crate::questions::hook;
 
-use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files};
+use crate::{Error, MEMORY_FOLDER, Mode, Result, Start, files, providers};
 
 /// The file that is passed to Claude Code with `--settings`, relative to `start.dir`.
 const SETTINGS_FILE: &str = "run/settings.json";
@@ -40,6 +40,8 @@ const OWN_NETWORK_WARNING: &str = "Claude Code has no login, because stored keys
 
 /// These promise the model a later turn, which never comes in a task.
 const LATER_TURN_TOOLS: [&str; 2] = ["ScheduleWakeup", "CronCreate"];
+/// Claude Code uses it for a model that it does not know.
+const WINDOW_VARIABLE: &str = "CLAUDE_CODE_MAX_CONTEXT_TOKENS";
 const PROMPT_FILE_OPTION: &str = "--append-system-prompt-file";
 
 pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
@@ -73,6 +75,11 @@ pub(super) fn plan_launch(start: &Start, host: &Host) -> Result<Launch> {
     }
     if let Some(model) = start.model.as_ref().filter(|_| !user_args.has_option("--model")) {
         launch.add_arguments(["--model", model]);
+    }
+    let window =
+        providers::context_window(user_args.option_value("--model").or(start.model.as_deref()), host.env);
+    if let Some(tokens) = window.filter(|_| (host.env)(WINDOW_VARIABLE).is_none()) {
+        launch.env.push((WINDOW_VARIABLE, tokens.to_string()));
     }
     if start.mode != Mode::Terminal {
         launch.add_arguments(["-p"]);

@@ -180,6 +180,11 @@ fn add_settings(start: &Start, host: &Host, user_args: &mut Arguments, launch: &
     }
     settings.extend(start.model.as_ref().map(|model| format!("model={}", toml_string(model))));
     let user_args_mention = |key| user_args.option_words().any(|word| word.contains(key));
+    let model = user_args.option_value("-m --model").or(start.model.as_deref());
+    let has_own_window =
+        user_config.contains("model_context_window") || user_args_mention("model_context_window");
+    let window = crate::providers::context_window(model, host.env).filter(|_| !has_own_window);
+    settings.extend(window.map(|tokens| format!("model_context_window={tokens}")));
     // In a terminal, Stratavore reads Codex's log file to learn whether Codex waits for a person or for a retry.
     // `status::LOG_FILTER` makes Codex log those events.
     if start.mode == Mode::Terminal {

@@ -1,9 +1,22 @@
-//! Retries a task's turn that has failed because of the model provider.
+//! Retries a task's turn that has failed because of the model provider, or because the coding agent has crashed.
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
+use rustix::process::Signal;
 
 use super::{Driver, print};
 use crate::failure::{Class, Symptom};
+use crate::provider_error::ProviderError;
 use crate::retry::Next;
-use crate::{Activity, Mode, Reader, TranscriptEntry};
+use crate::{Activity, Kind, Mode, Reader, TranscriptEntry};
+
+/// The signals with which a program ends because of its own bug. Any other was sent on purpose.
+const CRASHES: [Signal; 5] = [Signal::SEGV, Signal::ABORT, Signal::BUS, Signal::ILL, Signal::TRAP];
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
 
 #[derive(Default)]
 pub(super) struct FailedTurn {
@@ -25,7 +38,7 @@ impl Driver<'_> {
     }
 
     /// Returns whether the program, which has exited, will be started again for another attempt.
-    pub(super) fn will_retry_after_exit(&mut self) -> bool {
+    pub(super) fn will_retry_after_exit(&mut self, exit: ExitStatus) -> bool {
         if self.failed_turn.error.is_some() {
             // Only the transcript has the cause, and it is complete now.
             self.failed_turn.symptom = Reader::of_home(self.start.kind, &self.start.dir).symptom();
@@ -34,6 +47,18 @@ impl Driver<'_> {
             // The program has died during the wait, so its turn is unfinished.
             self.user_input.retries.reset();
             self.is_ready = false;
+        } else if CRASHES.iter().any(|signal| exit.signal() == Some(signal.as_raw()))
+            && !self.is_ready
+            // Otherwise the transcript lacks the request that is to be continued.
+            && Reader::of_home(self.start.kind, &self.start.dir).summary().in_turn
+            && self.user_input.retries.after_crash()
+        {
+            print(
+                self.start,
+                TranscriptEntry::note(&format!("The program crashed ({exit}), and is started again.")),
+            );
+            self.user_input.mail.queue.end_turn();
+            self.questions.clear();
         }
         self.user_input.retries.time_left().is_some()
     }
@@ -43,7 +68,17 @@ impl Driver<'_> {
         else {
             return;
         };
-        let symptom = if symptom == Symptom::Other && was_retrying { Symptom::NoResponse } else { symptom };
+        let has_subscription = self.start.kind == Kind::Codex
+            && crate::codex::KEY_VARIABLES.iter().all(|name| variable(name).is_none());
+        let symptom = match symptom {
+            Symptom::Other if was_retrying => Symptom::NoResponse,
+            // Codex has one code for an empty account and for a subscription's limit, which ends by itself.
+            Symptom::NoCredit if has_subscription => Symptom::Status(429),
+            other => other,
+        };
+        let is_task = self.start.mode == Mode::Task;
+        let (symptom, error) =
+            symptom.corrected(error, is_task.then(|| ProviderError::take(&variable)).flatten());
         match self.user_input.retries.after_failure(symptom, &error) {
             Next::RetryIn(delay) => {
                 let text = format!("The model provider failed. Retrying in {} s. {error}", delay.as_secs());
@@ -51,10 +86,12 @@ impl Driver<'_> {
                 self.status.activity = Activity::Throttled { until_ms: None };
             }
             Next::GiveUp { attempts } => {
+                self.status.cause = symptom.cause();
                 self.fail(&format!("The model provider still failed after {attempts} attempts: {error}"));
             }
             Next::Fail => {
-                if self.start.mode == Mode::Task && symptom.classify() == Class::NeedsPerson {
+                self.status.cause = symptom.cause();
+                if is_task && symptom.classify() == Class::NeedsPerson {
                     let text = "This error is not retried. Check the key, the credit and the budget, and resume the task.";
                     print(self.start, TranscriptEntry::note(text));
                 }

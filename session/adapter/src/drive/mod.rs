@@ -28,7 +28,7 @@ use crate::ChatCommand;
 use crate::dialogue::{Dialogue, Effect, Part};
 use crate::mail::Mail;
 use crate::questions::asker::Asker;
-use crate::retry::{self, Retries, RetryPolicy, Service};
+use crate::retry::{Retries, RetryPolicy, Service};
 use crate::{
     Activity, Kind, Mode, Start, Status, Stopwatch, TranscriptEntry, files, images, status, transcript_text,
 };
@@ -151,7 +151,7 @@ pub(crate) fn drive(
     let exit = child.wait()?;
     // A signal gives 128 plus its number, as in a shell. If the program had to be killed here, its exit status is ignored.
     let exited_by_itself = exited_by_itself?;
-    if driver.will_retry_after_exit() {
+    if driver.will_retry_after_exit(exit) {
         driver.save_status();
         return Ok(1);
     }
@@ -362,7 +362,7 @@ impl Driver<'_> {
             return;
         }
         if self.user_input.retries.await_attempt() {
-            self.first_message = Some(retry::CONTINUE_TEXT.into());
+            self.first_message = Some(self.user_input.retries.continue_text().into());
         }
         let (mail, is_task) = (&mut self.user_input.mail, self.start.mode == Mode::Task);
         // A later turn would hide the failure. Its message waits for a resume.
@@ -477,7 +477,7 @@ impl Driver<'_> {
     fn fail(&mut self, error: &str) {
         print(self.start, format_args!("-- {}", transcript_text::sanitize(error, 2000)));
         (self.is_ready, self.status.activity) =
-            (true, Activity::Failed { error: transcript_text::one_line(error) });
+            (true, Activity::Failed { error: transcript_text::error_line(error) });
     }
 
     /// Writes the status file if the status has changed. After an error, such as a full disk, the next call tries again.

@@ -15,12 +15,17 @@ export function Costs({ row, query }: { row: Item; query: Query<GetSessionRespon
             {({ lines }) => {
               const counted = lines.reduce((sum, { usage }) => sum + tokens(usage!), 0);
               const spent = lines.reduce((sum, { usage }) => sum + usage!.micro_usd, 0);
-              const isUnpriced = lines.some((line) => line.unpriced_tokens > 0 && !line.subscription);
+              const isUnpriced = lines.some(
+                (line) => line.unpriced_tokens > line.extrapolated_tokens && !line.subscription,
+              );
+              const margin = lines.reduce((sum, line) => sum + line.margin_micro_usd, 0);
+              const isEstimate = lines.some((line) => line.extrapolated_tokens > 0);
+              const cost = isEstimate ? `about ${dollars(spent - margin)}` : dollars(spent);
               return (
                 <>
                   <Figures
                     figures={[
-                      ["Cost", isUnpriced || (counted === 0 && row.tokens > 0) ? "unknown" : dollars(spent)],
+                      ["Cost", isUnpriced || (counted === 0 && row.tokens > 0) ? "unknown" : cost],
                       ["Turns", number(row.turns)],
                       ["Tokens in", compact(session!.summary!.input_tokens + session!.summary!.cache_tokens)],
                       ["Tokens out", compact(session!.summary!.output_tokens)],

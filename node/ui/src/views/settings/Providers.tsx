@@ -65,7 +65,11 @@ export function Providers() {
             <p class="note">Warning: {warning}.</p>
           ))}
           {stored.is_unpriced && (
-            <p class="note">The model has no price. Budgets are charged the highest prices until an admin adds it.</p>
+            <p class="note">
+              {stored.estimated_from
+                ? `The model has no price yet, so its cost is estimated from ${stored.estimated_from}.`
+                : "The model has no price. Budgets are charged the highest prices until an admin adds it."}
+            </p>
           )}
         </div>
       )}

@@ -126,7 +126,13 @@ function cellsOf({
       {size.lines_added !== undefined && <Sums added={size.lines_added} removed={size.lines_removed ?? 0} />}
     </span>,
     <span class="unbroken">{compact(size.tokens)}</span>,
-    <span class="unbroken">{size.is_unpriced ? "unknown" : dollars(size.micro_usd)}</span>,
+    <span class="unbroken">
+      {size.is_extrapolated
+        ? `${dollars(size.micro_usd)} (estimate)`
+        : size.is_unpriced
+          ? "unknown"
+          : dollars(size.micro_usd)}
+    </span>,
   ];
 }
 
