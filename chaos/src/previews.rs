@@ -139,6 +139,13 @@ impl Visitor {
         }
     }
 
+    /// Loads another path of the same site.
+    #[track_caller]
+    pub fn open(&mut self, path: &str) -> Page {
+        self.url = self.url.join(path).expect("a path");
+        self.reload()
+    }
+
     /// Returns what the application answers at `path`.
     #[track_caller]
     pub fn read(&mut self, path: &str) -> String {

@@ -306,6 +306,7 @@ impl Summary {
         }
         if !state.is_version_at_least(crate::VERSION_10) {
             copy.change = None;
+            copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_10());
             copy.report.iter_mut().for_each(|report| report.cause = None);
             copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_10());
         }

@@ -2,6 +2,9 @@
 
 use crate::v1;
 
+/// A browser reaches each named server of a preview under this path and its name.
+pub const PREVIEW_SERVERS_PATH: &str = "/.servers/";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PreviewState {
     Starting,

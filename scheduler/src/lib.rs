@@ -23,6 +23,7 @@ mod queue;
 mod quota;
 mod reservation;
 mod score;
+mod unused_previews;
 mod view;
 
 pub use explain::{Explanation, HostVerdict, describe_awaited_hosts, explain};
@@ -30,4 +31,5 @@ pub use filter::{Reason, describe};
 pub use plan::{ENTRIES_MAX, Plan, Unplaced, plan, plan_entries, plan_speculatively};
 pub use preview::Preview;
 pub use score::Policy;
+pub use unused_previews::preview_to_stop;
 pub use view::View;

@@ -22,6 +22,7 @@ pub(crate) enum Phase {
     Sandbox,
     Setup,
     Services,
+    Preparation,
     Application,
 }
 
@@ -39,8 +40,25 @@ impl Phase {
             Self::Sandbox => ("sandbox", "starting the sandbox"),
             Self::Setup => ("setup", "running the setup"),
             Self::Services => ("services", "starting the services"),
+            Self::Preparation => ("preparation", "preparing the application's data"),
             Self::Application => ("application", "waiting for the application to answer"),
         }
+    }
+}
+
+/// How a server of a preview has answered.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) name: Option<String>,
+    pub(crate) port: u16,
+    /// The host name that it accepts.
+    pub(crate) host: String,
+    pub(crate) status: u16,
+}
+
+impl From<Answer> for stratavore_proto::v1::PreviewServer {
+    fn from(Answer { name, port, host, status }: Answer) -> Self {
+        Self { name, port: port.into(), host, status: status.into() }
     }
 }
 
@@ -68,6 +86,7 @@ pub(crate) struct StartLog {
     pub(crate) shortfalls: Vec<String>,
     /// The host name and port under which a preview's application answers.
     pub(crate) preview_address: Option<(String, u16)>,
+    pub(crate) preview_answers: Vec<Answer>,
     /// Why a preview ended, and what to do next.
     pub(crate) preview_failure: Option<(String, String)>,
     /// The program has been started.

@@ -54,6 +54,7 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
         "pause",
         "test-reports",
         "previews",
+        "preview-servers",
         "changes",
         "check-port",
         "services",

@@ -348,6 +348,7 @@ impl SessionRun {
         let log = StartLog::read(&self.session_dir, &self.plan);
         self.has_started.store(log.is_complete, Ordering::Relaxed);
         let mut start = log.to_proto(&self.plan, secrets, has_ended);
+        start.preview.iter_mut().for_each(|report| report.is_unused = self.is_unused_preview());
         // The session may have added the section.
         start.has_preview |= has_ended
             && self.plan.preview.is_none()
@@ -411,7 +412,8 @@ impl SessionRun {
                 is_attached,
                 asking,
             };
-            let start = (!run.has_started() || has_ended)
+            // A preview's report also says whether it is in use.
+            let start = (!run.has_started() || has_ended || plan.preview.is_some())
                 .then(|| Event::Starting(Box::new(run.read_start(secrets, has_ended))));
             // Both at once, so that no report has the new state with the old number of turns.
             let events = run.new_facts(journal).into_iter().chain(start).chain([Event::Looked(look.into())]);

@@ -49,7 +49,10 @@ impl StartLog {
             cost_limit: self.cost_limit,
             tools: self.tools.clone(),
             has_preview: plan.preview.is_none() && plan.work.terms.preview.is_some(),
-            preview: plan.preview.as_ref().map(|_| v1::PreviewReport {
+            preview: plan.preview.as_ref().map(|preview| v1::PreviewReport {
+                servers: self.preview_answers.iter().cloned().map(Into::into).collect(),
+                note: preview.note().map(|text| super::journal::redact(secrets, text)),
+                is_unused: false,
                 host,
                 port: port.map(u32::from),
                 failure: failure.map(|text| super::journal::redact(secrets, text)),

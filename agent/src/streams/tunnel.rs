@@ -110,7 +110,7 @@ pub(super) async fn serve(
                     "the host has too many connections to previews; close some of their tabs",
                 )
             })?;
-            let stream = session_run.connect_to_application().await?;
+            let stream = session_run.connect_to_application(open.preview_server.as_deref()).await?;
             forward_connection(&session_run, stream, writer, reader).await?;
         }
         Some(Purpose::Exec(exec)) => {

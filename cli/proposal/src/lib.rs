@@ -38,7 +38,7 @@ pub use self::containers::{Devcontainer, Services, needs_of_compose};
 pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};
 pub use self::packages::{Language, Package};
-pub use self::preview::Preview;
+pub use self::preview::PreviewServer;
 pub use self::script::Script;
 pub use self::services::{COMPOSE_FILE, unreachable_in};
 pub use self::suites::Suite;
@@ -92,7 +92,8 @@ pub struct Proposal {
     pub ci_files: Vec<String>,
     /// The repository lints its YAML files with yamllint, whose rules no tool can apply.
     pub has_yamllint: bool,
-    pub preview: Option<Preview>,
+    /// The browser opens the first one.
+    pub preview: Vec<PreviewServer>,
     pub services: Option<Services>,
     pub devcontainer: Option<Devcontainer>,
     /// Lines of YAML for the end of the `workspace` section, without that section's indentation.

@@ -133,10 +133,34 @@ impl Proposal {
     /// The content of the `preview` section, which is empty if no web application was found.
     #[must_use]
     pub fn preview_lines(&self) -> Vec<String> {
-        let Some(preview) = self.usable_preview() else { return Vec::new() };
-        let mut lines = vec!["# `stratavore init` has not tried this command.".to_owned()];
-        lines.extend(command("command:", &preview.script.at_top(&self.shared_variables())));
-        lines.push(format!("port: {}", preview.port));
+        let shared = self.shared_variables();
+        let servers = self.usable_preview();
+        let mut prepare = Vec::from_iter(
+            servers.iter().flat_map(|server| &server.prepare).map(|step| step.at_top(&shared)),
+        );
+        let mut lines = Vec::new();
+        if self.form == Form::Current {
+            lines = section("prepare", prepare.drain(..).flat_map(|step| command("-", &step)));
+        }
+        if let [server] = servers[..] {
+            // Each step would change to its directory again.
+            prepare
+                .iter_mut()
+                .filter(|_| !server.script.dir.is_empty())
+                .for_each(|step| *step = format!("({step})"));
+            prepare.push(server.script.at_top(&shared));
+            lines.extend(command("command:", &prepare.join(" && ")));
+            lines.push(format!("port: {}", server.port));
+            return lines;
+        }
+        let entries = servers.iter().flat_map(|server| {
+            let dir = Some(&server.script.dir)
+                .filter(|dir| !dir.is_empty())
+                .map(|dir| format!("dir: {}", scalar(dir)));
+            let run = command("command:", &server.script.in_dir(&shared));
+            section(&server.name, dir.into_iter().chain(run).chain([format!("port: {}", server.port)]))
+        });
+        lines.extend(section("servers", entries));
         lines
     }
 

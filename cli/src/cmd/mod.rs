@@ -228,7 +228,9 @@ pub(crate) enum Command {
     #[command(after_help = "Examples:\n  stratavore exec web-1\n  stratavore exec web-1 -- git status")]
     Exec(exec::ExecArgs),
     /// Run a session's application, and open it in a browser.
-    #[command(after_help = "Examples:\n  stratavore preview web-1\n  stratavore preview web-1 --base")]
+    #[command(
+        after_help = "Examples:\n  stratavore preview web-1\n  stratavore preview web-1 --base\n  stratavore preview\n  stratavore preview web-1 --logs\n  stratavore preview web-1 --stop"
+    )]
     Preview(preview::PreviewArgs),
     /// Forward a local port to a server in a session.
     #[command(after_help = "Example:\n  stratavore forward web-1 8080:3000")]

@@ -52,8 +52,11 @@ pub(crate) async fn open(
         Purpose::Commit(_) => "commit the work of",
     };
     let operation = format!("{verb} session {}", session.name);
-    let open_message =
-        tunnel_request::Message::Open(TunnelOpen { session_id: session.id.clone(), purpose: Some(purpose) });
+    let open_message = tunnel_request::Message::Open(TunnelOpen {
+        session_id: session.id.clone(),
+        purpose: Some(purpose),
+        preview_server: None,
+    });
     let call = async |channel| {
         let (sender, requests) = mpsc::channel(QUEUE_CAPACITY);
         // The queue is new and empty, so this cannot fail.

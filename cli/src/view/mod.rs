@@ -20,7 +20,7 @@ pub(crate) mod json;
 pub(crate) mod metrics;
 pub(crate) mod outcomes;
 pub(crate) mod pool;
-mod preview;
+pub(crate) mod preview;
 pub(crate) mod prices;
 pub(crate) mod profile;
 pub(crate) mod project;

@@ -92,6 +92,13 @@ impl Excess {
         self.needed_at_once > self.limit
     }
 
+    /// Whether the end of `runner`, which is in the quota's scope, would bring the new runners closer to fitting.
+    #[must_use]
+    pub fn is_eased_by(&self, state: &State, runner: &crate::RunnerRecord) -> bool {
+        let amounts = share_for(state, &runner.project, &runner.spec).counted_amounts(&runner.spec);
+        !self.is_permanent() && amounts.get(self.resource as usize).is_some_and(|amount| *amount > 0)
+    }
+
     /// Names the quota, for messages.
     #[must_use]
     pub fn describe_quota(&self) -> String {

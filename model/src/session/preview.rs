@@ -12,6 +12,8 @@ use crate::{Code, Isolation, Rejected, RunnerId, State};
 
 /// The feature of a host that can run previews.
 pub const PREVIEWS_FEATURE: &str = "previews";
+/// The feature of a host that knows the keys `servers`, `prepare` and `note`.
+pub const SERVERS_FEATURE: &str = "preview-servers";
 pub(crate) const NAME_PREFIX: &str = "preview-";
 /// A forgotten browser tab can keep a preview busy.
 const RUNTIME_MS_MAX: u64 = 12 * 60 * 60 * 1000;
@@ -43,6 +45,23 @@ pub struct PreviewReport {
     pub host: Option<String>,
     pub failure: Option<String>,
     pub next_step: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub servers: Vec<PreviewServer>,
+    /// For the reviewer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
+    /// It has had no recent visit, and gives up its place to a waiting runner.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_unused: bool,
+}
+
+/// A server that has answered. The API's message of this name describes the fields.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct PreviewServer {
+    pub name: Option<String>,
+    pub port: u32,
+    pub host: String,
+    pub status: u32,
 }
 
 /// Visits and the leader's cleanup both act on this.
@@ -101,7 +120,7 @@ impl SessionRecord {
 
     /// The launch of a preview of this session. It inherits only the confinement and the requirements for a host.
     #[must_use]
-    pub fn spec_for_preview(&self, preview: PreviewSpec, origin: Origin) -> RunnerSpec {
+    pub fn spec_for_preview(&self, preview: PreviewSpec, origin: Origin, feature: &str) -> RunnerSpec {
         let own = &self.spec;
         RunnerSpec {
             command: vec!["stratavore-preview".into(), self.name.to_string()],
@@ -117,7 +136,7 @@ impl SessionRecord {
             on_disconnect: OnDisconnect::Stop,
             max_runtime_ms: RUNTIME_MS_MAX,
             session: Some(Box::new(SessionSpec {
-                needs: PREVIEWS_FEATURE.into(),
+                needs: feature.into(),
                 workspace: Workspace::Worktree,
                 mode: Some(Mode::Terminal),
                 origin: Some(origin),

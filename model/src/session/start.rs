@@ -13,6 +13,8 @@ pub const ENVIRONMENTS_FEATURE: &str = "environments";
 /// The prefix of the features that say which environments a host has.
 pub const ENVIRONMENT_FEATURE_PREFIX: &str = "environment:";
 const PHASES_MAX: usize = 12;
+const PREVIEW_SERVERS_MAX: usize = 8;
+const PREVIEW_NOTE_BYTES_MAX: usize = 500;
 const NOTES_MAX: usize = 6;
 const NOTE_BYTES_MAX: usize = 400;
 const NAME_BYTES_MAX: usize = 32;
@@ -61,6 +63,14 @@ impl Start {
         self.preview = None;
     }
 
+    pub(super) fn reset_fields_of_version_10(&mut self) {
+        if let Some(preview) = &mut self.preview {
+            preview.servers.clear();
+            preview.note = None;
+            preview.is_unused = false;
+        }
+    }
+
     pub(super) fn truncate(&mut self) {
         let cut = |text: &mut String, max: usize| {
             if text.len() > max {
@@ -74,6 +84,11 @@ impl Start {
             texts.iter_mut().for_each(|text| cut(text, NOTE_BYTES_MAX));
         }
         if let Some(preview) = &mut self.preview {
+            preview.servers.truncate(PREVIEW_SERVERS_MAX);
+            for server in &mut preview.servers {
+                server.name.iter_mut().chain([&mut server.host]).for_each(|text| cut(text, NOTE_BYTES_MAX));
+            }
+            preview.note.iter_mut().for_each(|text| cut(text, PREVIEW_NOTE_BYTES_MAX));
             preview
                 .failure
                 .iter_mut()

@@ -6,6 +6,8 @@
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 
+use crate::guard;
+use crate::servers::{Server, Servers, after};
 use crate::site::RESERVED_PREFIX;
 
 // In these lists, a name that ends with `-` is a prefix.
@@ -99,17 +101,20 @@ fn is_reserved_cookie(pair: &str) -> bool {
     pair.trim_start_matches("__host-").trim_start_matches("__secure-").starts_with("stratavore")
 }
 
-fn host_only_cookie(line: &str) -> Option<String> {
+/// As on `localhost`, a cookie for the path `/` is shared by all servers. Any other path gets its server's `prefix`.
+fn host_only_cookie(line: &str, prefix: &str) -> Option<String> {
     let mut parts = line.split(';');
     let pair = parts.next().filter(|pair| !is_reserved_cookie(pair))?;
-    let attributes = parts
-        .filter(|part| !part.split('=').next().unwrap_or_default().trim().eq_ignore_ascii_case("domain"));
-    Some(std::iter::once(pair).chain(attributes).collect::<Vec<_>>().join(";"))
-}
-
-/// What follows `origin` in `url`, if `url` has that origin.
-fn after_origin<'a>(url: &'a str, origin: &str) -> Option<&'a str> {
-    url.strip_prefix(origin).filter(|rest| rest.is_empty() || rest.starts_with(['/', '?', '#']))
+    let attributes = parts.filter_map(|part| {
+        let (name, value) = part.split_once('=').unwrap_or((part, ""));
+        let path = value.trim();
+        match name.trim().to_ascii_lowercase().as_str() {
+            "domain" => None,
+            "path" if path.starts_with('/') && path != "/" => Some(format!("{name}={prefix}{path}")),
+            _ => Some(part.to_owned()),
+        }
+    });
+    Some(std::iter::once(pair.to_owned()).chain(attributes).collect::<Vec<_>>().join(";"))
 }
 
 pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
@@ -141,8 +146,9 @@ pub(crate) fn isolate(headers: &mut HeaderMap) {
 pub(crate) struct Rewriter<'a> {
     pub(crate) origin: &'a str,
     pub(crate) instance_id: &'a str,
-    pub(crate) host: &'a str,
-    pub(crate) port: u32,
+    pub(crate) servers: &'a Servers,
+    /// The one that gets the request.
+    pub(crate) server: &'a Server,
 }
 
 impl Rewriter<'_> {
@@ -150,15 +156,21 @@ impl Rewriter<'_> {
         // Files of two results can have the same date, so only entity tags validate the browser's cache.
         let unwanted: &[&str] = &["cookie", "stratavore-", "expect", "if-modified-since"];
         let mut headers = copy_without(&request.headers, &[FROM_PROXIES, unwanted]);
-        let host = format!("{}:{}", self.host, self.port);
-        set(&mut headers, "host", &host);
+        set(&mut headers, "host", &self.server.authority());
+        // As on a developer's machine, an API sees the origin of the front end that calls it.
+        let referer = text(&request.headers, "referer").and_then(|url| after(url, self.origin));
+        let (caller, path) = self.servers.route(referer.unwrap_or("/"));
+        let caller = format!("http://{}", caller.authority());
         edit(&mut headers, "origin", |origin| {
-            Some(if origin == self.origin { format!("http://{host}") } else { origin.to_owned() })
+            Some(if origin == self.origin { caller.clone() } else { origin.to_owned() })
         });
-        edit(&mut headers, "referer", |url| {
-            let path = after_origin(url, self.origin).filter(|path| !path.starts_with(RESERVED_PREFIX))?;
-            Some(format!("http://{host}{path}"))
+        edit(&mut headers, "referer", |_| {
+            referer.filter(|path| !path.starts_with(RESERVED_PREFIX)).map(|_| format!("{caller}{path}"))
         });
+        if guard::wants_document(&request.headers) {
+            // A script cannot be added to a compressed page.
+            set(&mut headers, "accept-encoding", "identity");
+        }
         edit(&mut headers, "authorization", |value| {
             let is_ours = value.split_whitespace().any(|word| word.starts_with(API_TOKEN_PREFIX));
             (!is_ours).then(|| value.to_owned())
@@ -181,7 +193,7 @@ impl Rewriter<'_> {
 
     pub(crate) fn response(&self, original: &HeaderMap) -> HeaderMap {
         let mut headers = copy_without(original, &[TO_PROXIES, BEYOND_THE_PREVIEW]);
-        edit(&mut headers, "set-cookie", host_only_cookie);
+        edit(&mut headers, "set-cookie", |line| host_only_cookie(line, &self.server.prefix));
         for name in ["location", "content-location"] {
             edit(&mut headers, name, |url| Some(self.public_url(url)));
         }
@@ -199,15 +211,15 @@ impl Rewriter<'_> {
             // Otherwise nginx holds back server-sent events and other streams.
             set(&mut headers, "x-accel-buffering", "no");
         }
+        append(&mut headers, "content-security-policy", &guard::policy(self.origin));
         isolate(&mut headers);
         headers
     }
 
     fn public_url(&self, url: &str) -> String {
-        let address = url.trim_start_matches("http:").trim_start_matches("https:");
-        [self.host, "localhost", "127.0.0.1", "0.0.0.0", "[::1]"]
-            .iter()
-            .find_map(|host| after_origin(address, &format!("//{host}:{}", self.port)))
-            .map_or_else(|| url.to_owned(), |path| format!("{}{path}", self.origin))
+        if url.starts_with('/') && !url.starts_with("//") {
+            return format!("{}{url}", self.server.prefix);
+        }
+        self.servers.path_of(url).map_or_else(|| url.to_owned(), |path| format!("{}{path}", self.origin))
     }
 }

@@ -1,4 +1,4 @@
-//! The connections to one instance of an application. Visitors share them, and each takes one of the host's streams.
+//! The connections to one server of an application. Visitors share them, and each takes one of the host's streams.
 
 use std::io;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::tunnel::{Connection, no_response};
-use crate::{Body, Cluster, Problem};
+use crate::{Body, Cluster, Endpoint, Problem};
 
 /// Leaves streams for other nodes, other previews and terminals.
 const CONNECTIONS_MAX: usize = AGENT_STREAMS_MAX as usize / 4;
@@ -33,7 +33,7 @@ pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 pub(crate) struct Pool {
-    instance_id: String,
+    endpoint: Endpoint,
     slots: Arc<Semaphore>,
     quick_slots: Arc<Semaphore>,
     /// Each with the time of its last use, the newest last.
@@ -41,9 +41,9 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    pub(crate) fn new(instance_id: String) -> Arc<Self> {
+    pub(crate) fn new(endpoint: Endpoint) -> Arc<Self> {
         Arc::new(Self {
-            instance_id,
+            endpoint,
             slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             quick_slots: Arc::new(Semaphore::new(QUICK_REQUESTS_MAX)),
             idle: Mutex::default(),
@@ -66,7 +66,7 @@ impl Pool {
         let connection = match self.take_idle(idle_max) {
             Some(connection) => connection,
             None => {
-                let tunnel = cluster.connect(self.instance_id.clone()).await?;
+                let tunnel = cluster.connect(self.endpoint.clone()).await?;
                 Box::pin(Connection::over(tunnel)).await?
             }
         };

@@ -17,9 +17,10 @@ use stratavore_proto::v1::{OpenPreviewRequest, Preview};
 
 use crate::headers::{self, Rewriter};
 use crate::pool::{IDLE_TIMEOUT, Pool};
+use crate::servers::Servers;
 use crate::site::{RESERVED_PREFIX, RESTART_PATH, STATUS_PATH};
 use crate::tunnel::no_response;
-use crate::{Body, Cluster, Cookie, Problem, Response, Site, Target, page, return_path};
+use crate::{Body, Cluster, Cookie, Endpoint, Problem, Response, Site, Target, guard, page, return_path};
 
 /// How long a page's resources go to an instance before the proxy asks the cluster again.
 const LOOKUP_LIFETIME: Duration = Duration::from_secs(5);
@@ -34,10 +35,18 @@ const UNREPEATABLE_IDLE_MAX: Duration = Duration::from_secs(1);
 struct Lookup {
     asked_at: Instant,
     preview: Preview,
-    pool: Arc<Pool>,
+    pools: Arc<Pools>,
 }
 
+/// The connections to one instance, by the server's name.
+type Pools = Mutex<HashMap<Option<String>, Arc<Pool>>>;
+
 impl Lookup {
+    fn pool(&self, server: Option<String>) -> Arc<Pool> {
+        let endpoint = Endpoint { instance_id: self.preview.instance_id.clone(), server: server.clone() };
+        self.pools.lock().entry(server).or_insert_with(|| Pool::new(endpoint)).clone()
+    }
+
     fn is_ready(&self) -> bool {
         matches!(self.preview.preview_state(), PreviewState::Ready)
     }
@@ -124,6 +133,9 @@ impl<C: Cluster> Exchange<'_, C> {
             }
             return Ok(self.not_ready(&lookup));
         }
+        if path == guard::SCRIPT_PATH {
+            return Ok(guard::script(&self.look_up(Freshness::Cached).await?.preview));
+        }
         if path == RESTART_PATH {
             if self.request.method == Method::POST {
                 let restart = OpenPreviewRequest { restart: true, ..self.site.target.open_request() };
@@ -175,11 +187,9 @@ impl<C: Cluster> Exchange<'_, C> {
         }
         let asked_at = Instant::now();
         let preview = self.cluster.open(self.site.target.open_request()).await?;
-        let pool = match latest.as_ref() {
-            Some(old) if old.preview.instance_id == preview.instance_id => old.pool.clone(),
-            _ => Pool::new(preview.instance_id.clone()),
-        };
-        let lookup = Arc::new(Lookup { asked_at, preview, pool });
+        let same_instance = latest.as_ref().filter(|old| old.preview.instance_id == preview.instance_id);
+        let pools = same_instance.map(|old| old.pools.clone()).unwrap_or_default();
+        let lookup = Arc::new(Lookup { asked_at, preview, pools });
         *latest = Some(lookup.clone());
         Ok(lookup)
     }
@@ -192,12 +202,14 @@ impl<C: Cluster> Exchange<'_, C> {
     async fn send(&mut self, lookup: &Lookup, idle_max: Duration) -> Result<Response, Problem> {
         let site = self.site;
         let instance_id = &lookup.preview.instance_id;
-        let host = lookup.preview.host.as_deref().unwrap_or("localhost");
-        let rewriter = Rewriter { origin: &site.origin, instance_id, host, port: lookup.preview.port };
-        let mut lease = lookup.pool.clone().lease(self.cluster, idle_max).await?;
+        let servers = Servers::of(&lookup.preview);
+        let (server, path) =
+            servers.route(self.request.uri.path_and_query().map_or("/", PathAndQuery::as_str));
+        let rewriter = Rewriter { origin: &site.origin, instance_id, servers: &servers, server };
+        let mut lease = lookup.pool(server.name.clone()).lease(self.cluster, idle_max).await?;
         let mut request = Request::new(self.body.take().unwrap_or_default());
         *request.method_mut() = self.request.method.clone();
-        *request.uri_mut() = self.request.uri.path_and_query().cloned().map(Uri::from).unwrap_or_default();
+        *request.uri_mut() = Uri::try_from(path).map_err(|_| Problem::unknown_address())?;
         *request.headers_mut() = rewriter.request(&self.request);
         let answer = lease.send(request).await?;
 
@@ -219,6 +231,6 @@ impl<C: Cluster> Exchange<'_, C> {
         } else {
             *response.body_mut() = lease.stream(answer.into_body(), self.cluster.access_ended());
         }
-        Ok(response)
+        guard::add_script(&self.request, response).await
     }
 }

@@ -14,16 +14,16 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use stratavore_proto::v1::{
-    AttachOutput, AttachResponse, OpenPreviewRequest, Preview, attach_request, attach_response,
-    tunnel_request,
+    AttachOutput, AttachResponse, OpenPreviewRequest, Preview, PreviewServer, attach_request,
+    attach_response, tunnel_request,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use crate::{
-    Body, Cluster, Problem, Proxy, Response, Site, Target, Tunnel, headers, page, query_parameter,
-    return_path, with_query,
+    Body, Cluster, Endpoint, Problem, Proxy, Response, Site, Target, Tunnel, guard, headers, page,
+    query_parameter, return_path, with_query,
 };
 
 const ORIGIN: &str = "https://a.previews.test";
@@ -47,11 +47,16 @@ fn endless_events() -> Body {
 }
 
 /// Echoes the body, returns each request header as `saw-NAME`, and sets the header that the query names.
-async fn application(instance: String, mut request: Request<Incoming>) -> Response {
+async fn application(endpoint: Endpoint, mut request: Request<Incoming>) -> Response {
     let upgrade = hyper::upgrade::on(&mut request);
     let (parts, body) = request.into_parts();
     let mut response = Response::default();
-    headers::set(response.headers_mut(), "instance", &instance);
+    headers::set(response.headers_mut(), "instance", &endpoint.instance_id);
+    headers::set(
+        response.headers_mut(),
+        "reached",
+        &format!("{} {}", endpoint.server.as_deref().unwrap_or("first"), parts.uri),
+    );
     for (name, value) in &parts.headers {
         response.headers_mut().append(format!("saw-{name}").parse::<HeaderName>().unwrap(), value.clone());
     }
@@ -91,14 +96,15 @@ impl Cluster for TestCluster {
         Ok(self.preview.lock().clone())
     }
 
-    async fn connect(&self, instance_id: String) -> Result<Tunnel, Problem> {
+    async fn connect(&self, endpoint: Endpoint) -> Result<Tunnel, Problem> {
+        let instance_id = endpoint.instance_id.clone();
         if instance_id != self.preview.lock().instance_id {
             return Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the host is gone", "reload"));
         }
         self.tunnels.fetch_add(1, SeqCst);
-        let (input, mut requests) = Tunnel::requests(instance_id.clone());
+        let (input, mut requests) = Tunnel::requests(endpoint.clone());
         let (reader, mut writer) =
-            tokio::io::split(serve(move |request| application(instance_id.clone(), request).boxed()));
+            tokio::io::split(serve(move |request| application(endpoint.clone(), request).boxed()));
         tokio::spawn(async move {
             while let Some(request) = requests.next().await {
                 if let Some(tunnel_request::Message::Input(input)) = request.message
@@ -140,6 +146,14 @@ impl TestCluster {
             message: "<i>cause".into(),
             next_step: "run `<i>next`".into(),
             log: "<i>log".into(),
+            servers: [("web", 5173), ("api", 8000)]
+                .map(|(name, port)| PreviewServer {
+                    name: Some(name.into()),
+                    port,
+                    host: "localhost".into(),
+                    status: 200,
+                })
+                .into(),
             ..Default::default()
         };
     }
@@ -209,6 +223,7 @@ async fn x11_the_application_sees_localhost_and_no_stratavore_credential() {
 
 #[tokio::test]
 async fn x12_response_headers_affect_only_their_own_preview() {
+    let policies = format!("frame-ancestors *, {}, frame-ancestors 'self'", guard::policy(ORIGIN));
     let cluster = TestCluster::ready();
     for (name, sent, received) in [
         ("location", "http://localhost:5173/a?b", "https://a.previews.test/a?b"),
@@ -222,7 +237,7 @@ async fn x12_response_headers_affect_only_their_own_preview() {
         ("clear-site-data", "\"cookies\"", ""),
         ("x-accel-redirect", "/internal", ""),
         ("cross-origin-resource-policy", "cross-origin", "same-origin"),
-        ("content-security-policy", "frame-ancestors *", "frame-ancestors *, frame-ancestors 'self'"),
+        ("content-security-policy", "frame-ancestors *", &policies),
         ("cache-control", "public, max-age=31536000, immutable", "private, no-cache"),
         ("cache-control", "no-store", "no-store"),
         ("etag", "W/\"7\"", "W/\"7@one\""),
@@ -233,6 +248,61 @@ async fn x12_response_headers_affect_only_their_own_preview() {
             response.headers().get_all(name).iter().map(|value| value.to_str().unwrap()).collect();
         assert_eq!(values.join(", "), received, "{name}: {sent}");
     }
+}
+
+#[tokio::test]
+async fn the_other_servers_are_under_their_names() {
+    let cluster = TestCluster::ready();
+    for (path, reached, host) in [
+        ("/.servers/api/items?a=b", "api /items?a=b", "localhost:8000"),
+        ("/.servers/api?a=b", "api /?a=b", "localhost:8000"),
+        ("/.servers/apis", "first /.servers/apis", "localhost:5173"),
+        ("/api", "first /api", "localhost:5173"),
+    ] {
+        let response = cluster.get(path, &[]).await;
+        assert_eq!(response.headers()["reached"], reached);
+        assert_eq!(response.headers()["saw-host"], host);
+    }
+    for (page, origin) in
+        [("/cart", "http://localhost:5173"), ("/.servers/api/docs", "http://localhost:8000")]
+    {
+        let referer = format!("{ORIGIN}{page}");
+        let response =
+            cluster.send("POST", "/.servers/api/", &[("origin", ORIGIN), ("referer", &referer)], "").await;
+        assert_eq!(response.headers()["saw-origin"], origin);
+    }
+    for (name, sent, received) in [
+        ("location", "/items/", "/.servers/api/items/"),
+        ("location", "http://localhost:8000/items/", "https://a.previews.test/.servers/api/items/"),
+        ("location", "http://localhost:5173/welcome", "https://a.previews.test/welcome"),
+        ("set-cookie", "a=1; Path=/", "a=1; Path=/"),
+        ("set-cookie", "a=1; path=/auth; HttpOnly", "a=1; path=/.servers/api/auth; HttpOnly"),
+    ] {
+        let response =
+            cluster.get(&with_query("/.servers/api/", &[("name", name), ("value", sent)]), &[]).await;
+        assert_eq!(response.headers()[name], received);
+    }
+    let foreign = [("origin", "https://b.previews.test"), ("sec-fetch-site", "same-site")];
+    assert_eq!(cluster.send("POST", "/.servers/api/", &foreign, "").await.status(), 403);
+    assert_eq!(cluster.get("/.servers/api/worker.js", &[("service-worker", "script")]).await.status(), 403);
+}
+
+#[tokio::test]
+async fn x14_only_a_page_gets_the_script() {
+    let cluster = TestCluster::ready();
+    let html = format!("<!doctype html><p>{}", "a".repeat(100_000));
+    for (kind, destination, is_page) in [
+        ("text/html; charset=utf-8", "document", true),
+        ("text/html", "empty", false),
+        ("text/plain", "document", false),
+    ] {
+        let path = with_query("/", &[("name", "content-type"), ("value", kind)]);
+        let response = cluster.send("POST", &path, &[("sec-fetch-dest", destination)], &html).await;
+        let expected =
+            if is_page { html.replacen("<p>", &format!("{}<p>", guard::TAG), 1) } else { html.clone() };
+        assert!(text(response).await == expected, "{kind} {destination}");
+    }
+    assert!(text(cluster.get(guard::SCRIPT_PATH, &[]).await).await.contains(r#""8000":"/.servers/api""#));
 }
 
 #[tokio::test]

@@ -24,6 +24,14 @@ const CHUNK_BYTES: usize = 64 * 1024;
 /// How long the last bytes of a dropped connection have to reach the application.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
+/// One server of one instance of a preview.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Endpoint {
+    pub instance_id: String,
+    /// `None` for the server of `preview.command`.
+    pub server: Option<String>,
+}
+
 /// Both directions of a `Tunnel` call.
 pub struct Tunnel {
     pub input: mpsc::Sender<TunnelRequest>,
@@ -38,9 +46,13 @@ impl std::fmt::Debug for Tunnel {
 
 impl Tunnel {
     /// Returns a tunnel's input, and the request stream for the call. The stream already holds the opening message.
-    pub fn requests(instance_id: String) -> (mpsc::Sender<TunnelRequest>, ReceiverStream<TunnelRequest>) {
+    pub fn requests(endpoint: Endpoint) -> (mpsc::Sender<TunnelRequest>, ReceiverStream<TunnelRequest>) {
         let (input, requests) = mpsc::channel(QUEUE_CAPACITY);
-        let open = TunnelOpen { session_id: instance_id, purpose: Some(Purpose::Preview(true)) };
+        let open = TunnelOpen {
+            session_id: endpoint.instance_id,
+            purpose: Some(Purpose::Preview(true)),
+            preview_server: endpoint.server,
+        };
         // The queue is empty, so this cannot fail.
         input.try_send(TunnelRequest { message: Some(tunnel_request::Message::Open(open)) }).ok();
         (input, ReceiverStream::new(requests))
@@ -124,6 +136,6 @@ pub(crate) fn no_response(cause: impl std::fmt::Display) -> Problem {
     Problem::new(
         StatusCode::BAD_GATEWAY,
         format!("the application sent no valid HTTP response: {cause}"),
-        "reload the page; if it fails again, check that the application serves plain HTTP on `preview.port`",
+        "reload the page; if it fails again, check that the application serves plain HTTP on its `port`",
     )
 }

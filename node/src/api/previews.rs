@@ -1,11 +1,13 @@
 //! `OpenPreview`: starts the preview of a session if necessary, and reports its progress.
+//! `ListPreviews` reports on those that exist.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use stratavore_model::command::Launch;
 
-use stratavore_model::session::preview::{Status, runner_name};
-use stratavore_model::{Code, Command, Rejected, RunnerId, SessionRecord, State, VERSION_9};
+use stratavore_model::session::preview::{SERVERS_FEATURE, Status, runner_name};
+use stratavore_model::{Code, Command, Rejected, RunnerId, SessionRecord, State, VERSION_9, VERSION_10};
 use stratavore_proto::{PreviewState, v1};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -15,7 +17,8 @@ use uuid::Uuid;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::workflows::resolve_task;
-use crate::convert::{command, wait};
+use crate::convert::preview::report_to_proto;
+use crate::convert::{command, id, wait};
 use crate::error::ApiError;
 use crate::persons::is_personal;
 
@@ -39,6 +42,8 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
         state: PreviewState::Starting.as_str().into(),
         session_id: source.id.to_string(),
         session_name: source.name.to_string(),
+        project: source.project.to_string(),
+        is_base,
         ..v1::Preview::default()
     };
     let Some(row) = source.newest_preview(state, is_base) else {
@@ -47,14 +52,19 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
     let status = row.preview_status(state);
     let detail = || Some(wait::detail(row, state)).filter(|text| !text.is_empty());
     preview.instance_id = row.id.to_string();
+    preview.runner = row.runner.map(|id| id.to_string()).unwrap_or_default();
+    preview.started_at_unix_ms = id::millis_to_proto(row.created_at);
+    let report = report_to_proto(row.preview_report().cloned().unwrap_or_default());
+    preview.note = report.note;
     match status {
         Status::Ready { port } => {
             preview.state = PreviewState::Ready.as_str().into();
             preview.port = port;
-            preview.host = row.preview_report().and_then(|report| report.host.clone());
+            preview.host = report.host;
+            preview.servers = report.servers;
+            preview.is_unused = report.is_unused;
         }
         Status::Failed => {
-            let report = row.preview_report().cloned().unwrap_or_default();
             preview.state = PreviewState::Failed.as_str().into();
             preview.message = report
                 .failure
@@ -202,16 +212,59 @@ impl Api {
                 break;
             }
         }
-        let Observation { status, runner, mut preview } = look();
-        if let Some(runner) = runner.filter(|_| matches!(status, Status::Starting | Status::Failed)) {
-            preview.log = match timeout(LOG_TIMEOUT, Box::pin(self.read_log_end(caller, runner))).await {
-                Ok(Ok(log)) => log,
-                _ if status == Status::Starting => String::new(),
-                Ok(Err(error)) => format!("The log cannot be read: {error}"),
-                Err(_) => "The host did not send the log in time.".into(),
-            };
+        let mut seen = look();
+        if matches!(seen.status, Status::Starting | Status::Failed) {
+            seen.preview.log = Box::pin(self.read_preview_log(caller, &seen)).await;
         }
-        Ok(preview)
+        Ok(seen.preview)
+    }
+
+    /// The end of the log, or why it is missing.
+    async fn read_preview_log(&self, caller: Authorized<Operate>, seen: &Observation) -> String {
+        let Some(runner) = seen.runner else { return String::new() };
+        match timeout(LOG_TIMEOUT, Box::pin(self.read_log_end(caller, runner))).await {
+            Ok(Ok(log)) => log,
+            _ if seen.status == Status::Starting => String::new(),
+            Ok(Err(error)) => format!("The log cannot be read: {error}"),
+            Err(_) => "The host did not send the log in time.".into(),
+        }
+    }
+
+    pub(crate) async fn list_previews(
+        &self,
+        caller: Authorized<Operate>,
+        request: v1::ListPreviewsRequest,
+    ) -> Result<v1::ListPreviewsResponse, ApiError> {
+        self.prepare_read(None).await?;
+        let mut found = self.raft.read(|state| {
+            let wanted = Some(&request.session).filter(|name| !name.is_empty());
+            let wanted = wanted.map(|name| resolve_task(state, &caller, name)).transpose()?.map(|row| row.id);
+            let targets =
+                state.previews().filter_map(|row| row.spec.preview()).map(|spec| (spec.source, spec.is_base));
+            let mut previews = Vec::new();
+            for (source, is_base) in BTreeSet::from_iter(targets) {
+                let source = state.session(source).filter(|source| {
+                    wanted.is_none_or(|id| id == source.id)
+                        && (request.project.is_empty() || request.project == source.project.as_str())
+                        && caller.is_allowed(state, Some(&source.project))
+                });
+                let seen = source.map(|source| observe(state, source, is_base));
+                let is_shown = |seen: &Observation| {
+                    matches!(seen.status, Status::Starting | Status::Ready { .. } | Status::Failed)
+                };
+                previews.extend(seen.filter(is_shown));
+            }
+            Ok::<_, Rejected>(previews)
+        })?;
+        found.sort_by_key(|seen| seen.preview.started_at_unix_ms);
+        let mut previews = Vec::new();
+        for mut seen in found {
+            if request.with_logs && !request.session.is_empty() {
+                seen.preview.log = Box::pin(self.read_preview_log(caller.clone(), &seen)).await;
+            }
+            previews.push(seen.preview);
+        }
+        Ok(v1::ListPreviewsResponse { previews })
     }
 
     async fn launch_preview(
@@ -221,8 +274,11 @@ impl Api {
         is_base: bool,
     ) -> Result<(), ApiError> {
         let source = self.raft.read(|state| state.session(source).cloned()).ok_or_else(deleted_session)?;
-        let (preview, origin) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
-        let mut spec = source.spec_for_preview(preview, origin);
+        let (preview, origin, feature) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
+        if feature == SERVERS_FEATURE {
+            self.check_cluster_version(VERSION_10, "a preview with `servers`, `prepare` or `note`").await?;
+        }
+        let mut spec = source.spec_for_preview(preview, origin, feature);
         // A colleague's fork would get the same variables.
         spec.env =
             source.spec.env.iter().filter(|(name, value)| !is_personal(name, value)).cloned().collect();

@@ -49,6 +49,7 @@ impl Api {
             (owner.epoch == Some(point.epoch) && owner.lost.is_none()).then_some(point.host)
         })?;
         let open = v1::TunnelOpen {
+            preview_server: None,
             session_id: session.to_string(),
             purpose: Some(tunnel_open::Purpose::Checkpoint(true)),
         };

@@ -18,6 +18,7 @@ pub(crate) mod identity;
 pub(crate) mod inbox;
 pub(crate) mod isolation;
 pub(crate) mod pool;
+pub(crate) mod preview;
 pub(crate) mod profile;
 pub(crate) mod project;
 pub(crate) mod provider;

@@ -4,7 +4,7 @@
 use stratavore_model::session::checks::Checks;
 use stratavore_model::session::outage::{Outage, Service};
 use stratavore_model::session::plan::Plan;
-use stratavore_model::session::preview::{PreviewReport, PreviewSpec};
+use stratavore_model::session::preview::PreviewSpec;
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
 use stratavore_model::spending::Pricing;
@@ -78,12 +78,7 @@ fn start_from_proto(
     }: v1::SessionStart,
 ) -> Start {
     let phases = phases.into_iter().map(|v1::StartPhase { name, ms }| Phase { name, ms }).collect();
-    let preview = preview.map(|v1::PreviewReport { port, failure, next_step, host }| PreviewReport {
-        port,
-        failure,
-        next_step,
-        host,
-    });
+    let preview = preview.map(super::preview::report_from_proto);
     Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }
 
@@ -91,12 +86,7 @@ fn start_to_proto(
     Start { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }: Start,
 ) -> v1::SessionStart {
     let phases = phases.into_iter().map(|Phase { name, ms }| v1::StartPhase { name, ms }).collect();
-    let preview = preview.map(|PreviewReport { port, failure, next_step, host }| v1::PreviewReport {
-        port,
-        failure,
-        next_step,
-        host,
-    });
+    let preview = preview.map(super::preview::report_to_proto);
     v1::SessionStart { phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview }
 }
 

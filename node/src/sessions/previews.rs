@@ -6,7 +6,7 @@ use stratavore_checkpoint::PreviewSettings;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Pinned, Point, Record, Terms, names};
 use stratavore_model::command::{DeleteSession, Kill, Selector};
-use stratavore_model::session::preview::{PreviewSpec, Status};
+use stratavore_model::session::preview::{PREVIEWS_FEATURE, PreviewSpec, SERVERS_FEATURE, Status};
 use stratavore_model::session::{JournalPosition, Origin};
 use stratavore_model::{Actor, Command, Rejected, RunnerId, SessionRecord, State};
 
@@ -77,19 +77,20 @@ impl Sessions {
         Ok(journal)
     }
 
-    /// Decides which files and secrets a new preview of `source` gets.
+    /// Decides which files and secrets a new preview of `source` gets, and which feature its host needs.
     pub(crate) async fn plan_preview(
         &self,
         source: &SessionRecord,
         is_base: bool,
-    ) -> Result<(PreviewSpec, Origin), ApiError> {
+    ) -> Result<(PreviewSpec, Origin, &'static str), ApiError> {
         let settled = self.raft.read(|state| source.settled_checkpoint(state));
         let scope = source.id.to_string();
         let Point { epoch, offset } =
             conversation::journal_ends(self, &scope).await?.pop().ok_or_else(missing_files)?;
         let origin = Origin { scope, end: JournalPosition { epoch, offset }, turn: None };
-        let SourceJournal { first, result, terms, assessed_base, .. } =
+        let SourceJournal { first, result, terms, assessed_base, added_settings, .. } =
             self.read_source(&origin, settled).await?;
+        let has_new_keys = terms.preview.iter().chain(&added_settings).any(PreviewSettings::has_new_keys);
         let result = result.ok_or_else(missing_files)?;
         if !is_base && settled.is_none() && result.record.why == CheckpointReason::Start {
             return Err(missing_files().into());
@@ -125,7 +126,7 @@ impl Sessions {
                 .map(|settings| settings.secrets)
                 .unwrap_or_default(),
         };
-        Ok((spec, origin))
+        Ok((spec, origin, if has_new_keys { SERVERS_FEATURE } else { PREVIEWS_FEATURE }))
     }
 
     /// Like [`Self::copy_origin`], but copies one checkpoint and no conversation.
@@ -165,6 +166,12 @@ impl Sessions {
     }
 
     pub(super) async fn clean_up_previews(&self) {
+        if let Some(runner) =
+            self.raft.read(|state| stratavore_scheduler::preview_to_stop(state, state.now()))
+            && let Err(error) = self.kill_preview(runner).await
+        {
+            tracing::debug!(%runner, %error, "an unused preview could not be stopped; retrying");
+        }
         let survey = |state: &State| {
             let is_closed =
                 |row: &SessionRecord| row.owning_runner(state).is_none() && !row.is_being_stored(state);

@@ -56,7 +56,7 @@ impl Sessions {
         publishing: &Publishing,
     ) -> Result<(i32, String), RelayError> {
         let purpose = Some(tunnel_open::Purpose::Commit(forge::publishing_to_proto(publishing)));
-        let open = Some(v1::TunnelOpen { session_id: session.id.to_string(), purpose });
+        let open = Some(v1::TunnelOpen { session_id: session.id.to_string(), purpose, preview_server: None });
         let found = self.raft.read(|state| {
             let (host, person) = (state.host(session.resume_point?.host)?, session.person(state));
             let runner::Environment { env, secrets, .. } = runner::environment(

@@ -7,8 +7,9 @@ use stratavore_model::spending::{UsageReport, find_meter};
 use stratavore_model::{Command, HostId, Millis, State, VERSION_7};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
 
-use super::{calendar, prices};
+use super::calendar;
 use crate::convert::spending::{build_spending_terms, report_from_proto};
+use crate::prices;
 
 /// The usage reports of one call from a host.
 #[derive(Debug)]

@@ -14,7 +14,7 @@ const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetCon
     SetProvider RemoveProvider
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
-    ClearEnvironments ListEnvironments ListPools ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";
+    ClearEnvironments ListEnvironments ListPools ListPreviews ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

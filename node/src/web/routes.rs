@@ -53,6 +53,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("GET", "sessions/{session}/messages", "ListMessages", &[]),
     ("DELETE", "sessions/{session}/messages/{message_id}", "WithdrawMessage", &[("session", "session_id")]),
     ("POST", "sessions/{session}/preview", "OpenPreview", &[]),
+    ("GET", "previews", "ListPreviews", &[]),
     ("POST", "sessions/{session}/publish", "PublishSession", &[("session", "session_id")]),
     ("GET", "sessions/{session}/attempts", "ListAttempts", &[]),
     ("POST", "sessions/{session}/choose", "ChooseAttempt", &[]),

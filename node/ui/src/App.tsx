@@ -30,6 +30,7 @@ const Audit = lazy(() => import("./views/Audit").then((module) => module.Audit))
 const Budgets = lazy(() => import("./views/Budgets").then((module) => module.Budgets));
 const Outcomes = lazy(() => import("./views/Outcomes").then((module) => module.Outcomes));
 const Projects = lazy(() => import("./views/projects/Projects").then((module) => module.Projects));
+const Previews = lazy(() => import("./views/Previews").then((module) => module.Previews));
 const Hosts = lazy(() => import("./views/Hosts").then((module) => module.Hosts));
 const People = lazy(() => import("./views/People").then((module) => module.People));
 
@@ -41,6 +42,7 @@ const VIEWS = new Map(
     more: More,
     hosts: Hosts,
     queue: Queue,
+    previews: Previews,
     budgets: Budgets,
     outcomes: Outcomes,
     cluster: Cluster,

@@ -119,7 +119,10 @@ message!(model::repository::SessionRepository as SessionRepository { url, branch
 message!(model::session::start::Start as SessionStart {
     phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview
 });
-message!(model::session::preview::PreviewReport as PreviewReport { port, failure, next_step, host });
+message!(model::session::preview::PreviewReport as PreviewReport {
+    port, failure, next_step, host, servers, note, is_unused
+});
+message!(model::session::preview::PreviewServer as PreviewServer { name, port, host, status });
 message!(model::session::preview::PreviewSpec as PreviewSpec {
     source, is_base, checkpoint, base_commit, person, secrets, turn, source_base
 });

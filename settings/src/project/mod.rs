@@ -4,6 +4,7 @@
 mod checks;
 mod document;
 mod preview;
+mod preview_server;
 mod registries;
 mod schema;
 mod servers;
@@ -22,6 +23,7 @@ use serde_json::Value;
 
 pub use self::checks::{Check, CheckSettings, UnrunSuite, checks_to_run};
 pub use self::preview::{InvalidPreview, PreviewSettings};
+pub use self::preview_server::PreviewServer;
 pub use self::registries::{Registry, RegistryKind};
 pub use self::schema::schema;
 pub use self::servers::{Engine, Server};
@@ -226,7 +228,8 @@ pub fn lint(text: &str) -> Vec<Finding> {
     yaml_lint::lint(text, |keys| match keys {
         ["checks"]
         | ["checks", "commands"]
-        | ["preview", "command"]
+        | ["preview", "prepare"]
+        | ["preview", .., "command"]
         | ["checks", .., "run" | "command"]
         | ["workspace", "setup" | "refresh"] => Usage::Shell,
         // `! secret.env` would carry the very file that was to be left out.

@@ -1,11 +1,14 @@
 //! The host agent's part in a preview: it prepares the files, reads the settings, and tracks visits. [`application`] runs inside the sandbox.
 
 pub(super) mod application;
+pub(super) mod failure;
+mod probe;
+mod process;
 
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Record;
@@ -18,6 +21,8 @@ use super::work::{Git, unmask};
 use super::{Error, RunPlan, SessionDir, SessionRun, run_blocking};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// After this long without a visit, a preview gives up its place to a waiting runner.
+const UNUSED_AFTER: Duration = Duration::from_mins(2);
 
 /// The part of a run's plan that makes it a preview. See [`v1::PreviewSpec`].
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -30,6 +35,12 @@ pub(super) struct Plan {
     settings: PreviewSettings,
 }
 
+impl Plan {
+    pub(super) fn note(&self) -> Option<String> {
+        self.settings.note.clone()
+    }
+}
+
 impl From<v1::PreviewSpec> for Plan {
     fn from(v1::PreviewSpec { source, base_commit, person, .. }: v1::PreviewSpec) -> Self {
         Self { source, base_commit, person, settings: PreviewSettings::default() }
@@ -38,6 +49,9 @@ impl From<v1::PreviewSpec> for Plan {
 
 /// Tells a coding agent how it can look at its own work.
 pub(super) fn describe(settings: &PreviewSettings) -> String {
+    if settings.has_new_keys() {
+        return "Reviewers open the application as the `preview` section of .stratavore.yaml says. To look at your work, run its `prepare` commands, and its servers in the background with their PORT; stop them before you finish.".into();
+    }
     format!(
         "Reviewers open the application on port {0} by running this command in the repository's root, with PORT={0}. You can run it in the background to look at your work; stop it before you finish.\n{1}",
         settings.port,
@@ -90,12 +104,21 @@ pub(super) fn prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -
 
 impl SessionRun {
     pub(super) async fn record_added_preview(self: &Arc<Self>) -> Result<(), Error> {
-        if self.plan.work.terms.preview.is_some() {
+        if self.plan.work.terms.preview.as_ref().is_some_and(PreviewSettings::has_new_keys) {
             return Ok(());
         }
         self.with_journal(|run, journal| {
             let Ok(mut settings) = read_settings(&run.session_dir, &run.plan) else { return Ok(()) };
-            settings.command = super::journal::redact(&run.secrets(), settings.command);
+            // If the base has a section, the cluster only needs to know that an earlier host would refuse this one.
+            if run.plan.work.terms.preview.is_some() && !settings.has_new_keys() {
+                return Ok(());
+            }
+            let commands = settings.servers.iter_mut().map(|server| &mut server.command);
+            for text in
+                commands.chain(&mut settings.prepare).chain(&mut settings.note).chain([&mut settings.command])
+            {
+                *text = super::journal::redact(&run.secrets(), std::mem::take(text));
+            }
             settings.secrets.clear();
             journal.append([Record::Preview(settings.into())])
         })
@@ -104,6 +127,12 @@ impl SessionRun {
 
     pub(crate) fn record_visit(&self) {
         *self.visited_at.lock() = Instant::now();
+    }
+
+    /// Whether this is a preview that may give up its place. A short `idle` shortens the wait.
+    pub(super) fn is_unused_preview(&self) -> bool {
+        let limit = self.plan.preview.as_ref().map(|preview| UNUSED_AFTER.min(preview.settings.idle() / 4));
+        self.has_started() && limit.is_some_and(|limit| self.visited_at.lock().elapsed() > limit)
     }
 
     /// The state of a program that reports no activity itself. The cluster stops a preview that is `Idle`.
@@ -119,9 +148,11 @@ impl SessionRun {
         }
     }
 
-    pub(crate) async fn connect_to_application(&self) -> Result<TcpStream, Error> {
+    pub(crate) async fn connect_to_application(&self, name: Option<&str>) -> Result<TcpStream, Error> {
         let preview =
             self.plan.preview.as_ref().ok_or_else(|| Error::Failed("the session is not a preview".into()))?;
-        self.connect(preview.settings.port).await
+        let servers = preview.settings.all_servers();
+        let server = servers.iter().find(|server| name.is_none() || server.name.as_deref() == name);
+        self.connect(server.ok_or_else(|| Error::Failed("the preview has no such server".into()))?.port).await
     }
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 
 use stratavore_settings::dirs::CURRENT_EXE;
-use stratavore_settings::project::{CheckSettings, NAME, ProjectFile, Settings};
+use stratavore_settings::project::{CheckSettings, NAME, PreviewSettings, ProjectFile, Settings};
 use stratavore_test_report::Invocation;
 
 use super::checks;
@@ -18,8 +18,10 @@ use crate::isolation::setup::servers::{self, Servers};
 use crate::isolation::setup::variables::{self, Places};
 use crate::isolation::setup::{Recipe, compose_command, registries, tools};
 use crate::isolation::{TRY, say};
+use crate::sessions::preview::application::Application;
+use crate::sessions::preview::failure;
 
-const USAGE: &str = "usage: stratavore-agent try [--skip-setup] [-- COMMAND]";
+const USAGE: &str = "usage: stratavore-agent try [--skip-setup] [--preview] [-- COMMAND]";
 /// Set once the process has the variables of the file.
 const RESTARTED: &str = "SANDBOX_TRIES_DRAFT";
 const OUTPUT_BYTES_MAX: usize = 6000;
@@ -39,12 +41,18 @@ enum Error {
     #[error("{0} of the checks failed")]
     Checks(usize),
     #[error(transparent)]
+    Preview(#[from] failure::Failure),
+    #[error("a server of the preview answers with the status {0}")]
+    Status(u16),
+    #[error(transparent)]
     Io(#[from] io::Error),
 }
 
 #[derive(Debug, Default)]
 struct Options {
     skips_setup: bool,
+    /// Starts the preview instead of the checks.
+    starts_preview: bool,
     /// Runs instead of the checks.
     command: Option<String>,
 }
@@ -55,6 +63,7 @@ impl Options {
         while let Some(argument) = arguments.next() {
             match argument.as_str() {
                 "--skip-setup" => options.skips_setup = true,
+                "--preview" => options.starts_preview = true,
                 "--" => {
                     options.command = match &Vec::from_iter(arguments.by_ref())[..] {
                         [] => return Err(Error::Usage),
@@ -127,6 +136,25 @@ fn set_up(recipe: &Recipe, places: &Places, options: &Options) -> Result<(), Err
     Ok(())
 }
 
+/// `command` runs while the preview's servers do.
+fn try_preview(command: Option<&str>, recipe: &Recipe) -> Result<(), Error> {
+    let settings =
+        PreviewSettings::parse(&std::fs::read(NAME)?).map_err(|error| Error::Invalid(error.to_string()))?;
+    let settings = settings.ok_or_else(|| Error::Invalid("it has no `preview` section".into()))?;
+    let mut application = Application::new(&settings);
+    application.prepare()?;
+    let answers = application.start()?;
+    for answer in &answers {
+        say(&format!("http://{}:{}/ answers with the status {}", answer.host, answer.port, answer.status));
+    }
+    command.map_or(Ok(()), |command| step(command, "the command", recipe))?;
+    application.check_servers()?;
+    answers
+        .iter()
+        .find(|answer| answer.status >= 500)
+        .map_or(Ok(()), |answer| Err(Error::Status(answer.status)))
+}
+
 fn use_servers(
     servers: &mut Servers,
     recipe: &Recipe,
@@ -139,6 +167,9 @@ fn use_servers(
     }
     servers.start()?.iter().for_each(|text| say(text));
     recipe.settings.refresh.iter().try_for_each(|command| step(command, "`workspace.refresh`", recipe))?;
+    if options.starts_preview {
+        return try_preview(options.command.as_deref(), recipe);
+    }
     if let Some(command) = &options.command {
         return Ok(step(command, "the command", recipe)?);
     }

@@ -84,8 +84,12 @@ fn a_validator_and_the_parser_accept_the_same_files() {
     services["mysql"].as_object_mut().unwrap().remove("extensions");
     services["redis"] = json!(7);
     services["valkey"] = json!({"port": 6380});
+    // `servers` replaces the keys of a single server.
+    let servers = full["preview"].as_object_mut().unwrap().remove("servers");
     let cases = [
         (full, true),
+        (json!({"preview": {"servers": servers}}), true),
+        (json!({"preview": {"servers": {"web": {"command": "a", "port": 80, "cwd": "b"}}}}), false),
         (json!({"workspace": {"services": {"postgres": {"image": "postgres"}}}}), false),
         (json!({"checks": "ls", "workspace": {"setup": ["a", "b"], "services": "a.yml"}}), true),
         (

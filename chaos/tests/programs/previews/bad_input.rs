@@ -10,7 +10,7 @@ const SILENT: &str =
     "import socket, time\nserver = socket.create_server(('127.0.0.1', 8000))\ntime.sleep(3000)\n";
 
 #[track_caller]
-fn assert_fails(visitor: &mut Visitor, parts: &[&str]) {
+pub(super) fn assert_fails(visitor: &mut Visitor, parts: &[&str]) {
     let page = visitor.settle();
     assert!(page.status >= 400 && page.text.contains(r#"<main data-preview="failed""#), "{page:?}");
     assert!(parts.iter().all(|part| page.text.contains(part)), "{parts:?}: {page:?}");

@@ -4,7 +4,9 @@ mod bad_input;
 mod browser;
 mod confinement;
 mod laptop;
+mod listing;
 mod secrets;
+mod servers;
 
 use std::fs;
 

@@ -61,7 +61,9 @@ fn stored_tasks_are_shown_as_recorded_and_continue_before_finalize(record: &Path
             // The recorded cluster uses the built-in list, which each release updates. No model may lose its price.
             let models = then["micro_usd_per_million_tokens"].as_object().unwrap().keys();
             let models = serde_json::Map::from_iter(models.map(|name| (name.clone(), serde_json::json!({}))));
-            assert!(models.keys().all(|name| now.json()["micro_usd_per_million_tokens"][name]["input"].is_u64()));
+            assert!(
+                models.keys().all(|name| now.json()["micro_usd_per_million_tokens"][name]["input"].is_u64())
+            );
             then = serde_json::json!({"micro_usd_per_million_tokens": models});
         }
         is_kept(&then, &now.json(), file);

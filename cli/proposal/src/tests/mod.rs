@@ -36,7 +36,7 @@ fn assert_is_read_back(proposal: &Proposal) {
     let checks = CheckSettings::parse(text.as_bytes()).expect(&text);
     assert!(text.len() < 64 << 10);
     let preview = PreviewSettings::parse(text.as_bytes()).expect(&text);
-    assert_eq!(preview.is_some(), proposal.usable_preview().is_some(), "{text}");
+    assert_eq!(preview.is_some(), !proposal.usable_preview().is_empty(), "{text}");
     assert_eq!(checks.commands, proposal.check_commands(), "{text}");
     let has_inputs = proposal.form != Form::Release040 && !proposal.inputs.is_empty();
     assert_eq!(workspace.inputs, has_inputs.then(|| Vec::from_iter(proposal.inputs.clone())), "{text}");

@@ -7,6 +7,7 @@ mod formatter;
 mod kept_draft;
 mod known_failures;
 mod mirrors;
+mod preview;
 mod proof;
 mod repair;
 mod repair_task;
@@ -55,7 +56,7 @@ pub(crate) struct InitArgs {
     /// Let the project's sandboxes reach this destination too.
     #[arg(long, value_name = "DESTINATION", value_delimiter = ',')]
     allow: Vec<String>,
-    /// If verification fails or a test suite of CI does not run, have a coding agent repair the file without asking. This uses model tokens.
+    /// If verification or the preview fails, or a test suite of CI does not run, have a coding agent repair the file without asking. This uses model tokens.
     #[arg(long)]
     repair: bool,
     /// The most that a repair may cost, in dollars.
@@ -237,11 +238,12 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         access::require_container(app, &project).await?;
     }
     proof.warn_of_changes();
+    proof.preview.warn();
     warn_of_gaps(&parts.proposal, &draft);
     print_ready(app, ReadyJson::of(Some(&project), &draft, written))
 }
 
-/// Returns a draft that has passed. Offers a repair if this one has failed, or leaves out tests of CI.
+/// Returns a draft that has passed. Offers a repair if this one or its preview has failed, or it leaves out tests of CI.
 async fn repair_if_needed(
     prover: &mut Prover<'_>,
     args: &InitArgs,
@@ -249,7 +251,8 @@ async fn repair_if_needed(
     draft: Draft,
     proof: Proof,
 ) -> Result<(Draft, Proof)> {
-    if proof.failure.is_none() && draft.checks.open_suites().all(|entry| args.waive.contains(&entry.suite)) {
+    let has_all_suites = draft.checks.open_suites().all(|entry| args.waive.contains(&entry.suite));
+    if proof.failure.is_none() && !proof.preview.has_failed() && has_all_suites {
         return Ok((draft, proof));
     }
     let kept = KeptDraft::of(prover.repository)?;
@@ -342,9 +345,7 @@ fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
         ));
     }
     let suggested = proposal.preview_lines();
-    if draft.preview.is_some() {
-        say("note: `init` does not try the preview command; after a task, run `stratavore preview SESSION`");
-    } else if !suggested.is_empty() {
+    if draft.preview.is_none() && !suggested.is_empty() {
         say(&format!("note: to open a task's result in a browser, add a section like this to {NAME}:"));
         show(&format!("preview:\n  {}", suggested.join("\n  ")));
     }

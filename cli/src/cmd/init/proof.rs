@@ -8,6 +8,7 @@ use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session, TestSummar
 use stratavore_proto::{PRIVATE_ADDRESS_REASON, PROOF_MARK, SETUP_FAILURE_NOTE};
 
 use super::files::Draft;
+use super::preview::{self, Trial};
 use super::{formatter, say, show};
 use crate::app::App;
 use crate::args::isolation::Isolation;
@@ -61,6 +62,7 @@ pub(super) struct Proof {
     pub(super) output: Option<(String, String)>,
     /// What the setup and the checks have done to files that git does not ignore. `None` if that is unknown.
     pub(super) changes: Option<Vec<ChangedFile>>,
+    pub(super) preview: Trial,
 }
 
 impl<'a> Prover<'a> {
@@ -275,11 +277,14 @@ impl<'a> Prover<'a> {
                 proof.failed_tests.clear();
                 proof.failure = proof.failure.map(|failure| format!("{failure}; {why}"));
             }
-            proof.output = Some((session.name, output.trim_end_matches("stratavore: ").into()));
+            proof.output = Some((session.name.clone(), output.trim_end_matches("stratavore: ").into()));
         } else if session::latest_report(&session).files_changed == 0 {
             proof.changes = Some(Vec::new());
         } else {
             proof.changes = Box::pin(report::changes(self.app, &session)).await.ok().map(|diff| diff.files);
+        }
+        if proof.failure.is_none() && draft.preview.is_some() {
+            proof.preview = Box::pin(preview::try_out(self.app, &session)).await?;
         }
         Ok(proof)
     }
@@ -350,6 +355,11 @@ pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
     }
 }
 
+pub(super) fn show_end(output: &str) {
+    let lines = Vec::from_iter(output.trim_end().lines().map(|line| format!("| {line:.200}")));
+    show(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
+}
+
 impl Proof {
     pub(super) fn failed(why: impl Into<String>) -> Self {
         Self { failure: Some(why.into()), ..Self::default() }
@@ -357,9 +367,8 @@ impl Proof {
 
     pub(super) fn show_output(&self) {
         if let Some((name, output)) = &self.output {
-            let lines = Vec::from_iter(output.trim_end().lines().map(|line| format!("| {line:.200}")));
             say(&format!("`stratavore logs {name}` shows the full output, which ends with:"));
-            show(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
+            show_end(output);
         }
     }
 

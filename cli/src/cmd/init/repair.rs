@@ -68,6 +68,8 @@ impl<'a> Repair<'a> {
         prover.lacks_services = false;
         let mut draft = self.original.clone();
         let mut last: Option<Proof> = None;
+        // A draft whose checks work is never given up for its preview.
+        let mut usable: Option<(Draft, Proof)> = None;
         for _ in 0..ROUNDS {
             if self.budget == Some(0) {
                 say("the repair has reached its cost limit, which --repair-limit raises");
@@ -78,7 +80,7 @@ impl<'a> Repair<'a> {
                 None => {
                     let why =
                         format!("{0} did not change the file; `stratavore logs {0}` shows why", session.name);
-                    return Ok((draft, last.unwrap_or_else(|| Proof::failed(why))));
+                    return Ok(usable.unwrap_or_else(|| (draft, last.unwrap_or_else(|| Proof::failed(why)))));
                 }
                 Some(Err(why)) => Proof::failed(format!("the repaired file is refused: {why}")),
                 Some(Ok(new)) => {
@@ -90,13 +92,25 @@ impl<'a> Repair<'a> {
             let Some(failure) = &proof.failure else {
                 Box::pin(accept(prover, &session)).await;
                 suites::compare(&self.suites, (self.original, first), (&draft, &proof));
-                return Ok((draft, proof));
+                if self.original.preview.is_some() && draft.preview.is_none() {
+                    say("warning: the repair has removed the `preview` section");
+                }
+                if !proof.preview.has_failed() {
+                    return Ok((draft, proof));
+                }
+                last = Some(Proof { preview: proof.preview.clone(), ..Proof::default() });
+                usable = Some((draft.clone(), proof));
+                continue;
             };
             proof.show_output();
             say(failure);
             last = Some(proof);
         }
-        Ok((draft, last.unwrap_or_else(|| Proof::failed("the repair may cost nothing"))))
+        if usable.is_some() && last.as_ref().is_some_and(|proof| proof.failure.is_some()) {
+            say("note: the second repair has failed, so the file of the first one is used");
+        }
+        Ok(usable
+            .unwrap_or_else(|| (draft, last.unwrap_or_else(|| Proof::failed("the repair may cost nothing")))))
     }
 
     async fn ask_agent(&mut self, prover: &mut Prover<'_>, draft: &Draft, proof: &Proof) -> Result<Session> {
@@ -199,7 +213,7 @@ impl<'a> Repair<'a> {
             (project, workspace.registries, workspace.ca_file, workspace.carry, secrets, excuses)
         };
         if others(&new) != others(old) || !new.checks.waived.is_subset(&old.checks.waived) {
-            Err("it changes more than the tools, the variables, the setup, the services and the checks"
+            Err("it changes more than the tools, the variables, the setup, the services, the checks and the preview"
                 .into())
         } else if new.checks.commands.is_empty() {
             Err("it has no checks".into())

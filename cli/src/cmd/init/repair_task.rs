@@ -2,6 +2,7 @@
 
 use stratavore_proposal::{COMPOSE_FILE, Form, Proposal, Suite};
 
+use super::preview::Trial;
 use super::proof::Proof;
 use crate::view;
 
@@ -27,6 +28,14 @@ const SERVERS: &str = "- `workspace.services` runs real servers on localhost wit
 const TRYING: &str = "Nothing is installed or started in your sandbox yet. `stratavore-agent try` runs the file here: the tools, the \
 setup, the services, the refresh and the checks. `--skip-setup` leaves out the setup, and `-- COMMAND` runs a command instead of the \
 checks. It can take many minutes, so give it a long timeout. Finish when it passes.";
+
+const PREVIEW: &str = "If this is a web application, the `preview` section should let a reviewer use all of it in a browser, with \
+sample data: `{prepare: [COMMANDS], note: TEXT, servers: {web: {dir, command, port}, api: {dir, command, port}}}`. `prepare` runs at the top \
+after the refresh, for migrations, seed data and a demo account. Put that account's login in `note`. The browser opens the first server, \
+so list the front end first. Each command stays in the foreground and gets `$PORT`. For a server named api, all commands also get \
+`$PREVIEW_API_URL` for calls between servers, and `$PREVIEW_API_BROWSER_URL`, a path, for calls from the browser. Scripts in the page \
+that call `localhost:PORT` reach the server with that port. Each server must answer `/` with a status below 500. Keep the section even if \
+you cannot make it work. `stratavore-agent try --preview` starts it, and `-- COMMAND` then runs while it is up, so you can try the login.";
 
 const RULES: &str = "Your file is then tried in a fresh sandbox, which has nothing that you install or edit here. Its setup and checks \
 must not change tracked files, and the checks must fail when the code is broken. Do not exclude single tests that fail for a reason \
@@ -63,6 +72,7 @@ impl Facts<'_> {
         });
         let mut parts = vec![keys.join("\n")];
         parts.extend(is_current.then(|| TRYING.to_owned()));
+        parts.extend(is_current.then(|| PREVIEW.to_owned()));
         parts.push(RULES.into());
         parts.extend(self.suites(is_current));
         parts.extend(list("The CI files:", self.proposal.ci_files.iter().cloned()));
@@ -93,11 +103,17 @@ impl Facts<'_> {
     }
 
     fn last_try(&self) -> String {
-        let Some(failure) = &self.proof.failure else {
-            return "The file passes as it is, but leaves out tests.".into();
+        let (mut text, output) = match (&self.proof.failure, &self.proof.preview) {
+            (Some(failure), _) => (
+                format!("The last try has failed: {failure}"),
+                self.proof.output.as_ref().map(|(_, output)| output),
+            ),
+            (None, Trial::Failed { why, log }) => {
+                (format!("The checks pass, but the preview has failed: {why}"), Some(log))
+            }
+            (None, _) => return "The file passes as it is, but leaves out tests.".into(),
         };
-        let mut text = format!("The last try has failed: {failure}");
-        if let Some((_, output)) = &self.proof.output {
+        if let Some(output) = output {
             let output = view::session::sanitized(output.as_bytes());
             let end = &output[output.floor_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX))..];
             text += &format!("\n\nThe end of its output:\n\n{end}");

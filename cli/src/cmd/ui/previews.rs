@@ -11,7 +11,8 @@ use http::uri::Authority;
 use http::{StatusCode, header};
 use hyper::body::Incoming;
 use stratavore_preview::{
-    Cluster, Cookie, ENTER_PATH, Problem, Proxy, Response, Site, Target, Tunnel, page, query_parameter,
+    Cluster, Cookie, ENTER_PATH, Endpoint, Problem, Proxy, Response, Site, Target, Tunnel, page,
+    query_parameter,
 };
 use stratavore_proto::PreviewState;
 use stratavore_proto::v1::{OpenPreviewRequest, Preview};
@@ -179,9 +180,9 @@ impl Cluster for Visitor<'_> {
         Ok(preview)
     }
 
-    async fn connect(&self, instance_id: String) -> Result<Tunnel, Problem> {
+    async fn connect(&self, endpoint: Endpoint) -> Result<Tunnel, Problem> {
         let call = async |channel| {
-            let (input, requests) = Tunnel::requests(instance_id.clone());
+            let (input, requests) = Tunnel::requests(endpoint.clone());
             let response = client::sessions(channel).tunnel(requests).await;
             response.map(|response| response.map(|output| (input, Box::new(output))))
         };

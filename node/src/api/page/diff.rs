@@ -123,7 +123,11 @@ impl Api {
     /// to the host. Returns whether the checkpoint was taken.
     async fn request_checkpoint(&self, caller: Authorized<Operate>, session: &str) -> bool {
         let purpose = Some(tunnel_open::Purpose::Checkpoint(true));
-        let open = tunnel_request::Message::Open(v1::TunnelOpen { session_id: session.into(), purpose });
+        let open = tunnel_request::Message::Open(v1::TunnelOpen {
+            session_id: session.into(),
+            purpose,
+            preview_server: None,
+        });
         // Keep the request stream open, since the host treats its end as a disconnect.
         let requests = stream::iter([v1::TunnelRequest { message: Some(open) }]).chain(stream::pending());
         let Ok(mut responses) = Box::pin(self.tunnel(caller, requests)).await else { return false };

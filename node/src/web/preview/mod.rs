@@ -17,7 +17,7 @@ use http::uri::PathAndQuery;
 use http::{Method, StatusCode};
 use stratavore_model::SpkiHash;
 use stratavore_preview::{
-    Cluster, Cookie, ENTER_PATH, Problem, Proxy, Response, Site, Target, Tunnel, page, return_path,
+    Cluster, Cookie, ENTER_PATH, Endpoint, Problem, Proxy, Response, Site, Target, Tunnel, page, return_path,
     with_query,
 };
 use stratavore_proto::v1::{OpenPreviewRequest, Preview};
@@ -220,8 +220,8 @@ impl Cluster for Visitor {
         Box::pin(self.web.api.open_preview(self.authorized.clone(), request)).await.map_err(problem)
     }
 
-    async fn connect(&self, instance_id: String) -> Result<Tunnel, Problem> {
-        let (input, requests) = Tunnel::requests(instance_id);
+    async fn connect(&self, endpoint: Endpoint) -> Result<Tunnel, Problem> {
+        let (input, requests) = Tunnel::requests(endpoint);
         let output =
             Box::pin(self.web.api.tunnel(self.authorized.clone(), requests)).await.map_err(problem)?;
         Ok(Tunnel { input, output: output.map_err(problem).boxed() })

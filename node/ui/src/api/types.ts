@@ -105,6 +105,7 @@ export interface Answers {
   ClearEnvironments: ClearEnvironmentsResponse;
   ListEnvironments: ListEnvironmentsResponse;
   ListPools: ListPoolsResponse;
+  ListPreviews: ListPreviewsResponse;
   ListPulls: ListPullsResponse;
   ListSchedules: ListSchedulesResponse;
   RemoveSchedule: RemoveScheduleResponse;
@@ -821,6 +822,16 @@ export interface ListPoolsResponse {
   pools: Pool[];
 }
 
+export interface ListPreviewsRequest {
+  project: string;
+  session: string;
+  with_logs: boolean;
+}
+
+export interface ListPreviewsResponse {
+  previews: Preview[];
+}
+
 export interface ListProfilesRequest {
   project: string;
 }
@@ -1067,11 +1078,40 @@ export interface PoolTrouble {
   retry_at_unix_ms: number;
 }
 
+export interface Preview {
+  host?: string;
+  instance_id: string;
+  is_base: boolean;
+  is_unused: boolean;
+  log: string;
+  message: string;
+  next_step: string;
+  note?: string;
+  port: number;
+  project: string;
+  runner: string;
+  servers: PreviewServer[];
+  session_id: string;
+  session_name: string;
+  started_at_unix_ms: number;
+  state: string;
+}
+
 export interface PreviewReport {
   failure?: string;
   host?: string;
+  is_unused: boolean;
   next_step?: string;
+  note?: string;
   port?: number;
+  servers: PreviewServer[];
+}
+
+export interface PreviewServer {
+  host: string;
+  name?: string;
+  port: number;
+  status: number;
 }
 
 export interface PreviewSpec {
@@ -1349,6 +1389,7 @@ export interface Requests {
   ClearEnvironments: ClearEnvironmentsRequest;
   ListEnvironments: ListEnvironmentsRequest;
   ListPools: ListPoolsRequest;
+  ListPreviews: ListPreviewsRequest;
   ListPulls: ListPullsRequest;
   ListSchedules: ListSchedulesRequest;
   RemoveSchedule: RemoveScheduleRequest;

@@ -6,6 +6,7 @@ import { VirtualList } from "../parts/VirtualList";
 import { grouped, GROUPS, isNewFarm, matcher, type Group } from "../state/groups";
 import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
+import { usePreviews } from "../state/previews";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
 import { plainDetail } from "../text/plain";
@@ -28,6 +29,7 @@ export function Sessions() {
     return ([] as Line[]).concat(...shown.flatMap(([group, items]) => [[group], items]));
   }, [found, only]);
   const height = useCallback((line: Line) => (typeof line === "string" ? 34 : narrow.value ? 64 : 58), [narrow.value]);
+  const previews = usePreviews().data?.previews.length ?? 0;
   const isNew = isDeveloper() && isNewFarm.value;
   return (
     <div class={`view ${isNew ? "" : "fills"}`}>
@@ -35,6 +37,11 @@ export function Sessions() {
         {rows.value.size > 0 && (
           <>
             <Filter label="Filter sessions" />
+            {previews > 0 && (
+              <a class="button" href="#/previews">
+                {count(previews, "preview")}
+              </a>
+            )}
             <NewSession />
           </>
         )}

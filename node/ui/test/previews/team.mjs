@@ -98,7 +98,8 @@ await scenario(async () => {
   await keepsOut(outsiders, await linkOf("vite"));
   assert.deepEqual(await items("runners"), [], "an outsider has started a preview");
 
-  const ui = await visit(reviewerLogin, TLS);
+  // The content security policy would stop the attempts of scripts before the node could.
+  const ui = await visit(reviewerLogin, { ...TLS, bypassCSP: true });
   await go(ui, "#/sessions/vite/changes");
   const vite = await click(ui, "Open the preview");
   await useVite(vite, "New shop");

@@ -106,6 +106,23 @@ fn kept_acceptance() -> Box<KeptAcceptance> {
     })
 }
 
+fn preview_report() -> model::session::preview::PreviewReport {
+    model::session::preview::PreviewReport {
+        port: Some(80),
+        host: Some("h".into()),
+        failure: Some("f".into()),
+        next_step: Some("n".into()),
+        servers: vec![model::session::preview::PreviewServer {
+            name: Some("api".into()),
+            port: 81,
+            host: "h".into(),
+            status: 200,
+        }],
+        note: Some("t".into()),
+        is_unused: true,
+    }
+}
+
 fn session_record() -> SessionRecord {
     let phases = vec![Phase { name: "files".into(), ms: 9 }];
     let start = Some(Box::new(Start {
@@ -117,12 +134,7 @@ fn session_record() -> SessionRecord {
         tools: vec!["Go 1.24.1".into()],
         shortfalls: vec!["no jq".into()],
         has_preview: true,
-        preview: Some(model::session::preview::PreviewReport {
-            port: Some(80),
-            host: Some("h".into()),
-            failure: Some("f".into()),
-            next_step: Some("n".into()),
-        }),
+        preview: Some(preview_report()),
     }));
     let handed = Some(Handed {
         session: SESSION_ID,

@@ -2,12 +2,33 @@
 
 import { key } from "../../api/http";
 import type { Session } from "../../api/types";
+import { usePreviews } from "../../state/previews";
+import { Instance } from "../Previews";
 
 export function Preview({ session }: { session?: Session }) {
-  if (!session?.preview) return null;
+  return session?.preview ? (
+    <>
+      <Links session={session} />
+      <Instances session={session.id} />
+    </>
+  ) : null;
+}
+
+function Instances({ session }: { session: string }) {
+  const { data, refresh } = usePreviews(session);
+  return (
+    <>
+      {data?.previews.map((preview) => (
+        <Instance key={preview.instance_id} preview={preview} refresh={refresh} />
+      ))}
+    </>
+  );
+}
+
+function Links({ session }: { session: Session }) {
   // Only `stratavore ui` gives the page a key. It serves previews itself, without a domain.
   const local = `/preview/${session.id}`;
-  const { url, base_url } = key() ? { url: local, base_url: `${local}/base` } : session.preview;
+  const { url, base_url } = key() ? { url: local, base_url: `${local}/base` } : session.preview!;
   if (!url) {
     return (
       <p class="note">
