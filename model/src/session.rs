@@ -160,6 +160,9 @@ pub struct SessionSpec {
     /// This resume makes `cost_limit` the session's limit.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub replaces_cost_limit: bool,
+    /// A lower limit in its `.stratavore.yaml` replaces `cost_limit`, which a model has chosen.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub yields_to_cost_limit_of_file: bool,
 }
 
 impl SessionSpec {
@@ -394,6 +397,9 @@ pub struct SessionRecord {
     /// The ids of the warnings that a person has dismissed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dismissed_warnings: Vec<String>,
+    /// A person has said that it needs no more attention.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_archived: bool,
     /// Those of `losses` whose host may only have been disconnected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fences: Vec<losses::Fence>,

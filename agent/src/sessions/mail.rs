@@ -89,7 +89,7 @@ pub(super) async fn call(
             warn!(session = gateway.session, message = message.id, "the text of a message is lost");
             LOST_TEXT.into()
         });
-        messages.push(Message { id: message.id, text });
+        messages.push(Message { id: message.id, text, sender: message.sender });
     }
     Ok((messages, answer.waiting))
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Error as GitError, Refs, Remote, RemoteBranch};
 use stratavore_proto::v1;
+use stratavore_settings::project::{NAME, ProjectFile};
+use stratavore_settings::quotas::Quota;
 
 use super::project_history::{DAMAGE_NOTE, ProjectHistory, QUICK_CHECK};
 use super::spare_trees::TreeMaker;
@@ -207,7 +209,7 @@ pub(super) fn unmet_wishes(tree: &Path) -> Vec<String> {
             Some(tree.join(name)).filter(|file| file.symlink_metadata().is_ok_and(|found| found.is_file()));
         file.and_then(|file| stratavore_settings::file::read(&file).ok()?).unwrap_or_default().to_lowercase()
     };
-    let settings = text_of(stratavore_settings::project::NAME);
+    let settings = text_of(NAME);
     let wishes = [
         (
             tree.join(".gitmodules").exists() && !settings.contains("submodule"),
@@ -218,8 +220,12 @@ pub(super) fn unmet_wishes(tree: &Path) -> Vec<String> {
             "the files of Git LFS are only pointers; next: add `git lfs pull` to workspace.setup",
         ),
         (
-            settings.lines().any(|line| line.starts_with("quotas") || line.starts_with("claude")),
-            "the sections quotas and claude of .stratavore.yaml do not apply to a launch from a repository; next: use `stratavore quotas set`, `budget set` and --model",
+            ProjectFile::read(tree).is_ok_and(|file| {
+                Quota::ALL.into_iter().any(|quota| file.quota(quota) > 0)
+                    || !file.model.is_empty()
+                    || file.max_tokens > 0
+            }),
+            "apart from max_cost_per_task, the sections quotas and claude of .stratavore.yaml do not apply to a launch from a repository; next: use `stratavore quotas set`, `budget set` and --model",
         ),
     ];
     wishes.into_iter().filter(|(is_unmet, _)| *is_unmet).map(|(_, text)| text.into()).collect()

@@ -11,6 +11,7 @@ mod adopt_session;
 mod advance_order;
 mod advance_pull;
 mod answer_question;
+mod archive_session;
 mod ask_about_task;
 mod assign;
 mod change_ca;
@@ -328,6 +329,7 @@ commands! {
     launch_tasks::LaunchTasks,
     choose_attempt::ChooseAttempt,
     accept_task::AcceptTask,
+    archive_session::ArchiveSession,
     set_profile::SetProfile,
     assign::Assign,
     report::Report,

@@ -115,7 +115,12 @@ impl RecordSessionSummaries {
         // Only the host has read the file of a task that starts from a repository or from other tasks.
         let limit_of = |summary: &Summary| summary.start.as_ref()?.cost_limit;
         if let Some(amount) = limit_of(after).filter(|_| limit_of(&before).is_none()) {
-            crate::spending::cost_limit::create(tx, session.id, amount);
+            let own = session.spec.session.as_ref().filter(|spec| spec.yields_to_cost_limit_of_file);
+            if own.and_then(|spec| spec.cost_limit).is_some_and(|limit| limit > amount) {
+                crate::spending::cost_limit::replace(tx, session.id, amount);
+            } else {
+                crate::spending::cost_limit::create(tx, session.id, amount);
+            }
         }
         if let Some(service) = session.unannounced_outage(tx.state()) {
             tx.emit_work_event(

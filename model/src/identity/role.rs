@@ -247,6 +247,7 @@ pub(crate) fn check(state: &State, actor: &Actor, command: &Command) -> Result<(
         Command::PauseRunner(target) => require_for_runner(Developer, &target.runner),
         Command::MoveSession(target) => require_for_session(target.session),
         Command::ChooseAttempt(target) => require_for_session(target.session),
+        Command::ArchiveSession(target) => require_for_session(target.session),
         Command::AcceptTask(target) => require_for_session(target.session),
         Command::SendMessages(send) => require_for_runner(Developer, send.runner.as_str()),
         Command::WithdrawMessage(target) => require_for_session(target.session),

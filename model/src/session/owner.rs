@@ -229,6 +229,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         result: None,
         kept_acceptance,
         dismissed_warnings,
+        is_archived: false,
         fences: Vec::new(),
     };
     tx.emit_session_event(kind, &session);

@@ -8,7 +8,8 @@ use super::{SessionRecord, SessionSpec};
 use crate::apply::reply::{Code, Rejected};
 use crate::state::{State, canonical};
 
-const APPROVAL_TEXT: &str = "I approve your last plan. Planning is over, and you may change files. Carry out the plan, and end \
+/// What the coding agent is told when a person approves its plan.
+pub const APPROVAL_TEXT: &str = "I approve your last plan. Planning is over, and you may change files. Carry out the plan, and end \
     with your whole report on the task, including where you departed from the plan.";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]

@@ -128,6 +128,7 @@ impl SessionRecord {
         let pull = state.contribution_of(self);
         let (stage, mut actions) = match self.task_result(state) {
             _ if self.is_at_work(state) => self.while_working(state),
+            _ if self.is_archived => (Stage::Done, Vec::new()),
             _ if let Some(plan) = self.waiting_plan(state) => {
                 (Stage::NeedsYou, vec![Action::ReadPlan, Action::Approve(plan), Action::Correct])
             }

@@ -37,7 +37,7 @@ use crate::time::{DAY_MS, Millis};
 ///
 /// A host can report usage for an epoch that has no meter. Usage that is less than 30 days old is then charged: if it had been
 /// charged before, the meter would still exist. Older usage is skipped, because a deleted meter might have counted it.
-pub(crate) const METER_RETENTION_MS: u64 = 30 * DAY_MS;
+pub const METER_RETENTION_MS: u64 = 30 * DAY_MS;
 /// When one session hits a provider's rate limit, the other sessions of the account wait too, but for at most this long. Then
 /// they try again, because a limit of several days can end early if someone buys more capacity.
 pub const SHARED_RATE_LIMIT_MS: u64 = 3_600_000;

@@ -220,6 +220,7 @@ pub trait Forge: Send + Sync {
     /// Whether the title or body has been edited after `time`. True where the forge leaves that open.
     fn may_be_edited_after(&self, id: ThreadId, time: Time) -> Call<'_, bool>;
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String>;
+    fn branch_names(&self) -> Call<'_, Vec<String>>;
     /// The newest result of each job. What the login may not read is a job that is [`CiState::Unreadable`].
     fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>>;
     /// The files of a branch that define CI, where a project can choose their paths. A path may have one `*`, which matches anything.

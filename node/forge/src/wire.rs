@@ -47,6 +47,11 @@ pub(crate) struct Sha {
 }
 
 #[derive(Deserialize)]
+pub(crate) struct Named {
+    pub(crate) name: String,
+}
+
+#[derive(Deserialize)]
 pub(crate) struct Label {
     pub(crate) name: String,
 }

@@ -63,7 +63,7 @@ impl Api {
             })?;
         }
         if let Some((session, micro_usd)) = spec.session.as_mut().zip(choices.cost_limit_micro_usd) {
-            session.cost_limit = Some(v1::CostLimit { micro_usd, from_file: false });
+            session.cost_limit = Some(v1::CostLimit { micro_usd, from_file: false, only_lowers: false });
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! `WorkflowService`: launches tasks that wait for each other or compete, and compares attempts.
 
-use stratavore_model::command::{AcceptTask, ChooseAttempt, LaunchTasks};
+use stratavore_model::command::{AcceptTask, ArchiveSession, ChooseAttempt, LaunchTasks};
 use stratavore_model::workflow::{self, ChoiceRule, Task, attempts};
 use stratavore_model::{
     Code, Command, Rejected, SessionRecord, State, VERSION_7, VERSION_8, limits, session, spending,
@@ -274,6 +274,22 @@ impl Api {
         let command = Command::AcceptTask(AcceptTask { session, reason, warnings: request.warnings });
         self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
             Some(v1::AcceptTaskResponse {})
+        })
+        .await
+    }
+
+    pub(crate) async fn archive_session(
+        &self,
+        caller: Authorized<Operate>,
+        request: v1::ArchiveSessionRequest,
+    ) -> Result<v1::ArchiveSessionResponse, ApiError> {
+        self.prepare_read(None).await?;
+        self.check_cluster_version(stratavore_model::VERSION_10, "archiving a task").await?;
+        let session =
+            self.raft.read(|state| resolve_task(state, &caller, &request.session).map(|found| found.id))?;
+        let command = Command::ArchiveSession(ArchiveSession { session, is_archived: !request.undo });
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(v1::ArchiveSessionResponse {})
         })
         .await
     }

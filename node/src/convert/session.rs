@@ -157,6 +157,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         waits_for: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
+        is_archived: record.is_archived,
         result: result::to_proto(record, state),
         change: Some(change::to_proto(record, state).into()),
         stage: advice.stage.as_str().into(),
@@ -207,7 +208,11 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         mode: spec.mode.map_or("", session::Mode::as_str).into(),
         prompt: spec.prompt.clone().unwrap_or_default(),
         // A resume or a fork sends this back, and must not be refused for it.
-        cost_limit: spec.cost_limit.map(|micro_usd| v1::CostLimit { micro_usd, from_file: true }),
+        cost_limit: spec.cost_limit.map(|micro_usd| v1::CostLimit {
+            micro_usd,
+            from_file: true,
+            only_lowers: false,
+        }),
         task_if_checked: spec.task_if_checked,
         waits_for_busy_host: spec.waits_for_busy_host,
         needs_test_reports: spec.needs_test_reports,
@@ -279,6 +284,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         action: None,
         is_fresh: false,
         replaces_cost_limit: false,
+        yields_to_cost_limit_of_file: spec.cost_limit.is_some_and(|limit| limit.only_lowers),
         has_default_hold: spec.has_default_hold,
     });
     if let Some(plan) = spec.approves_plan {
@@ -299,6 +305,9 @@ pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
     if let Some(session) = &mut spec.session {
         session.needs_test_reports &= state.is_version_at_least(stratavore_model::VERSION_9);
         session.needs_check_port &= state.is_version_at_least(stratavore_model::VERSION_10);
+        if let Some(limit) = &mut session.cost_limit {
+            limit.only_lowers &= state.is_version_at_least(stratavore_model::VERSION_10);
+        }
         session.needs_services &= state.is_version_at_least(stratavore_model::VERSION_10);
         session.waits_for_busy_host &= state.is_version_at_least(stratavore_model::VERSION_9);
     }

@@ -40,7 +40,12 @@ pub fn answer_if_applied(mailbox: &Mailbox, call: &Collection) -> Option<MailAns
 fn message_to_proto(message: Message) -> MailMessage {
     let parts =
         message.parts.into_iter().map(|Part { text, object, bytes }| MailPart { text, object, bytes });
-    MailMessage { id: message.id, is_line: message.kind == MessageKind::Line, parts: parts.collect() }
+    MailMessage {
+        id: message.id,
+        is_line: message.kind == MessageKind::Line,
+        parts: parts.collect(),
+        sender: Some(message.sender.to_string()),
+    }
 }
 
 impl Sessions {

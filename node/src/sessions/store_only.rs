@@ -190,6 +190,7 @@ fn build_row(
         result: None,
         kept_acceptance: None,
         dismissed_warnings: Vec::new(),
+        is_archived: false,
         fences: Vec::new(),
         allowed_hosts: Vec::new(),
         overlaps: Vec::new(),

@@ -58,6 +58,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("GET", "sessions/{session}/attempts", "ListAttempts", &[]),
     ("POST", "sessions/{session}/choose", "ChooseAttempt", &[]),
     ("POST", "sessions/{session}/accept", "AcceptTask", &[]),
+    ("POST", "sessions/{session}/archive", "ArchiveSession", &[]),
     ("POST", "tasks", "LaunchTasks", &[]),
     ("GET", "profiles", "ListProfiles", &[]),
     ("POST", "profiles", "SetProfile", &[]),

@@ -4,7 +4,7 @@ import { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from "
 import { Failure, outdated, refusal, request } from "./api/http";
 import { capital, sentence, span } from "./format";
 import { Keys, showsKeys } from "./keyboard";
-import { More, Navigation } from "./Navigation";
+import { labelOf, More, Navigation } from "./Navigation";
 import { Dialog } from "./parts/Dialog";
 import { Icon } from "./parts/Icon";
 import { lazy } from "./parts/lazy";
@@ -94,7 +94,7 @@ function View({ place, session }: { place: string; session?: string }) {
   ) : (
     <Empty icon="search" title="There is no such page">
       <a class="button" href="#/sessions">
-        See the sessions
+        See the tasks
       </a>
     </Empty>
   );
@@ -102,7 +102,7 @@ function View({ place, session }: { place: string; session?: string }) {
 
 function Title({ place, session }: { place: string; session?: string }) {
   const waiting = inboxCount.value;
-  const name = (session && rows.value.get(session)?.name) || (place === "new" ? "New session" : capital(place));
+  const name = (session && rows.value.get(session)?.name) || labelOf(place);
   useEffect(() => void (document.title = `${waiting ? `(${waiting}) ` : ""}${name} · Stratavore`), [waiting, name]);
   return null;
 }

@@ -14,12 +14,14 @@ const TABS = 4;
 const places = (): IconName[] => (me.value?.roles.global === "admin" ? [...PLACES, "people"] : [...PLACES]);
 const furtherPlaces = (): IconName[] => [...places().slice(TABS), "settings"];
 
+export const labelOf = (place: string): string => ({ sessions: "Tasks", new: "New task" })[place] ?? capital(place);
+
 function PlaceLink({ name, isCurrent }: { name: IconName; isCurrent?: boolean }) {
   const total = name === "inbox" ? inboxCount.value : name === "queue" ? grouped.value.queued.length : 0;
   return (
-    <a href={`#/${name}`} title={capital(name)} aria-current={isCurrent ? "page" : undefined}>
+    <a href={`#/${name}`} title={labelOf(name)} aria-current={isCurrent ? "page" : undefined}>
       <Icon name={name} />
-      <span>{capital(name)}</span>
+      <span>{labelOf(name)}</span>
       {total > 0 && <span class={`count ${name}`}>{compact(total)}</span>}
     </a>
   );

@@ -51,7 +51,7 @@ addEventListener("keydown", (event) => {
 
 const KEYS = [
   ...PLACES.map((place) => [`g ${place[0]}`, `Go to ${place}`]),
-  ["n", "Start a session"],
+  ["n", "Start a task"],
   ["/", "Filter"],
   ["j k", "Next and previous row"],
   ["Enter", "Open the row"],

@@ -10,7 +10,7 @@ await scenario(async () => {
   const idOf = (text) => card(text).getAttribute("data-question");
   const open = async () => (await items("inbox")).filter(({ state }) => state === "open").map(({ id }) => id);
   await go(page, "#/inbox");
-  await sees(page, "No sessions yet");
+  await sees(page, "No tasks yet");
 
   // A finger that was already on its way when the first card came.
   await page.evaluate(() => {

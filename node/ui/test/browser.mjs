@@ -129,6 +129,24 @@ export const sees = (page, text) => page.getByText(text).filter({ visible: true 
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 export const follow = (page, name) => page.getByRole("link", { name }).first().click();
 
+/** Presses a button of a session's header, which may be in its menu. */
+export async function act(page, name) {
+  const actions = page.getByRole("group", { name: "Actions" });
+  await actions.and(page.locator(":not([aria-busy=true])")).waitFor();
+  const button = actions.getByText(name, { exact: true });
+  await until(`the action ${name}`, async () => {
+    await button.waitFor({ state: "attached" });
+    if (!(await button.isVisible())) await actions.getByLabel("More actions").click();
+    return button.click({ timeout: 2000 }).then(
+      () => true,
+      () => false,
+    );
+  });
+}
+
+/** Unfolds the further options of the form for a new task. */
+export const unfold = (page) => page.locator("form.start > details").evaluate((more) => (more.open = true));
+
 export const confirm = (page, name) => page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
 export const texts = (within, selector) => within.locator(selector).allTextContents();
 
@@ -143,7 +161,10 @@ export const rewrite = (page, method, edit) =>
 
 /** Waits until the diffs in sight have exactly these lines of a kind. */
 export const showsLines = (page, kind, lines) =>
-  until(`the ${kind} lines ${lines}`, async () => String(await texts(page, `.diff .${kind} code`)) === String(lines));
+  until(
+    `the ${kind} lines ${lines}`,
+    async () => String(await texts(page, `.file .diff .${kind} code`)) === String(lines),
+  );
 
 /** Checks the present view: no fault by axe, nothing wider than the window, no markup of others. */
 export async function inspect(page, name, { hasScript = true } = {}) {

@@ -1,7 +1,7 @@
 // The task "hours" has passed with a warning, and its files were edited afterwards. Main has moved on.
 
 import assert from "node:assert/strict";
-import { confirm, go, inspect, items, press, scenario, sees, serve, until, visit } from "./browser.mjs";
+import { act, confirm, go, inspect, items, press, scenario, sees, serve, until, visit } from "./browser.mjs";
 
 const session = async () => (await items("sessions show hours"))[0];
 
@@ -24,20 +24,20 @@ await scenario(async () => {
   await sees(page, "The files, the checks or the base have changed");
   await inspect(page, "change-outdated");
 
-  const checked = await afterRun(() => press(page, "Run the checks"));
+  const checked = await afterRun(() => act(page, "Run the checks"));
   assert.deepEqual([checked.change.checks, checked.turns], ["passed", 2]);
-  const updated = await afterRun(() => press(page, "Update from main"));
+  const updated = await afterRun(() => act(page, "Update from main"));
   assert.notEqual(updated.change.base, checked.change.base);
-  const resumed = await afterRun(() => press(page, "Resume").then(() => confirm(page, "Resume")));
+  const resumed = await afterRun(() => act(page, "Resume").then(() => confirm(page, "Resume")));
   assert.deepEqual([resumed.mode, resumed.turns, resumed.change.warnings.length], ["task", 3, 1]);
   await press(page, "Dismiss the warning");
   await warnings.waitFor({ state: "detached" });
 
-  await press(page, "Publish");
+  await act(page, "Create pull request");
   const title = page.getByRole("dialog").getByLabel("Title");
   assert.equal(await title.inputValue(), "Show hours");
   await title.fill("My title");
   await inspect(page, "change-publish");
-  await confirm(page, "Publish");
+  await confirm(page, "Create pull request");
   await sees(page, "#1 My title");
 });

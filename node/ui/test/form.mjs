@@ -1,21 +1,22 @@
 // The form launches what the node has resolved for the present choices, and names obstacles before anything starts.
 
 import assert from "node:assert/strict";
-import { cli, go, inspect, press, rewrite, scenario, sees, serve, visit } from "./browser.mjs";
+import { cli, go, inspect, press, rewrite, scenario, sees, serve, unfold, visit } from "./browser.mjs";
 
 const launches = [];
 const isolation = (page) => page.getByLabel("Isolation");
-const start = (page) => page.getByRole("button", { name: "Start session" });
+const start = (page) => page.getByRole("button", { name: "Start", exact: true });
 
 async function open(page) {
   await go(page, "#/new?project=web");
-  await page.getByLabel("What shall it do?").fill("run: touch made ;; say: It is made.");
+  await unfold(page);
+  await page.getByLabel("Describe the task").fill("run: touch made ;; say: It is made.");
   await start(page).click({ trial: true });
 }
 
 /** Returns the request, which must be the only one since the last call. */
 async function launch(page) {
-  await press(page, "Start session");
+  await press(page, "Start");
   await page.locator(".one-session").waitFor();
   assert.equal(launches.length, 1);
   return launches.pop();
@@ -51,11 +52,12 @@ async function changedOrNoAnswer(page) {
   // No two answers are the same, so the one at the press is never the one that is shown.
   let answers = 0;
   await rewrite(page, "ResolveLaunch", ({ command }) => command.push(String(answers++)));
-  await press(page, "Start session");
+  await press(page, "Start");
   await sees(page, "The defaults have just changed");
   await page.route(/ResolveLaunch/, (route) => route.abort());
   await page.reload();
   await sees(page, "The cluster does not answer");
+  await unfold(page);
   assert.equal(await isolation(page).inputValue(), "");
   assert.ok(await start(page).isDisabled());
   await page.unrouteAll({ behavior: "ignoreErrors" });
@@ -72,9 +74,9 @@ async function leastIsolation(page) {
 
 async function missingProgram(page) {
   await open(page);
-  await page.getByLabel("Codex").check();
+  await page.getByLabel("Agent").selectOption("codex");
   await sees(page, "No host has Codex");
-  await press(page, "Start session");
+  await press(page, "Start");
   await sees(page, "Nothing was started");
   await page.getByLabel("Start anyway").check();
   assert.equal((await launch(page)).choices.agent, "codex");
@@ -85,7 +87,7 @@ async function missingLogin(page) {
   await cli("secrets remove ANTHROPIC_API_KEY --project web");
   await open(page);
   await sees(page, "Claude Code has no login");
-  await press(page, "Start session");
+  await press(page, "Start");
   await sees(page, "Nothing was started");
   await inspect(page, "form-obstacle");
   await page.getByLabel("API key").fill("a-key-for-the-stub");

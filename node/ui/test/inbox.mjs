@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import {
+  act,
   cli,
   confirm,
   follow,
@@ -38,7 +39,7 @@ const lists = (page, name, wanted) =>
 
 async function fill(page) {
   await page.getByRole("heading", { name: "Inbox" }).waitFor();
-  await sees(page, "No sessions yet");
+  await sees(page, "No tasks yet");
   await task("nothing", "say: All is well.");
   await sees(page, "Nothing needs you");
   await inspect(page, "inbox-calm");
@@ -58,7 +59,7 @@ async function fill(page) {
   await sees(page, "Other people have 1 open item");
   assert.match(await page.title(), /^\(6\) Inbox/);
   await inspect(page, "inbox-work");
-  await follow(page, "Sessions");
+  await follow(page, "Tasks");
   await sees(page.locator(".list"), "Fixed __init__.py, see the notes.");
   await follow(page, "Inbox");
   await press(page, "Show everybody's");
@@ -82,13 +83,13 @@ async function settle(page) {
   await page.getByLabel("Your answer").fill("run: echo postgres >db");
   await inspect(page, "inbox-answer");
   await confirm(page, "Answer");
-  await press(entry(page, "flaky"), "Continue");
+  await press(entry(page, "flaky"), "Fix");
   await inspect(page, "inbox-continue");
-  await confirm(page, "Continue");
+  await confirm(page, "Fix");
   await page.getByRole("dialog").waitFor({ state: "detached" });
   await go(page, "#/sessions/flaky/conversation");
   await sees(page, "Continue the task. It has not succeeded");
-  await press(page, "Accept");
+  await act(page, "Accept");
   await confirm(page, "Accept");
   await follow(page, "Back to the inbox");
   await follow(entry(page, "speed"), "Choose");
@@ -132,8 +133,8 @@ async function madeUp(page) {
 async function viewerOnPhone() {
   const page = await visit(await serve(viewer).link(), { viewport: NARROW });
   await page.locator(".row", { hasText: "parser" }).waitFor();
-  assert.equal(await page.title(), "Sessions · Stratavore");
-  assert.deepEqual(await texts(page, ".frame > nav a"), ["Inbox", "Sessions", "Projects", "Hosts", "More"]);
+  assert.equal(await page.title(), "Tasks · Stratavore");
+  assert.deepEqual(await texts(page, ".frame > nav a"), ["Inbox", "Tasks", "Projects", "Hosts", "More"]);
   await follow(page, "More");
   await follow(page, "Cluster");
   await sees(page, "leader");

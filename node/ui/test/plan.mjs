@@ -1,16 +1,16 @@
 // A plan is asked for in the form, corrected in the inbox and approved in its session. The report then has a later reply.
 
 import assert from "node:assert/strict";
-import { confirm, go, inspect, items, press, scenario, sees, serve, until, visit } from "./browser.mjs";
+import { act, confirm, go, inspect, items, press, scenario, sees, serve, until, visit } from "./browser.mjs";
 
 await scenario(async () => {
   const page = await visit(await serve().link());
   const dialog = page.getByRole("dialog");
   const result = async () => (await items("sessions"))[0].result;
   await go(page, "#/new?project=web");
-  await page.getByLabel("What shall it do?").fill(`say: ${"One more step. ".repeat(200)}The last step.`);
+  await page.getByLabel("Describe the task").fill(`say: ${"One more step. ".repeat(200)}The last step.`);
   await page.getByLabel("Plan first").check();
-  await press(page, "Start session");
+  await press(page, "Start");
   await sees(page.getByRole("group", { name: "Its result" }), "plan waits for approval");
 
   await go(page, "#/inbox");
@@ -22,8 +22,8 @@ await scenario(async () => {
   await confirm(page, "Send correction");
   await until("the new plan", async () => (await result())?.answer === "A shorter plan.");
 
-  await go(page, "#/sessions/web-1/details");
-  await press(page.getByRole("group", { name: "Its result" }), "Review plan");
+  await go(page, "#/sessions/web-1/changes");
+  await act(page, "Approve");
   await sees(dialog, "A shorter plan.");
   await confirm(page, "Approve");
   const report = page.locator("section", { has: page.getByRole("heading", { name: "The agent's report" }) });

@@ -67,7 +67,7 @@ async function many(page) {
   await page.locator(".list").evaluate((list) => list.scrollTo(0, list.scrollHeight));
   await page.locator(`li[aria-posinset="${MANY + 1}"]`).waitFor();
   assert.ok((await page.locator(".row").count()) < 50);
-  await page.getByLabel("Filter sessions").fill("web-2345");
+  await page.getByLabel("Search tasks").fill("web-2345");
   await until("one row", async () => (await page.locator(".row").count()) === 1);
 }
 

@@ -2,14 +2,14 @@
 // Argument: the name of a failed task.
 
 import assert from "node:assert/strict";
-import { confirm, go, inspect, items, press, scenario, serve, visit } from "./browser.mjs";
+import { act, confirm, go, inspect, items, scenario, serve, visit } from "./browser.mjs";
 
 await scenario(async () => {
   const page = await visit(await serve().link());
   const shown = page.getByRole("group", { name: "Its result" });
   const open = async (name) => {
     await go(page, `#/sessions/${name}/conversation`);
-    await page.getByRole("heading", { name, exact: true }).waitFor();
+    await page.locator(".titles", { hasText: new RegExp(`${name}(?![\\w-])`) }).waitFor();
   };
   await page.locator(".entries").first().waitFor();
   await inspect(page, "results-inbox");
@@ -25,7 +25,7 @@ await scenario(async () => {
   await open(process.argv[2]);
   await shown.waitFor();
   await inspect(page, "result");
-  await press(page, "Accept");
+  await act(page, "Accept");
   await page.getByLabel("Reason").fill("<b>good</b> enough");
   await inspect(page, "accept");
   await confirm(page, "Accept");

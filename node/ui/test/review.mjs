@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import {
+  act,
   confirm,
   follow,
   inspect,
@@ -13,6 +14,7 @@ import {
   serve,
   showsLines,
   texts,
+  unfold,
   until,
   visit,
 } from "./browser.mjs";
@@ -29,16 +31,16 @@ const line = (page, name, number) =>
 
 async function start(page) {
   await page.locator(".first-steps [aria-current]", { hasText: "Give it something to do" }).waitFor();
-  await follow(page, "New session");
+  await follow(page, "New task");
   await page
-    .getByLabel("What shall it do?")
+    .getByLabel("Describe the task")
     .fill(
       String.raw`run: sed -i 's/"Hi"/"Helo, " + name/' greet.py; printf 'Be kind.\nBe brief.\n' >notes.txt ;; say: It greets by name.`,
     );
+  await unfold(page);
   await page.getByLabel("Runs as").selectOption("chat");
-  await page.getByText("More options").click();
-  await page.getByRole("textbox", { name: "Command" }).fill("claude --allowedTools=Bash");
-  await press(page, "Start session");
+  await page.getByLabel("Command", { exact: true }).fill("claude --allowedTools=Bash");
+  await press(page, "Start");
   // A chat opens on its conversation.
   await page.locator(".agent-said", { hasText: "It greets by name." }).waitFor();
   await follow(page, "Diff of turn 1");
@@ -85,7 +87,9 @@ async function send(page) {
   await press(page, "Send 2 comments");
   await showsLines(page, "added", [CORRECTED[0]]);
   // The first try has arrived, so the agent can be done before the repeated one is answered.
-  await until("the comments to be sent", async () => (await page.locator(".comment").count()) === 0);
+  await until("the comments to be sent", async () => (await page.locator(".comment:not(.sent)").count()) === 0);
+
+  await file(page, "greet.py").getByText("sent, and changed since").waitFor();
 
   await follow(page, "Read the answer");
   await page.locator(".agent-said", { hasText: "The typo is gone." }).waitFor();
@@ -123,20 +127,21 @@ async function rewindAndPublish(page) {
     await file(page, "notes.txt").getByLabel("Viewed").uncheck();
     await showsLines(page, "added", lines);
   }
-  await press(page, "Publish");
-  await confirm(page, "Publish");
+  await act(page, "Create pull request");
+  await confirm(page, "Create pull request");
   await page.locator(".pull").getByRole("link", { name: /^#1 / }).waitFor();
   await page.locator(".pull .badge", { hasText: "ready" }).waitFor();
 }
 
 async function taskWithChecks(page) {
-  await follow(page, "All sessions");
-  await follow(page, "New session");
-  await page.getByLabel("What shall it do?").fill("say: Nothing to do.");
+  await follow(page, "All tasks");
+  await follow(page, "New task");
+  await page.getByLabel("Describe the task").fill("say: Nothing to do.");
+  await unfold(page);
   await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByRole("textbox", { name: "Checks" }).fill("test -e greet.py\ntest -e missing");
   assert.equal(await page.getByLabel("Runs as").inputValue(), "task");
-  await press(page, "Start session");
+  await press(page, "Start");
   await follow(page, "Changes");
   await until("the results of the checks", async () => (await texts(page, ".checks li")).length === 2);
   assert.match(String(await texts(page, ".checks li")), /^test -e greet\.pypassed,test -e missingexited with 1/);

@@ -13,6 +13,7 @@ import {
   sees,
   shows,
   texts,
+  unfold,
   until,
   visit,
 } from "./browser.mjs";
@@ -49,11 +50,12 @@ async function readByFile(page) {
 await scenario(async () => {
   const { url } = JSON.parse(await cli("ui --phone -o json"));
   const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
-  await follow(page, "New session");
-  await page.getByLabel("Shell").check();
+  await follow(page, "New task");
+  await page.getByLabel("Agent").selectOption("command");
+  await unfold(page);
   await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Works in").selectOption("WORKTREE");
-  await press(page, "Start session");
+  await press(page, "Start");
   await enter(
     page,
     String.raw`mkdir -p 'a b'; mv list 'a b/c d'; rm gone; printf '\0\1' >bytes; printf -- '-- x\n++ y' >"$(printf 'two\nlines')"; echo do''ne`,
@@ -82,14 +84,15 @@ await scenario(async () => {
   const make =
     "git init -qb next ~/r; cd ~/r; git -c user.name=T -c user.email=t@example.invalid commit -qm its-tip --allow-empty; pwd";
   await cli("new app --branch main --repo", (await cli("exec web-1 -- sh -c", make)).trim());
-  await follow(page, "All sessions");
-  await follow(page, "New session");
+  await follow(page, "All tasks");
+  await follow(page, "New task");
   await page.getByLabel("Project").first().selectOption("app");
-  await page.getByLabel("Shell").check();
+  await page.getByLabel("Agent").selectOption("command");
+  await unfold(page);
   await page.getByLabel("Isolation").selectOption("PROCESS");
-  await page.getByRole("textbox", { name: "Branch" }).fill("next");
+  await page.getByLabel("Branch").fill("next");
   await inspect(page, "new-from-repository");
-  await press(page, "Start session");
+  await press(page, "Start");
   await enter(page, "git --no-pager log --format=%s");
   await shows(page, "its-tip");
 

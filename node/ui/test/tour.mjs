@@ -3,6 +3,7 @@
 
 import assert from "node:assert/strict";
 import {
+  act,
   cli,
   follow,
   go,
@@ -15,6 +16,7 @@ import {
   sees,
   serve,
   shows,
+  unfold,
   until,
   visit,
 } from "./browser.mjs";
@@ -34,33 +36,33 @@ async function say(page, message) {
 }
 
 async function start(page) {
-  await sees(page, "No sessions yet");
+  await sees(page, "No tasks yet");
   await inspect(page, "empty");
-  await follow(page, "New session");
-  await page.getByLabel("Claude Code").check();
+  await follow(page, "New task");
+  await page.getByLabel("Agent").selectOption("claude");
   await page
-    .getByLabel("What shall it do?")
+    .getByLabel("Describe the task")
     .fill(`run: echo '${MARKUP}' | tee '${FILE}' ;; say: The first file is there.`);
   await page.getByLabel("Name of the project").fill("not a name");
   await page.getByLabel("Its repository or directory").fill(directory);
+  await unfold(page);
   await page.getByLabel("Runs as").selectOption("terminal");
   await page.getByLabel("Isolation").selectOption("PROCESS");
-  await page.getByText("More options").click();
   await page.getByRole("textbox", { name: "Command" }).fill("claude --permission-mode manual");
-  await press(page, "Start session");
+  await press(page, "Start");
   await page.getByRole("alert").waitFor();
   await page.getByLabel("Name of the project").fill("web");
   await inspect(page, "start");
-  await press(page, "Start session");
-  await page.getByRole("heading", { name: "web-1", exact: true }).waitFor();
+  await press(page, "Start");
+  await page.locator(".titles", { hasText: "web-1" }).waitFor();
 }
 
 async function answer(page) {
   await card(page, MARKUP).waitFor();
   await shows(page, "Do you want to proceed?");
   await inspect(page, "terminal");
-  await follow(page, "Sessions");
-  await page.getByRole("heading", { name: "Waiting for you" }).waitFor();
+  await follow(page, "Tasks");
+  await page.getByRole("heading", { name: "Needs you" }).waitFor();
   assert.match(await page.title(), /^\(1\) /);
   await follow(page, "Inbox");
   await card(page, MARKUP).waitFor();
@@ -101,8 +103,8 @@ async function read(page) {
       async () => String(await page.locator(".file h2 code").allTextContents()) === String(paths),
     );
   await shown([FILE, "README"]);
-  assert.deepEqual(await page.locator(".diff .added code").allTextContents(), [MARKUP, "second"]);
-  assert.deepEqual(await page.locator(".diff .removed code").allTextContents(), ["first"]);
+  assert.deepEqual(await page.locator(".file .diff .added code").allTextContents(), [MARKUP, "second"]);
+  assert.deepEqual(await page.locator(".file .diff .removed code").allTextContents(), ["first"]);
   await inspect(page, "changes");
   await page.getByLabel("Changes of").selectOption("2");
   await shown(["README"]);
@@ -118,10 +120,10 @@ async function read(page) {
 }
 
 async function stopAndResume(page) {
-  await press(page, "Stop");
+  await act(page, "Stop");
   await inspect(page, "stop");
   await page.getByRole("dialog").getByRole("button", { name: "Stop" }).click();
-  await page.locator(".titles").getByText("resting").waitFor();
+  await page.locator(".titles").getByText("Ready for review").waitFor();
   await follow(page, "Conversation");
   await say(page, "say: Here again.");
   await page.locator(".agent-said", { hasText: "Here again." }).waitFor();
@@ -137,7 +139,7 @@ async function farm(page) {
   const keys = async (...keys) => {
     for (const key of keys) await page.keyboard.press(key);
   };
-  await follow(page, "Sessions");
+  await follow(page, "Tasks");
   await sees(page, "exited with code 3");
   await inspect(page, "sessions");
   await keys("/", ..."watch");
@@ -176,7 +178,7 @@ async function farm(page) {
 async function others(spentLink) {
   const page = await visit(await serve(["--context", viewer]).link());
   await sees(page, "web-1");
-  assert.doesNotMatch(await page.innerText("main"), /Here again|New session/);
+  assert.doesNotMatch(await page.innerText("main"), /Here again|New task/);
   await follow(page, "web-1");
   await sees(page, "runner.started");
   assert.deepEqual(await page.locator(".tabs a").allTextContents(), ["Details"]);

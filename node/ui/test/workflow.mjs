@@ -14,6 +14,7 @@ import {
   serve,
   showsLines,
   texts,
+  unfold,
   until,
   visit,
 } from "./browser.mjs";
@@ -35,7 +36,7 @@ async function launch() {
 }
 
 async function order(page) {
-  await follow(page, "Sessions");
+  await follow(page, "Tasks");
   await page.locator(".row", { hasText: "after-fix" }).getByText("after fix", { exact: true }).waitFor();
   await inspect(page, "workflow-list");
   await follow(page, "after-fix");
@@ -67,14 +68,15 @@ async function attempts(page) {
 
 async function profile(page) {
   await go(page, "#/new");
+  await unfold(page);
   await page.getByLabel("Profile").selectOption("careful");
   await sees(page, "Checks its work");
   assert.equal(await page.getByLabel("Runs as").inputValue(), "task");
-  await page.getByLabel("What shall it do?").fill("run: touch made");
+  await page.getByLabel("Describe the task").fill("run: touch made");
   await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Works in").selectOption("SCRATCH");
   await inspect(page, "start-with-profile");
-  await press(page, "Start session");
+  await press(page, "Start");
   await follow(page, "Changes");
   await until("the profile's check", async () => String(await texts(page, ".checks li")) === "test -e madepassed");
 }

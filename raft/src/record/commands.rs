@@ -64,6 +64,7 @@ commands! {
     LaunchTasks { tasks, ids }
     ChooseAttempt { session }
     AcceptTask { session, reason, warnings }
+    ArchiveSession { session, is_archived }
     SetProfile { project, is_for_cluster, name, description, options }
     Assign { placements, task_hold_ms }
     Report { host, host_epoch, connection, observations }

@@ -105,7 +105,7 @@ message!(model::SessionSpec as SessionSpec {
     preview, id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
     checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue,
     cost_limit, waits_for_busy_host, needs_test_reports, plan, action, has_default_hold, needs_check_port,
-    needs_services, is_fresh, replaces_cost_limit
+    needs_services, is_fresh, replaces_cost_limit, yields_to_cost_limit_of_file
 });
 message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);

@@ -105,7 +105,7 @@ message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms, left_behind, former_variables,
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
-    step, has_succeeded, result, kept_acceptance, dismissed_warnings, fences
+    step, has_succeeded, result, kept_acceptance, dismissed_warnings, fences, is_archived
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::pool::UnsavedRun as UnsavedRun { session, epoch, name });

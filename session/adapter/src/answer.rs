@@ -25,7 +25,7 @@ const FEEDBACK_HEADINGS: [(&str, &str); 5] = [
 /// Begins the cluster's message about overlaps.
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
 /// Begins the request to go on with an interrupted turn.
-const CONTINUE_MARK: &str = "Continue. The session was ";
+pub const CONTINUE_MARK: &str = "Continue. The session was ";
 /// Tells the model in a round what becomes of its reply.
 pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, so say what you have changed, and what in that answer no longer holds.";
 

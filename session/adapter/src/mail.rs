@@ -43,6 +43,9 @@ const DONE_MAX: usize = 64;
 pub struct Message {
     pub id: String,
     pub text: String,
+    /// Who has sent it, if the cluster says so.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender: Option<String>,
 }
 
 /// The part of a [`Start`] that concerns messages.
@@ -163,7 +166,7 @@ impl Queue {
             self.waiting.iter().take_while(|message| mode == Mode::Task && !is_slash_command(&message.text));
         let count = joined.count().max(1).min(self.waiting.len());
         let (ids, texts): (Vec<_>, Vec<_>) =
-            self.waiting.drain(..count).map(|Message { id, text }| (id, text)).unzip();
+            self.waiting.drain(..count).map(|Message { id, text, .. }| (id, text)).unzip();
         self.start.ids.extend(ids);
         (count > 0).then(|| texts.join("\n"))
     }
@@ -242,7 +245,8 @@ impl Mail {
     /// Queues a line from the input. The error says that only this process has it.
     pub(crate) fn push_typed(&mut self, text: String) -> Result<()> {
         self.typed_count += 1;
-        let message = Message { id: format!("{}-{}", self.typed_prefix, self.typed_count), text };
+        let message =
+            Message { id: format!("{}-{}", self.typed_prefix, self.typed_count), text, sender: None };
         let path = self.home.join(TYPED_FILE);
         let saved =
             if self.queue.start.is_on { files::append_json_line(&path, &json!(message)) } else { Ok(()) };

@@ -97,9 +97,24 @@ impl Patches {
         context_lines: u32,
         bytes_max: usize,
     ) -> Result<(Vec<u8>, bool)> {
+        self.read_part(self.git(&format!("--patch -U{context_lines}"), file), 0, bytes_max)
+    }
+
+    /// A part of the patch that `git apply` needs, and whether there is more.
+    pub fn part_of_patch(&self, offset: u64, bytes_max: usize) -> Result<(Vec<u8>, bool)> {
+        self.read_part(self.git("--patch --binary", None), offset, bytes_max)
+    }
+
+    /// A part of a file's content, and whether there is more. `id` is one of [`FileSummary::ids`].
+    pub fn part_of_content(&self, id: &str, offset: u64, bytes_max: usize) -> Result<(Vec<u8>, bool)> {
+        self.read_part(self.store.git("cat-file blob").args([id]), offset, bytes_max)
+    }
+
+    fn read_part(&self, git: Git, offset: u64, bytes_max: usize) -> Result<(Vec<u8>, bool)> {
         let mut patch = Vec::new();
-        let git = self.git(&format!("--patch -U{context_lines}"), file);
         let ran = git.run_streaming(b"", |output| {
+            std::io::copy(&mut (&mut *output).take(offset), &mut std::io::sink())
+                .with_path(&self.store.dir)?;
             output.take(bytes_max as u64 + 1).read_to_end(&mut patch).with_path(&self.store.dir)
         });
         let has_more = patch.len() > bytes_max;

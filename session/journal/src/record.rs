@@ -330,6 +330,9 @@ pub struct MessageRecord {
     /// For a loss: what is missing, as people are told.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
+    /// Who has sent it. Hosts of release 0.5.0 do not record that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sender: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -142,8 +142,8 @@ impl Messages {
             .iter()
             .filter(|message| !pending.contains(&message.id) && !self.is_delivered(&message.id));
         new.cloned()
-            .map(|Message { id, text }| {
-                Record::Message(MessageRecord { id, text, source, about: String::new() })
+            .map(|Message { id, text, sender }| {
+                Record::Message(MessageRecord { id, text, source, about: String::new(), sender })
             })
             .collect()
     }
@@ -169,7 +169,13 @@ impl Messages {
                 "{NOTICE_MARK}An earlier message, and your work on it, might be missing from this conversation."
             );
             let (id, source) = (format!("unrecorded-{}", first.id), MessageSource::Hint);
-            records.push(Record::Message(MessageRecord { id, text, source, about: String::new() }));
+            records.push(Record::Message(MessageRecord {
+                id,
+                text,
+                source,
+                about: String::new(),
+                sender: None,
+            }));
         }
         records
     }

@@ -105,7 +105,7 @@ impl Circumstances {
             .launch_message
             .clone()
             .filter(|_| !was_sent_unrecorded && !history.messages.is_delivered(&self.runner))?;
-        Some(Message { id: self.runner.clone(), text })
+        Some(Message { id: self.runner.clone(), text, sender: None })
     }
 
     /// The exit code, if the program has ended by itself and the cluster starts it again only because it never heard of that.
@@ -228,7 +228,7 @@ impl Circumstances {
         let (id, source) = (format!("repeated-{}", self.epoch), MessageSource::Hint);
         vec![
             note(REPEATED_NOTE.into()),
-            Record::Message(MessageRecord { id, text, source, about: String::new() }),
+            Record::Message(MessageRecord { id, text, source, about: String::new(), sender: None }),
         ]
     }
 
@@ -271,8 +271,13 @@ impl Circumstances {
         for Loss { id, about, advice, affects_change, .. } in losses {
             opening.write(history, affects_change.then(|| Event::Lost(about.clone()).into()));
             let text = format!("{NOTICE_MARK}Note that {about}. {advice}");
-            let notice =
-                MessageRecord { id: id.clone(), text, source: MessageSource::Loss, about: about.clone() };
+            let notice = MessageRecord {
+                id: id.clone(),
+                text,
+                source: MessageSource::Loss,
+                about: about.clone(),
+                sender: None,
+            };
             opening.write(history, [note(about), Record::Message(notice)]);
             opening.write(history, (!has_model).then_some(Record::Delivered(id)));
         }
@@ -340,6 +345,7 @@ impl Circumstances {
             text,
             source,
             about: String::new(),
+            sender: None,
         })
     }
 
@@ -419,7 +425,13 @@ impl Circumstances {
     fn compose(&self, opening: &mut Opening, history: &mut History, sent: Vec<Message>) {
         let of = |history: &History, sources: &[MessageSource]| -> Vec<Message> {
             let pending = history.messages.pending().filter(|record| sources.contains(&record.source));
-            pending.map(|record| Message { id: record.id.clone(), text: record.text.clone() }).collect()
+            pending
+                .map(|record| Message {
+                    id: record.id.clone(),
+                    text: record.text.clone(),
+                    sender: record.sender.clone(),
+                })
+                .collect()
         };
         let join = |messages: &[Message]| {
             messages.iter().map(|message| message.text.as_str()).collect::<Vec<_>>().join("\n\n")

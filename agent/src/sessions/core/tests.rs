@@ -66,7 +66,8 @@ fn the_message_of_a_resume_is_sent_at_each_start_until_the_transcript_has_it() {
 fn s11_a_message_that_the_program_might_have_begun_comes_again_with_a_warning_unless_it_was_withdrawn() {
     for (waiting, warnings) in [(vec!["m".to_owned()], 1), (vec![], 0)] {
         let mut history = after_one_turn();
-        let (records, _) = history.messages.accept(vec![Message { id: "m".into(), text: "deploy".into() }]);
+        let (records, _) =
+            history.messages.accept(vec![Message { id: "m".into(), text: "deploy".into(), sender: None }]);
         records.into_iter().for_each(|record| history.apply(record));
         end(&mut history, false, Ending::default());
         for epoch in [2, 3] {
@@ -164,8 +165,11 @@ fn the_note_about_a_dead_host_does_not_claim_that_the_files_have_all_turns() {
 #[test]
 fn a_transcript_line_delivers_whole_lines_only_and_each_of_them_once() {
     let mut history = after_one_turn();
-    let messages = [("a", "ok"), ("b", "ok"), ("c", " two\r\n\nlines ")]
-        .map(|(id, text)| Message { id: id.into(), text: text.into() });
+    let messages = [("a", "ok"), ("b", "ok"), ("c", " two\r\n\nlines ")].map(|(id, text)| Message {
+        id: id.into(),
+        text: text.into(),
+        sender: None,
+    });
     history
         .messages
         .records_of(&messages, MessageSource::Sent)

@@ -72,6 +72,10 @@ impl Forge for World {
         self.call(|_| false)
     }
 
+    fn branch_names(&self) -> Call<'_, Vec<String>> {
+        self.call(|world| world.state().branches.keys().cloned().collect())
+    }
+
     fn branch_head<'a>(&'a self, _: &'a str) -> Call<'a, String> {
         self.call(|world| {
             world.state().branches.get("main").map_or_else(|| "base".into(), |commits| commits.concat())

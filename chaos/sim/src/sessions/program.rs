@@ -100,7 +100,7 @@ impl Program {
     }
 
     pub(super) fn type_line(&mut self, name: &str) {
-        let message = Message { id: format!("typed-{name}"), text: name.into() };
+        let message = Message { id: format!("typed-{name}"), text: name.into(), sender: None };
         self.typed.push(message.clone());
         self.queue.push(message);
     }

@@ -68,8 +68,11 @@ impl Cluster {
         self.mailbox
             .messages
             .retain(|message| !message.is_taken || mistake != Some(Mistake::ConfirmsWhenTaken));
-        let given =
-            answer.given.into_iter().map(|given| Message { text: given.parts[0].text.clone(), id: given.id });
+        let given = answer.given.into_iter().map(|given| Message {
+            text: given.parts[0].text.clone(),
+            id: given.id,
+            sender: given.sender,
+        });
         (given.collect(), answer.waiting)
     }
 

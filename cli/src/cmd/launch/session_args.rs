@@ -101,6 +101,9 @@ pub(crate) struct SessionArgs {
     /// Pause and ask when the task has spent this many dollars; by default quotas.max_cost_per_task of .stratavore.yaml.
     #[arg(long, value_name = "USD", value_parser = stratavore_settings::amount::parse_cost_limit, help_heading = heading::SESSION)]
     pub(crate) max_cost: Option<u64>,
+    /// Like `max_cost`, but a lower limit in .stratavore.yaml wins.
+    #[arg(skip)]
+    pub(crate) cost_ceiling: Option<u64>,
 }
 
 impl From<Refusal> for Failure {
@@ -117,7 +120,10 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
     let file = dir.and_then(|dir| ProjectFile::read(dir).ok());
     let files = || args.repository_file.as_deref().into_iter().chain(&file);
-    let cost_limit = args.max_cost.or_else(|| files().find_map(|file| file.cost_per_task));
+    let of_file = files().find_map(|file| file.cost_per_task);
+    let ceiling = args.cost_ceiling.map(|limit| limit.min(of_file.unwrap_or(u64::MAX)));
+    let chosen = args.max_cost.or(ceiling);
+    let cost_limit = chosen.or(of_file);
     let needs_test_reports = files().any(|file| file.needs_test_reports);
     let needs_check_port = files().any(|file| file.needs_check_port);
     let needs_services = files().any(|file| file.needs_services);
@@ -134,8 +140,11 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         needs_check_port,
         needs_services,
         plan: args.plan,
-        cost_limit: cost_limit
-            .map(|micro_usd| v1::CostLimit { micro_usd, from_file: args.max_cost.is_none() }),
+        cost_limit: cost_limit.map(|micro_usd| v1::CostLimit {
+            micro_usd,
+            from_file: chosen.is_none(),
+            only_lowers: args.cost_ceiling.is_some(),
+        }),
         message: args.message.clone(),
         home: String::new(),
         branch: args.branch.clone().unwrap_or_default(),

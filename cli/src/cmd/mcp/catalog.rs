@@ -3,7 +3,6 @@
 
 use rmcp::model::{Tool, ToolAnnotations};
 use serde_json::{Value, json};
-use stratavore_adapter::Kind;
 
 /// The default and the maximum of the `wait_seconds` argument. Only `start_session` has a different default, 0.
 pub(super) const WAIT_SECONDS: u64 = 50;
@@ -52,8 +51,7 @@ pub(super) fn tools() -> Vec<Tool> {
     let project = string_schema(
         "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
     );
-    let agents =
-        Vec::from_iter(Kind::ALL.into_iter().filter(|kind| kind.names_one_program()).map(Kind::name));
+    let agents = Vec::from_iter(stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program));
     let start_properties = json!({
         "prompt": string_schema("The task, with everything that the session needs to know; at most 16 KiB."),
         "project": project,
@@ -65,6 +63,8 @@ pub(super) fn tools() -> Vec<Tool> {
         "profile": string_schema("The name of a profile: a set of options and instructions that people have stored, such as `reviewer`. An unknown name fails with a list of the known ones."),
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},
+        "max_cost": {"type": "number", "exclusiveMinimum": 0, "description": "The session pauses and asks a person when it has spent this many dollars. A lower limit in the repository's .stratavore.yaml wins."},
+        "plan": {"type": "boolean", "default": false, "description": "Run as a task that only proposes a plan. You can correct the plan with ask_session, but only a person can approve it. Not available if you run in a session yourself."},
         "checks": {"type": "array", "items": {"type": "string"}, "description": "Shell commands that must succeed. The session then runs as a task: it is told of failures, and ends when they pass. Not available if you run in a session yourself."},
         "check_rounds": integer_schema("How often failed checks go back to the session.", 3, 20),
         "pull_request": {"type": "boolean", "default": false, "description": "Run as a task, and publish the work as a pull request. Not available if you run in a session yourself."},

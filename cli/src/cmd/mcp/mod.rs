@@ -4,6 +4,8 @@
 //! This server often runs inside a runner, because the coding agent starts it.
 
 mod catalog;
+#[cfg(test)]
+mod parity;
 mod tools;
 
 use std::process::ExitCode;

@@ -28,6 +28,8 @@ use crate::view::session::BriefSessionJson;
 
 /// The maximum size of an answer, a conversation or a patch in a result. More would fill the calling model's context window.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
+/// The cluster version from which a limit can yield to that of the repository.
+const LIMITS_VERSION: u32 = 10;
 /// The bounds of the poll interval while a tool waits for a session.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
@@ -53,6 +55,8 @@ struct StartArguments {
     agent: Option<String>,
     model: Option<String>,
     token_limit: Option<u64>,
+    max_cost: Option<f64>,
+    plan: Option<bool>,
     checks: Option<Vec<String>>,
     check_rounds: Option<u32>,
     pull_request: Option<bool>,
@@ -196,6 +200,20 @@ impl<'a> Tools<'a> {
         // A full quota or a lack of hosts fails the call, so that the caller does not wait for itself.
         let mut args = LaunchArgs { project, name: arguments.name, no_queue: true, ..LaunchArgs::default() };
         (args.tuning.model, args.tuning.token_limit) = (arguments.model, arguments.token_limit);
+        if let Some(dollars) = arguments.max_cost {
+            let limit = stratavore_settings::amount::parse_cost_limit(&format!("{dollars:.6}"));
+            args.session.cost_ceiling =
+                Some(limit.map_err(|hint| invalid(&format!("invalid `max_cost`: {hint}")))?);
+        }
+        args.session.plan = arguments.plan == Some(true);
+        if args.session.plan || args.session.cost_ceiling.is_some() {
+            crate::cluster_reads::require_version(
+                self.app,
+                LIMITS_VERSION,
+                "start a session with `max_cost` or `plan`",
+            )
+            .await?;
+        }
         if let Some(name) = arguments.agent {
             let kind = AgentChoice::parse(&name)
                 .ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
@@ -223,6 +241,7 @@ impl<'a> Tools<'a> {
             (arguments.check_rounds, arguments.pull_request == Some(true));
         let started = if has_checks_by_profile
             || args.session.pr
+            || args.session.plan
             || !args.session.checks.is_empty()
             || args.session.check_rounds.is_some()
         {
@@ -242,8 +261,8 @@ impl<'a> Tools<'a> {
     async fn start_task(&self, mut args: LaunchArgs, prompt: &str) -> Result<Session> {
         if std::env::var_os(stratavore_proto::access::VARIABLE).is_some() {
             return Err(Failure::new(Exit::Permission, "cannot start a session")
-                .cause("only a person can ask for checks or a pull request")
-                .advise("leave out `checks`, `check_rounds` and `pull_request`"));
+                .cause("only a person can ask for checks, a plan or a pull request")
+                .advise("leave out `checks`, `check_rounds`, `plan` and `pull_request`"));
         }
         (args.no_tty, args.detach) = (true, true);
         args.session.waits_for_busy_host = true;

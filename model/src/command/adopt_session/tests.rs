@@ -50,6 +50,7 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         has_succeeded: false,
         kept_acceptance: None,
         dismissed_warnings: Vec::new(),
+        is_archived: false,
         fences: Vec::new(),
         result: None,
     };

@@ -210,6 +210,18 @@ impl Forge for Gitea {
         Box::pin(async move { self.api.download(self.attachment_url(link).as_deref(), bytes_max).await })
     }
 
+    fn branch_names(&self) -> Call<'_, Vec<String>> {
+        Box::pin(async {
+            Ok(self
+                .api
+                .list::<wire::Named>("/branches")
+                .await?
+                .into_iter()
+                .map(|branch| branch.name)
+                .collect())
+        })
+    }
+
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {
         Box::pin(async move {
             Ok(self.api.get::<Branch>(&format!("/branches/{}", escaped_ref(branch)?)).await?.commit.id)

@@ -128,6 +128,18 @@ impl Forge for GitHub {
         })
     }
 
+    fn branch_names(&self) -> Call<'_, Vec<String>> {
+        Box::pin(async {
+            Ok(self
+                .api
+                .list::<wire::Named>("/branches")
+                .await?
+                .into_iter()
+                .map(|branch| branch.name)
+                .collect())
+        })
+    }
+
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {
         Box::pin(async move { self.commit_of(&format!("heads/{branch}")).await })
     }

@@ -251,6 +251,18 @@ impl Forge for GitLab {
         in_time(self.api.ensure_start_label(name))
     }
 
+    fn branch_names(&self) -> Call<'_, Vec<String>> {
+        Box::pin(async {
+            Ok(self
+                .api
+                .list::<crate::wire::Named>("/repository/branches")
+                .await?
+                .into_iter()
+                .map(|branch| branch.name)
+                .collect())
+        })
+    }
+
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {
         Box::pin(branch_head(&self.api, branch))
     }

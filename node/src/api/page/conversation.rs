@@ -14,6 +14,7 @@ use stratavore_proto::v1::{
     ConversationMessage, GetConversationRequest, GetConversationResponse, SessionOrigin,
 };
 
+use super::authors::Authors;
 use super::messages::Messages;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
@@ -128,6 +129,8 @@ impl Api {
             Records::from_parts(session_id, part_ends.split_off(first_part)).skipping(cursor.position.offset);
         let (mut page, mut messages, mut line) = (Page::default(), Messages::new(kind), cursor);
         let (mut record_count, mut more) = (0, false);
+        let mut authors =
+            request.details.then(|| Authors::new(from.map(|_| request.awaited.clone()).unwrap_or_default()));
         while let Some(record) = records.next(&self.sessions).await? {
             if !(matches!(record, Record::Said { .. }) && messages.is_within_line()) {
                 more = newest.is_none() && (page.bytes >= RESPONSE_BYTES_MAX || record_count >= RECORDS_MAX);
@@ -139,7 +142,11 @@ impl Api {
             if let Record::Turn(completed_turns) = record {
                 cursor.turn = completed_turns.saturating_add(1);
             }
-            if let Some(message) = messages.read(record, cursor.turn) {
+            authors.iter_mut().for_each(|authors| authors.read(&record, cursor.turn));
+            if let Some(mut message) = messages.read(record, cursor.turn) {
+                if let Some(authors) = authors.as_mut().filter(|_| message.role == "person") {
+                    authors.describe(&mut message);
+                }
                 page.push(line, message);
                 if let Some(count) = newest {
                     page.keep_newest(count);
@@ -157,6 +164,7 @@ impl Api {
             earlier: first.map(|(line, _)| line.format()).unwrap_or_default(),
             earlier_messages: page.earlier,
             origin: end.map(origin),
+            awaited: authors.map(|authors| authors.awaited).unwrap_or_default(),
             messages: page.messages.into_iter().map(|(_, message)| message).collect(),
         })
     }

@@ -10,7 +10,8 @@ use stratavore_journal::{CheckpointRecord, Record, progress};
 use stratavore_model::Millis;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
-    self, ChangedFile, GetDiffRequest, GetDiffResponse, attach_response, tunnel_open, tunnel_request,
+    self, ChangedFile, DiffDownload, GetDiffRequest, GetDiffResponse, attach_response, tunnel_open,
+    tunnel_request,
 };
 
 use crate::api::Api;
@@ -20,6 +21,7 @@ use crate::error::ApiError;
 
 // Limits on the response. What exceeds them is cut off.
 const PATCH_BYTES_MAX: usize = 1 << 20;
+const DOWNLOAD_BYTES_MAX: usize = 2 << 20;
 const FILES_MAX: usize = 2000;
 const PATH_BYTES_MAX: usize = 512;
 /// A list by file comes with this much of the patch, which saves the requests for most changes.
@@ -174,6 +176,11 @@ fn describe(
     request: &GetDiffRequest,
     mut response: GetDiffResponse,
 ) -> stratavore_checkpoint::Result<GetDiffResponse> {
+    if request.download() != DiffDownload::Unspecified {
+        (response.data, response.truncated) =
+            download(patches, request).map(|(data, has_more)| (data.into(), has_more))?;
+        return Ok(response);
+    }
     let context_lines = request.context_lines.unwrap_or(CONTEXT_LINES_DEFAULT).min(CONTEXT_LINES_MAX);
     let mut patch = Vec::new();
     if let Some(path) = &request.path {
@@ -207,6 +214,20 @@ fn describe(
         }
     }
     Ok(GetDiffResponse { patch: String::from_utf8_lossy(&patch).into_owned(), ..response })
+}
+
+/// A side that a file lacks is empty.
+fn download(patches: &Patches, request: &GetDiffRequest) -> stratavore_checkpoint::Result<(Vec<u8>, bool)> {
+    if request.download() == DiffDownload::Patch {
+        return patches.part_of_patch(request.offset, DOWNLOAD_BYTES_MAX);
+    }
+    let side = usize::from(request.download() == DiffDownload::After);
+    match patches.summary(request.path())? {
+        Some(file) if file.ids[side].bytes().any(|digit| digit != b'0') => {
+            patches.part_of_content(&file.ids[side], request.offset, DOWNLOAD_BYTES_MAX)
+        }
+        _ => Ok((Vec::new(), false)),
+    }
 }
 
 fn list_files(all: &[FileSummary], skipped: usize, response: &mut GetDiffResponse) {

@@ -41,7 +41,15 @@ impl Messages {
             self.take_details(&role, &text)
         {
             let edits = limited(edits);
-            return Some(ConversationMessage { turn, role, text, truncated: false, call_id, failed, edits });
+            return Some(ConversationMessage {
+                turn,
+                role,
+                text,
+                call_id,
+                failed,
+                edits,
+                ..Default::default()
+            });
         }
         let truncated = cut(&mut text, MESSAGE_BYTES_MAX);
         Some(ConversationMessage { turn, role, text, truncated, ..Default::default() })

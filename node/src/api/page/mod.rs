@@ -1,6 +1,8 @@
 //! `PageService`: the API calls that exist for the web page. They return an overview of all sessions, and one session's
 //! conversation, file changes (diff) and costs.
 
+mod authors;
+mod branches;
 mod conversation;
 mod diff;
 mod messages;

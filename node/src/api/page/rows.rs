@@ -4,6 +4,7 @@
 use stratavore_model::forge::ContributionState;
 use stratavore_model::session::stage::Action;
 
+use stratavore_model::spending::{self, METER_RETENTION_MS, Pricing};
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
 use stratavore_proto::v1::OverviewRow;
 use uuid::Uuid;
@@ -100,6 +101,10 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         outcome: result::outcome(record, state).unwrap_or_default().into(),
         has_plan: record.waiting_plan(state).is_some(),
         edited_tests: !record.edited_tests().is_empty(),
+        task_title: task_title(record),
+        cost_micro_usd: cost(record, state),
+        is_cost_estimated: spending::pricing(state, record.id) == Pricing::Extrapolated,
+        is_archived: record.is_archived,
         attempt_group: record.attempt().map(|attempt| attempt.task.to_string()).unwrap_or_default(),
         builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),
         parent: record.spec.ancestors().first().map(Uuid::to_string).unwrap_or_default(),
@@ -108,6 +113,21 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.
     Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
+}
+
+fn task_title(record: &SessionRecord) -> Option<String> {
+    let stated = record.summary.change.as_ref().and_then(|change| change.title.as_deref());
+    let prompt = record.spec.session.as_ref().and_then(|spec| spec.prompt.as_deref()?.lines().next());
+    let mut titles = stated.into_iter().chain(prompt).chain([record.summary.title.as_str()]);
+    titles.find(|title| !title.trim().is_empty()).filter(|_| record.spec.has_coding_agent()).map(truncate)
+}
+
+/// A part of the cost would look like all of it, so there is none for a session whose first meters may be gone.
+fn cost(record: &SessionRecord, state: &State) -> Option<u64> {
+    let is_complete = state.now().since(record.created_at) < METER_RETENTION_MS;
+    let is_known =
+        is_complete && matches!(spending::pricing(state, record.id), Pricing::Listed | Pricing::Extrapolated);
+    Some(spending::cost_limit::spent(state, record.id)).filter(|spent| is_known && *spent > 0)
 }
 
 fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {

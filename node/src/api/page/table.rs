@@ -105,6 +105,7 @@ impl Table {
                 && !roles.has(UserRole::Developer, Some(&entry.project))
             {
                 (row.title, row.detail, row.reason) = (title.clone(), String::new(), String::new());
+                row.task_title = None;
                 row.pull.iter_mut().for_each(|pull| (pull.title, pull.detail) = Default::default());
             }
             response.rows.push(row);

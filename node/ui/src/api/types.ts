@@ -85,6 +85,11 @@ export interface Answers {
   SetSecret: SetSecretResponse;
   SetProvider: SetProviderResponse;
   RemoveProvider: RemoveProviderResponse;
+  ArchiveSession: ArchiveSessionResponse;
+  DeleteSession: DeleteSessionResponse;
+  GetPrices: PriceList;
+  ListBranches: ListBranchesResponse;
+  ListSessions: ListSessionsResponse;
   AcceptTask: AcceptTaskResponse;
   ChooseAttempt: ChooseAttemptResponse;
   GetOutcomes: GetOutcomesResponse;
@@ -111,6 +116,15 @@ export interface Answers {
   RemoveSchedule: RemoveScheduleResponse;
   ResolveLaunch: ResolveLaunchResponse;
   UpdateProject: UpdateProjectResponse;
+}
+
+export interface ArchiveSessionRequest {
+  request_id: string;
+  session: string;
+  undo: boolean;
+}
+
+export interface ArchiveSessionResponse {
 }
 
 export interface Assessment {
@@ -157,6 +171,11 @@ export interface AuditEntry {
   project: string;
   time_unix_ms: number;
   verb: string;
+}
+
+export interface AwaitedMessage {
+  first_line?: string;
+  sender: string;
 }
 
 export interface BillLine {
@@ -277,13 +296,16 @@ export interface Constraints {
 }
 
 export interface ConversationMessage {
+  authors: string[];
   call_id: string;
   edits: FileEdit[];
   failed: boolean;
+  notices?: string;
   role: string;
   text: string;
   truncated: boolean;
   turn: number;
+  words?: string;
 }
 
 export interface Cost {
@@ -294,6 +316,7 @@ export interface Cost {
 export interface CostLimit {
   from_file: boolean;
   micro_usd: number;
+  only_lowers: boolean;
 }
 
 export interface Coverage {
@@ -319,6 +342,14 @@ export interface CreateProjectRequest {
 
 export interface CreateProjectResponse {
   project?: Project;
+}
+
+export interface DeleteSessionRequest {
+  request_id: string;
+  session_id: string;
+}
+
+export interface DeleteSessionResponse {
 }
 
 export interface Device {
@@ -464,6 +495,7 @@ export interface GetBillResponse {
 }
 
 export interface GetConversationRequest {
+  awaited: AwaitedMessage[];
   before: string;
   cursor: string;
   details: boolean;
@@ -472,6 +504,7 @@ export interface GetConversationRequest {
 }
 
 export interface GetConversationResponse {
+  awaited: AwaitedMessage[];
   cursor: string;
   earlier: string;
   earlier_messages: number;
@@ -484,7 +517,9 @@ export interface GetConversationResponse {
 export interface GetDiffRequest {
   by_file: boolean;
   context_lines?: number;
+  download: ("DIFF_DOWNLOAD_UNSPECIFIED" | "DIFF_DOWNLOAD_PATCH" | "DIFF_DOWNLOAD_BEFORE" | "DIFF_DOWNLOAD_AFTER");
   fresh: boolean;
+  offset: number;
   path?: string;
   session: string;
   skip_files: number;
@@ -493,6 +528,7 @@ export interface GetDiffRequest {
 }
 
 export interface GetDiffResponse {
+  data: string;
   files: ChangedFile[];
   files_changed: number;
   is_pending: boolean;
@@ -530,6 +566,9 @@ export interface GetOverviewResponse {
   rows: OverviewRow[];
   time_unix_ms: number;
   topics: string[];
+}
+
+export interface GetPricesRequest {
 }
 
 export interface GetQuestionRequest {
@@ -739,6 +778,15 @@ export interface ListAuditResponse {
   previous?: EventId;
 }
 
+export interface ListBranchesRequest {
+  project: string;
+}
+
+export interface ListBranchesResponse {
+  branches: string[];
+  is_complete: boolean;
+}
+
 export interface ListBudgetsRequest {
   explain: boolean;
   scope: string;
@@ -892,6 +940,23 @@ export interface ListSecretsResponse {
   secrets: Secret[];
 }
 
+export interface ListSessionsRequest {
+  like_session: string;
+  like_text: string;
+  newest: number;
+  page_token: string;
+  project: string;
+  search: string;
+  states: string[];
+}
+
+export interface ListSessionsResponse {
+  more_found: number;
+  next_page_token: string;
+  ranking?: Ranking;
+  sessions: Session[];
+}
+
 export interface ListTestsRequest {
   session: string;
   skip: number;
@@ -1020,6 +1085,7 @@ export interface OverviewRow {
   builds_on: string[];
   checks: string;
   chosen: boolean;
+  cost_micro_usd?: number;
   created_by: string;
   detail: string;
   edited_tests: boolean;
@@ -1027,6 +1093,8 @@ export interface OverviewRow {
   has_plan: boolean;
   host: string;
   id: string;
+  is_archived: boolean;
+  is_cost_estimated: boolean;
   live: boolean;
   name: string;
   next: string;
@@ -1041,6 +1109,7 @@ export interface OverviewRow {
   session: boolean;
   stage: string;
   state: string;
+  task_title?: string;
   title: string;
   tokens: number;
   turns: number;
@@ -1121,6 +1190,25 @@ export interface PreviewSpec {
   person: string;
   secrets: string[];
   source: string;
+}
+
+export interface Price {
+  cache_read: number;
+  cache_write: number;
+  cache_write_1h: number;
+  input: number;
+  output: number;
+}
+
+export interface PriceList {
+  aliases: Record<string, string>;
+  context_windows: Record<string, number>;
+  date: string;
+  extrapolates: boolean;
+  models: Record<string, Price>;
+  notices: string[];
+  surcharges: Record<string, Surcharges>;
+  version: string;
 }
 
 export interface Profile {
@@ -1275,6 +1363,12 @@ export interface Quota {
   used: number;
 }
 
+export interface Ranking {
+  by: string;
+  notes: string[];
+  percent: Record<string, number>;
+}
+
 export interface RateLimit {
   account: string;
   model: string;
@@ -1369,6 +1463,11 @@ export interface Requests {
   SetSecret: SetSecretRequest;
   SetProvider: SetProviderRequest;
   RemoveProvider: RemoveProviderRequest;
+  ArchiveSession: ArchiveSessionRequest;
+  DeleteSession: DeleteSessionRequest;
+  GetPrices: GetPricesRequest;
+  ListBranches: ListBranchesRequest;
+  ListSessions: ListSessionsRequest;
   AcceptTask: AcceptTaskRequest;
   ChooseAttempt: ChooseAttemptRequest;
   GetOutcomes: GetOutcomesRequest;
@@ -1574,6 +1673,7 @@ export interface Session {
   has_weak_fence: boolean;
   host: string;
   id: string;
+  is_archived: boolean;
   is_extrapolated: boolean;
   is_unpriced: boolean;
   left_behind: string[];
@@ -1780,6 +1880,14 @@ export interface StoreStream {
 export interface StuckCause {
   cause: string;
   count: number;
+}
+
+export interface Surcharges {
+  long_above: number;
+  long_input: number;
+  long_output: number;
+  tiers: Record<string, number>;
+  web_search: number;
 }
 
 export interface TaskReport {

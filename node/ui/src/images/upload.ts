@@ -1,4 +1,4 @@
-// Images in messages. The store keeps the file, and the text names it as `[image NAME]`.
+// Puts the images of messages into the store, and reads them back.
 
 import { call, Failure, toBase64, uuid } from "../api/http";
 
@@ -7,12 +7,6 @@ const SIDE_MAX = 2000;
 const BYTES_MAX = 3_750_000;
 /** In base64, this passes a proxy that allows 1 MB. */
 const PIECE_BYTES = 512 * 1024;
-const MARK = /\[image ([0-9a-f-]{36}\.(?:png|jpg))\]/g;
-
-export const markOf = (name: string): string => `[image ${name}]`;
-export const imagesIn = (text: string): string[] => Array.from(text.matchAll(MARK), ([, name]) => name!);
-export const withoutImages = (text: string): string => text.replace(MARK, "").trim();
-export const withImages = (text: string, names: string[]): string => [text, ...names.map(markOf)].join("\n").trim();
 
 const keyOf = (name: string) => ({ scope: `image.${name}`, file: "content" });
 

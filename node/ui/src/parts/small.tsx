@@ -45,10 +45,10 @@ export function Section({
 export function NewSession({ project }: { project?: string }) {
   if (!isDeveloper(project)) return null;
   return (
-    <a aria-label="New session" class="button primary" href={project ? `#/new?project=${project}` : "#/new"}>
+    <a aria-label="New task" class="button primary" href={project ? `#/new?project=${project}` : "#/new"}>
       <Icon name="plus" />
       <span>
-        New<span class="wide-only"> session</span>
+        New<span class="wide-only"> task</span>
       </span>
     </a>
   );
@@ -62,7 +62,7 @@ export function Badge({ tone, children }: Children & { tone: Group | "good" }) {
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
-const STATE_WORDS: Record<string, string> = { pending: "queued", terminated: "ended" };
+const STATE_WORDS: Record<string, string> = { pending: "queued", terminated: "ended", resting: "ended" };
 
 export function State({ row }: { row: Item }) {
   return <Badge tone={groupOf(row)}>{STATE_WORDS[row.state] ?? stateOf(row)}</Badge>;
@@ -88,8 +88,21 @@ export function Prose({ text }: { text: string }) {
   return <>{text.split("`").map((part, at) => (at % 2 ? <code>{part}</code> : part))}</>;
 }
 
+/** Where a person can see or remove the cause of a refusal, by its reason. */
+const REMEDIES: Record<string, [label: string, href: string]> = {
+  quota_reached: ["See what is running", "#/sessions?stage=working"],
+  no_capacity: ["See the hosts", "#/hosts"],
+  no_host: ["See the hosts", "#/hosts"],
+  budget_exhausted: ["See the budgets", "#/budgets"],
+  secret_not_found: ["Open Settings", "#/settings"],
+  project_not_found: ["See the projects", "#/projects"],
+  question_answered: ["Open the inbox", "#/inbox"],
+  not_finalized: ["See the cluster", "#/cluster"],
+};
+
 export function Problem({ failure }: { failure?: Failure }) {
   if (!failure) return null;
+  const [label, href] = REMEDIES[failure.reason] ?? [];
   return (
     <p class="note failed" role="alert">
       <Prose text={sentence(failure.message)} />{" "}
@@ -97,6 +110,11 @@ export function Problem({ failure }: { failure?: Failure }) {
         <span>
           Next: <Prose text={failure.next} />
         </span>
+      )}{" "}
+      {href && (
+        <a class="button" href={href}>
+          {label}
+        </a>
       )}
     </p>
   );

@@ -4,6 +4,7 @@ import { batch, computed, signal, type Signal } from "@preact/signals";
 import { call, Failure, refusal, sleep } from "../api/http";
 import type { GetOverviewResponse, OverviewRow } from "../api/types";
 import { reference } from "../format";
+import { withoutImages } from "../images/marks";
 import { plain } from "../text/plain";
 
 const WAIT_MS = 10_000;
@@ -64,11 +65,12 @@ export function topic(name: string): Signal<number> {
 function itemOf(row: OverviewRow): Item {
   const { pull, overlaps } = row;
   const work = `${pull ? `${reference(pull)} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps" : ""}`;
-  const words = `${row.name} project:${row.project} host:${row.host} ${row.state} ${row.title} ${row.detail} ${row.created_by} ${row.id} ${work} ${row.attempt_of ?? ""} ${row.after ?? ""}`;
+  const words = `${row.name} project:${row.project} host:${row.host} ${row.state} ${row.title} ${row.task_title ?? ""} ${pull?.title ?? ""} ${row.detail} ${row.created_by} ${row.id} ${work} ${row.attempt_of ?? ""} ${row.after ?? ""}`;
   const title = row.session ? plain(row.title) : row.title;
   return {
     ...row,
     title,
+    task_title: row.task_title && withoutImages(plain(pull?.title || row.task_title)),
     words: words.toLowerCase(),
     order: row.name.replace(/\d+/g, (digits) => digits.padStart(9, "0")),
   };

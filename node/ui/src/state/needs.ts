@@ -25,6 +25,7 @@ const isOpen = (row: OverviewRow): boolean => row.live || row.state === "storing
 
 function kindOf(row: OverviewRow): NeedKind | undefined {
   const { pull, state, outcome } = row;
+  if (row.is_archived) return undefined;
   if (state === "lost") return "lost";
   if (pull?.state === "stuck") return "stuck";
   if (state === "parked" && /^budget: .* does not cover/.test(row.detail)) return "budget";
@@ -66,7 +67,7 @@ function versionOf(kind: NeedKind, { pull, runner, turns, active_at_unix_ms }: O
 
 /** Attempts that have all ended without a choice are one need. */
 function needOfAttempts(id: string, attempts: OverviewRow[]): Need | undefined {
-  if (attempts.some((row) => row.chosen || isOpen(row))) return undefined;
+  if (attempts.some((row) => row.chosen || isOpen(row)) || attempts.every((row) => row.is_archived)) return undefined;
   const kind = attempts.some(hasSucceeded) ? "choice" : attempts.some(kindOf) ? "attempts" : undefined;
   const row = attempts.reduce((last, row) => (row.active_at_unix_ms > last.active_at_unix_ms ? row : last));
   return kind && { kind, row, attempts, id, version: versionOf(kind, row) };

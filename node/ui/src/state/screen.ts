@@ -12,6 +12,8 @@ function media(query: string) {
 
 /** The same width as in the style sheets. */
 export const narrow = media("(max-width: 760px)");
+/** Wide enough for the conversation beside the diff. */
+export const roomy = media("(min-width: 1200px)");
 export const touched = media("(pointer: coarse)");
 const prefersDark = media("(prefers-color-scheme: dark)");
 const chosen = signal(stored("theme") ?? "");

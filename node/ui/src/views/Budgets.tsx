@@ -16,13 +16,16 @@ const ACTIONS: Record<string, string> = { park: "sessions wait", stop: "sessions
 
 export function Budgets() {
   const budgets = useQuery("ListBudgets", {}, WHEN);
+  // The limit of a task that has ended holds nothing up.
+  const isIdle = ({ scope }: Budget) => scope.startsWith("session:") && !rows.value.get(scope.split(":")[1]!)?.live;
+  const shown = budgets.data?.budgets.filter((budget) => !isIdle(budget)) ?? [];
   const share = (budget: Budget) => budget.spent / Math.max(1, budget.amount);
   return (
     <div class="view">
       <Heading title="Budgets" />
       <Loaded query={budgets}>
-        {({ budgets }) =>
-          budgets.length === 0 ? (
+        {() =>
+          shown.length === 0 ? (
             <p class="note">
               No budget limits the spending yet. For example, <code>stratavore budget set monthly 2000 --usd</code> sets
               one for all sessions.
@@ -30,14 +33,14 @@ export function Budgets() {
           ) : (
             <>
               <div class="grid">
-                {budgets
+                {shown
                   .toSorted((a, b) => share(b) - share(a))
                   .slice(0, BUDGETS_MAX)
                   .map((budget) => (
                     <BudgetCard budget={budget} />
                   ))}
               </div>
-              {budgets.length > BUDGETS_MAX && (
+              {shown.length > BUDGETS_MAX && (
                 <p class="quiet">
                   These are the {BUDGETS_MAX} fullest. All of them: <code>stratavore budget status</code>
                 </p>

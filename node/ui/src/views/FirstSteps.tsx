@@ -25,15 +25,15 @@ export function FirstSteps() {
         const next = ready.length === 0 ? 1 : installed.length === 0 ? 2 : 3;
         return (
           <section class="card padded first-steps">
-            <h2>No sessions yet</h2>
+            <h2>No tasks yet</h2>
             <p class="quiet">
-              A session is a coding agent at work on one of your hosts. It goes on when you close this page, and calls
-              you when it has a question.
+              A task is a coding agent at work on one of your hosts. It goes on when you close this page, and calls you
+              when it has a question.
             </p>
             <ol>
               <Step number={1} next={next} title="Add a host">
                 {ready.length > 0 ? (
-                  <p>{count(ready.length, "host")} can run sessions.</p>
+                  <p>{count(ready.length, "host")} can run tasks.</p>
                 ) : hosts.length > 0 ? (
                   <p>
                     None of your <a href="#/hosts">hosts</a> is ready. <code>stratavore doctor</code> says why.
@@ -64,7 +64,7 @@ export function FirstSteps() {
                 </p>
                 <a class={`button ${next === 3 ? "primary" : ""}`} href="#/new">
                   <Icon name="plus" />
-                  New session
+                  New task
                 </a>
               </Step>
             </ol>

@@ -1,47 +1,62 @@
+// All tasks, chats and plain commands, by how far their work has got.
+
 import { useCallback, useMemo } from "preact/hooks";
-import { compact, count, number } from "../format";
+import { compact, count, dollars, number, person } from "../format";
 import { lazy } from "../parts/lazy";
-import { Age, Empty, Filter, Heading, Loading, NewSession, State } from "../parts/small";
+import { Age, Empty, Filter, Heading, Loading, NewSession, Problem, State } from "../parts/small";
 import { VirtualList } from "../parts/VirtualList";
-import { grouped, GROUPS, isNewFarm, matcher, type Group } from "../state/groups";
+import { groupOf, isNewFarm, matcher, staged, STAGES, type Stage } from "../state/groups";
 import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { usePreviews } from "../state/previews";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
+import { useSearch, type Search } from "../state/search";
 import { plainDetail } from "../text/plain";
 import { WorkMarks } from "./session/Work";
 
 const FirstSteps = lazy(() => import("./FirstSteps").then((module) => module.FirstSteps));
 
-type Line = Item | Group;
+type Line = Item | Stage;
 
-const NAMES = Object.keys(GROUPS) as Group[];
+const NAMES = Object.keys(STAGES) as Stage[];
+const SCOPES = /(?:^|\s)(?:host|project):\S+/gi;
 
-export function Sessions() {
-  const [filter, only] = [parameter("q"), parameter("state")];
+/** The rows of each stage that the address asks for. A search also finds archived ones. */
+function useFound(): [Map<Stage, Item[]>, Search] {
+  const filter = parameter("q");
+  const showsArchive = Boolean(parameter("archived"));
+  // Links of earlier releases name the state of the process.
+  const state = parameter("state");
+  const words = filter.replace(SCOPES, "").trim();
+  const search = useSearch(words);
   const found = useMemo(() => {
     const matches = matcher(filter);
-    return new Map(NAMES.map((group) => [group, grouped.value[group].filter(matches)]));
-  }, [grouped.value, filter]);
+    const isInScope = matcher(filter.match(SCOPES)?.join(" ") ?? "");
+    const isShown = (row: Item) =>
+      (showsArchive ? row.is_archived : !row.is_archived || words) &&
+      (!state || groupOf(row) === state) &&
+      (matches(row) || (search.excerpts.has(row.id) && isInScope(row)));
+    return new Map(NAMES.map((stage) => [stage, staged.value[stage].filter(isShown)]));
+  }, [staged.value, filter, showsArchive, state, search.excerpts]);
+  return [found, search];
+}
+
+export function Sessions() {
+  const only = parameter("stage");
+  const [found, search] = useFound();
   const lines = useMemo(() => {
-    const shown = [...found].filter(([group, items]) => items.length > 0 && (!only || group === only));
-    return ([] as Line[]).concat(...shown.flatMap(([group, items]) => [[group], items]));
+    const shown = [...found].filter(([stage, items]) => items.length > 0 && (!only || stage === only));
+    return ([] as Line[]).concat(...shown.flatMap(([stage, items]) => [[stage], items]));
   }, [found, only]);
   const height = useCallback((line: Line) => (typeof line === "string" ? 34 : narrow.value ? 64 : 58), [narrow.value]);
-  const previews = usePreviews().data?.previews.length ?? 0;
   const isNew = isDeveloper() && isNewFarm.value;
   return (
     <div class={`view ${isNew ? "" : "fills"}`}>
-      <Heading title="Sessions">
+      <Heading title={parameter("archived") ? "Archived tasks" : "Tasks"}>
         {rows.value.size > 0 && (
           <>
-            <Filter label="Filter sessions" />
-            {previews > 0 && (
-              <a class="button" href="#/previews">
-                {count(previews, "preview")}
-              </a>
-            )}
+            <Filter label="Search tasks" />
             <NewSession />
           </>
         )}
@@ -51,46 +66,48 @@ export function Sessions() {
         <Loading />
       ) : rows.value.size === 0 ? (
         !isNew && (
-          <Empty icon="sessions" title="No sessions yet">
-            <p>Sessions appear here when a developer starts them.</p>
+          <Empty icon="sessions" title="No tasks yet">
+            <p>Tasks appear here when a developer starts them.</p>
           </Empty>
         )
       ) : (
         <>
           <div hidden={isNew} class="tiles" role="group" aria-label="Show only">
-            {NAMES.map((group) => (
+            {NAMES.map((stage) => (
               <button
-                key={group}
-                class={`card tile ${found.get(group)!.length ? group : "resting"}`}
-                aria-pressed={only === group}
-                onClick={() => setParameter("state", only === group ? "" : group)}
+                key={stage}
+                class={`card tile ${found.get(stage)!.length ? STAGES[stage].tone : "resting"}`}
+                aria-pressed={only === stage}
+                onClick={() => setParameter("stage", only === stage ? "" : stage)}
               >
-                <strong>{(narrow.value ? compact : number)(found.get(group)!.length)}</strong>
-                <span>{narrow.value ? GROUPS[group].split(" ")[0] : GROUPS[group]}</span>
+                <strong>{(narrow.value ? compact : number)(found.get(stage)!.length)}</strong>
+                <span>{STAGES[stage][narrow.value ? "short" : "label"]}</span>
               </button>
             ))}
           </div>
+          <Aside search={search} />
+          <Problem failure={search.failure} />
           {lines.length === 0 ? (
-            <Empty icon="search" title="Nothing matches">
+            <Empty icon="search" title={search.isBusy ? "Searching the conversations…" : "Nothing matches"}>
               <a class="button" href="#/sessions">
-                Show all sessions
+                Show all tasks
               </a>
             </Empty>
           ) : (
             <VirtualList
-              label="Sessions"
+              label="Tasks"
               items={lines}
               height={height}
               id={(line) => (typeof line === "string" ? line : line.id)}
-              resetOn={`${only} ${filter}`}
+              resetOn={`${only} ${parameter("q")} ${parameter("archived")}`}
             >
               {(line) =>
                 typeof line === "string" ? (
                   <h2 class="group">
-                    {GROUPS[line]} <span>{number(found.get(line)!.length)}</span>
+                    {STAGES[line].label} <span>{number(found.get(line)!.length)}</span>
                   </h2>
                 ) : (
-                  <SessionRow row={line} />
+                  <SessionRow row={line} excerpt={search.excerpts.get(line.id)} />
                 )
               }
             </VirtualList>
@@ -101,26 +118,60 @@ export function Sessions() {
   );
 }
 
-function SessionRow({ row }: { row: Item }) {
+/** Names what the list leaves out. */
+function Aside({ search }: { search: Search }) {
+  const previews = usePreviews().data?.previews.length ?? 0;
+  const archived = staged.value.done.filter((row) => row.is_archived).length;
+  const older = [...search.excerpts.keys()].filter((id) => !rows.value.has(id)).length;
+  const isPartial = parameter("archived") || parameter("state");
+  if (!isPartial && !search.isCut && previews + archived + older === 0) return null;
+  return (
+    <p class="chips quiet beside-list">
+      {isPartial ? (
+        <a href="#/sessions">Back to all tasks</a>
+      ) : (
+        archived > 0 && <a href="#/sessions?archived=1">{number(archived)} archived</a>
+      )}
+      {previews > 0 && <a href="#/previews">{count(previews, "preview")}</a>}
+      {search.isCut && <span>More conversations match than are listed. Add a word.</span>}
+      {older > 0 && (
+        <span>
+          {count(older, "older task")} can be found only with <code>stratavore sessions --search</code>.
+        </span>
+      )}
+    </p>
+  );
+}
+
+function SessionRow({ row, excerpt }: { row: Item; excerpt?: string }) {
+  const { task_title: title, cost_micro_usd: cost } = row;
+  const detail = excerpt || plainDetail(row) || (title ? "" : row.title || "shell");
+  // For work that has ended, the stage says more than the state of its process.
+  const hasState = row.live || !row.stage || groupOf(row) !== "resting";
   return (
     <a class="row session" href={`#/sessions/${row.id}`}>
       <span class="what">
         <span class="line">
-          <strong>{row.name}</strong> <WorkMarks row={row} />
-          <bdi class="quiet">{row.detail && row.title}</bdi>
+          <strong>
+            <bdi>{title || row.name}</bdi>
+          </strong>
         </span>
-        <bdi class="line quiet">{plainDetail(row) || row.title || "shell"}</bdi>
+        <span class="line quiet">
+          <WorkMarks row={row} />
+          {title && `${row.name}${detail && " · "}`}
+          <bdi>{detail}</bdi>
+        </span>
       </span>
       <span class="where wide-only">
         <span class="line">{row.project}</span>
-        <span class="line quiet">{row.host}</span>
+        <span class="line quiet">{person(row.created_by)}</span>
       </span>
       <span class="work quiet wide-only">
         <span class="line">{row.files_changed > 0 && count(row.files_changed, "file")}</span>
-        <span class="line">{row.tokens > 0 && `${compact(row.tokens)} tokens`}</span>
+        <span class="line">{cost !== undefined && `${row.is_cost_estimated ? "about " : ""}${dollars(cost)}`}</span>
       </span>
       <span class="when">
-        <State row={row} />
+        {row.is_archived ? <span class="badge resting">archived</span> : hasState && <State row={row} />}
         <span class="quiet">
           <Age at={row.active_at_unix_ms} />
         </span>

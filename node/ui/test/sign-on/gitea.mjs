@@ -1,7 +1,7 @@
 // A colleague with an account on Gitea and only a browser stores a key, chooses a channel, and starts a session with a screenshot.
 
 import assert from "node:assert/strict";
-import { follow, inspect, press, scenario, sees } from "../browser.mjs";
+import { follow, inspect, press, scenario, sees, unfold } from "../browser.mjs";
 import { facts, isIn, killLeader, open } from "./cluster.mjs";
 
 async function signIn(name, meanwhile) {
@@ -56,9 +56,9 @@ async function settle(page) {
 }
 
 async function work(page) {
-  await follow(page, "Sessions");
-  await follow(page, "New session");
-  const prompt = page.getByLabel("What shall it do?");
+  await follow(page, "Tasks");
+  await follow(page, "New task");
+  const prompt = page.getByLabel("Describe the task");
   await prompt.fill("mend what the picture shows");
   await paste(prompt, true);
   await sees(page, "is no image");
@@ -66,9 +66,10 @@ async function work(page) {
   await page.getByAltText("Image 1").waitFor();
   await page.reload();
   await page.getByAltText("Image 1").waitFor();
+  await unfold(page);
   await page.getByLabel("Runs as").selectOption("chat");
   await inspect(page, "new-with-image");
-  await press(page, "Start session");
+  await press(page, "Start");
   await page.locator(".agent-said", { hasText: "Mended." }).waitFor();
 
   const message = page.getByRole("textbox", { name: "Message" });

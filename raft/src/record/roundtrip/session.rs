@@ -73,6 +73,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         has_default_hold: true,
         is_fresh: true,
         replaces_cost_limit: true,
+        yields_to_cost_limit_of_file: true,
         action: Some(
             ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
         ),
@@ -155,6 +156,7 @@ fn session_record() -> SessionRecord {
         has_succeeded: true,
         kept_acceptance: Some(kept_acceptance()),
         dismissed_warnings: vec!["1".into()],
+        is_archived: true,
         fences: vec![model::session::losses::Fence { host: host_id(), at: Millis(4) }],
         result: Some(Box::new(TaskResult {
             outcome: Outcome::Accepted,

@@ -1,6 +1,7 @@
-// Lets a task that has not succeeded go on, as `stratavore resume --task` and `resume -m` do.
+// Lets a task go on, as `stratavore run --continue` does: with a message, another model, a new limit or a fresh conversation.
 
-import type { OverviewRow } from "../../api/types";
+import { useState } from "preact/hooks";
+import type { OverviewRow, Session } from "../../api/types";
 import { revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Loaded, Problem, Prose } from "../../parts/small";
@@ -8,55 +9,99 @@ import { kept } from "../../state/kept";
 import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
 import { reportText } from "../../text/report";
+import { advises, needsKey } from "../session/change";
 import { Plan } from "../session/Plan";
 import { continuation, resume } from "../session/relaunch";
-import { Field } from "../start/Field";
+import { editAndRetry } from "../start/earlier";
+import { Field, Tick } from "../start/Field";
+import { costLimitOf } from "../start/launchForm";
+import { ModelPicker } from "../start/Pickers";
 
-export function Continue({ row, close }: { row: OverviewRow; close(): void }) {
-  return row.has_plan ? <Plan id={row.id} name={row.name} close={close} /> : <Message row={row} close={close} />;
+interface Props {
+  row: OverviewRow;
+  /** The person has asked for another model. */
+  isRetry?: boolean;
+  close(): void;
 }
 
-function Message({ row, close }: { row: OverviewRow; close(): void }) {
-  const query = useQuery("GetSession", { session: row.id });
+export const verbOf = ({ outcome }: OverviewRow): string =>
+  outcome === "needs_answer" ? "Answer" : outcome === "checks_failed" ? "Fix" : "Continue";
+
+export function Continue({ row, isRetry, close }: Props) {
+  const showsPlan = row.has_plan && !isRetry;
+  const query = useQuery("GetSession", showsPlan ? undefined : { session: row.id });
+  if (showsPlan) return <Plan id={row.id} name={row.name} close={close} />;
+  return (
+    <Dialog title={isRetry ? `Retry ${row.name} with another model` : `${verbOf(row)} ${row.name}`} onClose={close}>
+      <Loaded query={query}>
+        {({ session }) => <Form row={row} session={session!} isRetry={isRetry} close={close} />}
+      </Loaded>
+    </Dialog>
+  );
+}
+
+function Form({ row, session, isRetry, close }: Props & { session: Session }) {
   const draft = kept(`continue/${row.id}`, "");
+  const [options, setOptions] = useState({ model: "", cost: "", fresh: advises(session, "fresh"), plan: false });
+  const set = (changes: Partial<typeof options>) => setOptions({ ...options, ...changes });
   const action = useAction();
-  const [session, text] = [query.data?.session, draft.read().trim()];
-  const asks = row.outcome === "needs_answer";
-  const verb = asks ? "Answer" : "Continue";
+  const text = draft.read().trim();
+  const asks = row.outcome === "needs_answer" && !isRetry;
   // Without a conversation there is nobody to tell, and the task begins again.
-  const startsOver = session && !session.summary?.own_id;
+  const startsOver = !session.summary?.own_id;
+  const model = options.model.trim() || undefined;
   const send = async () => {
-    await resume(session!, startsOver ? "" : text || continuation(session!), action.idFor(text));
+    const choices = { model, cost_limit_micro_usd: costLimitOf(options.cost), fresh: options.fresh && !startsOver };
+    const changes = { choices: Object.values(choices).some(Boolean) ? choices : undefined, plan: options.plan };
+    const request = action.idFor(JSON.stringify([text, changes]));
+    await resume(session, startsOver ? "" : text || continuation(session), request, changes);
     draft.change(() => "");
     close();
   };
-  const result = session?.result;
+  const { result, spec, summary } = session;
   const question = asks && result?.report && reportText(result.report).split("\n").map(plain).join("\n");
+  const why = question || (result?.succeeded ? "" : sentence(result?.reason || row.detail));
+  const modelField = (
+    <Field label="Model" hint={summary?.model ? `So far it has used ${summary.model}.` : undefined}>
+      <ModelPicker
+        agent={spec?.session?.agent ?? ""}
+        placeholder={isRetry ? "" : "as before"}
+        value={options.model}
+        onInput={({ currentTarget }) => set({ model: currentTarget.value })}
+      />
+    </Field>
+  );
+  const needsModel = isRetry || session.next[0]?.kind === "other_model";
   return (
-    <Dialog title={`${verb} ${row.name}`} onClose={close}>
-      <Loaded query={query}>
-        {() => (
-          <p class="words">
-            <Prose text={revealed(question || sentence(result?.reason || row.detail))} />
-          </p>
-        )}
-      </Loaded>
-      {!asks && (
+    <>
+      {why && (
+        <p class="words">
+          <Prose text={revealed(why)} />
+        </p>
+      )}
+      {!asks && !result?.succeeded && (
         <p class="chips">
-          <a href={`#/sessions/${row.id}/terminal`}>See its output</a>
-          {result?.reason.includes("stratavore secrets set") && (
+          <a href={`#/sessions/${row.id}/terminal`} onClick={close}>
+            See its output
+          </a>
+          {needsKey(session) && (
             <>
               · <a href="#/settings">Set a key first</a>
             </>
           )}
         </p>
       )}
+      {needsModel && modelField}
       {startsOver ? (
         <p class="quiet">It has no conversation, so its command starts from the beginning.</p>
       ) : (
         <Field
           label={asks ? "Your answer" : "Your message"}
-          hint={asks ? "The task goes on with it." : "Without one, the agent is told why it has not succeeded."}
+          hint={
+            asks
+              ? "The task goes on with it."
+              : "Optional. The agent goes on with its files, and is told of any failure."
+          }
         >
           <textarea
             rows={3}
@@ -65,18 +110,41 @@ function Message({ row, close }: { row: OverviewRow; close(): void }) {
           />
         </Field>
       )}
+      <details open={advises(session, "fresh")}>
+        <summary class="quiet">More options</summary>
+        <div class="form">
+          {!needsModel && modelField}
+          <Field label="Cost limit in dollars" hint="For the whole task, including what it has spent.">
+            <input
+              inputMode="decimal"
+              placeholder="as before"
+              value={options.cost}
+              onInput={({ currentTarget }) => set({ cost: currentTarget.value })}
+            />
+          </Field>
+          <Tick
+            label="Begin a fresh conversation on the same files"
+            checked={options.fresh}
+            onChange={(fresh) => set({ fresh })}
+          />
+          <Tick label="Plan first" checked={options.plan} onChange={(plan) => set({ plan })} />
+        </div>
+      </details>
       <Problem failure={action.failure} />
       <div class="buttons">
         <button onClick={close}>Cancel</button>
+        {isRetry && spec?.session?.prompt && (
+          <button onClick={() => editAndRetry(session, { model: options.model })}>Start over</button>
+        )}
         <button
           class="primary"
-          disabled={!session || (asks && !text)}
+          disabled={(asks && !text) || (isRetry && !model)}
           aria-disabled={action.busy}
           onClick={() => action.run(send)}
         >
-          {verb}
+          {isRetry ? "Retry" : verbOf(row)}
         </button>
       </div>
-    </Dialog>
+    </>
   );
 }

@@ -22,7 +22,7 @@ export function Inbox() {
         <Empty icon="inbox" title="The inbox is for developers">
           <p>Your role lets you look, but not answer agents or review their work.</p>
           <a class="button" href="#/sessions">
-            See the sessions
+            See the tasks
           </a>
         </Empty>
       </div>
@@ -107,7 +107,7 @@ function Calm() {
       <a href="#/sessions">
         {working.length + queued.length > 0
           ? `${number(working.length)} working, ${number(queued.length)} queued`
-          : "See the sessions"}
+          : "See the tasks"}
       </a>
     </Empty>
   );

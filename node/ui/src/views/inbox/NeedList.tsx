@@ -50,7 +50,7 @@ function adviceFor({ kind, row, attempts = [] }: Need): Advice {
       return { what: "Its host does not answer. It may still be running there.", step: "See host", href };
     }
     case "unfinished":
-      return { what, step: "Continue" };
+      return { what, step: row.outcome === "checks_failed" ? "Fix" : "Continue" };
     case "failed":
       return { what, step: "See output", href: tab("terminal") };
   }
@@ -92,7 +92,7 @@ function Entry({ need, isAside, onContinue }: { need: Need; isAside?: boolean; o
           {!attempts && hasFailed && <Mark of="" state="failed" />}
           {!attempts && <WorkMarks row={row} />}
         </p>
-        <bdi class="line quiet">{row.pull?.title || row.title}</bdi>
+        <bdi class="line quiet">{row.pull?.title || plain(row.task_title ?? row.title)}</bdi>
         {what && (
           <p>
             <bdi>

@@ -3,8 +3,6 @@
 import type { Conclusion, Evidence, Opinion, TaskResult } from "../../api/types";
 import { count, revealed, sentence } from "../../format";
 import { Badge, Prose } from "../../parts/small";
-import { Markdown } from "../../text/Markdown";
-import { reportText } from "../../text/report";
 
 function conclusions({ change, new_tests, old_tests }: Evidence): [string, Conclusion][] {
   return [
@@ -73,12 +71,6 @@ export function Assessment({ result }: { result?: TaskResult }) {
         </section>
       )}
       {opinion && <SecondOpinion {...opinion} />}
-      {result?.report && result.report.later_replies.length > 0 && (
-        <section class="card padded">
-          <h2>The agent's report</h2>
-          <Markdown text={reportText(result.report)} />
-        </section>
-      )}
     </>
   );
 }

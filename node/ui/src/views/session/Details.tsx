@@ -22,6 +22,7 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
     Warnings: session?.change?.has_gap ? "unknown for the turns that an earlier release ran" : "",
     Profile: spec?.session?.profile,
     After: session?.after?.join(", "),
+    Host: row.host,
     Model: session?.summary?.model,
     Problem: session?.summary?.problem,
     "At its start": session?.summary?.start?.notes.join("; "),

@@ -1,4 +1,4 @@
-// A task's result as the cluster has decided it, and the button that accepts a failure.
+// A task's result as the cluster has decided it, and the dialog that accepts a failure.
 
 import { useState } from "preact/hooks";
 import { change } from "../../api/http";
@@ -8,14 +8,11 @@ import { Dialog } from "../../parts/Dialog";
 import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
-import { advises, isOutdated } from "./change";
-import { Plan } from "./Plan";
+import { isOutdated } from "./change";
 import { KnownFailures } from "./Tests";
 import { Mark } from "./Work";
 
 export function Result({ session }: { session?: Session }) {
-  const [asking, setAsking] = useState(false);
-  const [showsPlan, setShowsPlan] = useState(false);
   const result = session?.result;
   if (!result) return null;
   const because = result.accepted_because && `: ${result.accepted_because}`;
@@ -33,16 +30,12 @@ export function Result({ session }: { session?: Session }) {
             <Prose text={sentence(revealed(text))} />
           </bdi>
         ))}
-        {result.plan && <button onClick={() => setShowsPlan(true)}>Review plan</button>}
-        {advises(session, "accept") && <button onClick={() => setAsking(true)}>Accept</button>}
       </p>
-      {showsPlan && <Plan id={session.id} name={session.name} close={() => setShowsPlan(false)} />}
-      {asking && <Accept session={session} close={() => setAsking(false)} />}
     </div>
   );
 }
 
-function Accept({ session, close }: { session: Session; close(): void }) {
+export function Accept({ session, close }: { session: Session; close(): void }) {
   const [reason, setReason] = useState("");
   const action = useAction();
   const accept = () => change("AcceptTask", { session: session.id, reason }).then(close);

@@ -1,27 +1,24 @@
 // One session or plain runner: what it is, what it asks, and its tabs.
 
 import { useEffect, useState } from "preact/hooks";
-import { call, change } from "../../api/http";
-import { capital, person } from "../../format";
-import { Dialog } from "../../parts/Dialog";
+import { capital, dollars, person } from "../../format";
 import { Explanation } from "../../parts/Explanation";
 import { Icon } from "../../parts/Icon";
 import { lazy } from "../../parts/lazy";
 import { QuestionCard } from "../../parts/QuestionCard";
-import { Empty, Loading, Problem, Prose, State } from "../../parts/small";
-import { groupOf } from "../../state/groups";
+import { Badge, Empty, Loading, Prose, State } from "../../parts/small";
+import { groupOf, stageOf, STAGES } from "../../state/groups";
 import { loaded, rows, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
-import { useAction, useQuery } from "../../state/query";
+import { useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
 import { cameFrom, route } from "../../state/route";
 import { narrow } from "../../state/screen";
+import { Actions } from "./Actions";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
 import { Order } from "./Order";
-import { Plan } from "./Plan";
 import { Preview } from "./Preview";
-import { resumeAsItWas } from "./relaunch";
 import { Result } from "./Result";
 import { hasScreen } from "./send";
 import { Warnings } from "./Warnings";
@@ -45,13 +42,13 @@ export function Session({ id }: { id: string }) {
   if (row) return <Known key={row.id} row={row} />;
   if (!loaded.value || patient) return <Loading />;
   return (
-    <Empty icon="search" title="This session is not here">
+    <Empty icon="search" title="This task is not here">
       <p>
         It was deleted, has rested for long, or belongs to a project of others.{" "}
         <code>stratavore sessions --state found</code> lists old ones.
       </p>
       <a class="button" href="#/sessions">
-        See the sessions
+        See the tasks
       </a>
     </Empty>
   );
@@ -72,28 +69,51 @@ function Known({ row }: { row: Item }) {
         : ["terminal", "changes", ...attempts, "details"];
   // Chosen once: the tab must not change under the person when the session ends.
   const [prefersText] = useState(narrow.value || !row.live);
+  const [opensOnReview] = useState(
+    Boolean(row.outcome) && row.files_changed > 0 && ["review", "pull_request"].includes(row.stage),
+  );
   const opensOnText = tabs.includes("conversation") && (prefersText || (session && !hasScreen(session)));
   // Until it is known whether this is a chat, a terminal would take the keyboard from somebody for nothing.
   const isUndecided = row.session && mayUse && !session && !query.failure;
   const tab =
     tabs.find((tab) => tab === route.value.path[2]) ??
-    (isUndecided ? undefined : opensOnText ? "conversation" : mayUse ? "terminal" : "details");
+    (isUndecided
+      ? undefined
+      : mayUse && opensOnReview
+        ? "changes"
+        : opensOnText
+          ? "conversation"
+          : mayUse
+            ? "terminal"
+            : "details");
   const question = openQuestions.value.find((question) => question.session === row.id);
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
   const isQueued = groupOf(row) === "queued" && !(row.state === "parked" && parked.data?.runner?.host);
+  const cost =
+    row.cost_micro_usd !== undefined && `${row.is_cost_estimated ? "about " : ""}${dollars(row.cost_micro_usd)}`;
+  // The review shows these itself, where they scroll with the diff.
+  const hasSummary = tab !== "attempts" && tab !== "changes";
   return (
     <div class="view fills one-session">
       <div class="heading">
         <Back />
         <div class="titles">
           <div>
-            <h1 class="line">{row.name}</h1>
-            <State row={row} />
+            <h1 class="line" title={row.task_title}>
+              <bdi>{row.task_title || row.name}</bdi>
+            </h1>
+            {row.stage && groupOf(row) === "resting" && !row.live ? (
+              <Badge tone={STAGES[stageOf(row)].tone}>
+                {row.is_archived ? "Archived" : STAGES[stageOf(row)].label}
+              </Badge>
+            ) : (
+              <State row={row} />
+            )}
           </div>
           <p class="line quiet">
-            {[row.project, row.host, person(row.created_by)].filter(Boolean).join(" · ")}
-            {row.title && (
+            {[row.task_title && row.name, row.project, person(row.created_by), cost].filter(Boolean).join(" · ")}
+            {!row.task_title && row.title && (
               <>
                 {" "}
                 · <bdi>{row.title}</bdi>
@@ -101,7 +121,7 @@ function Known({ row }: { row: Item }) {
             )}
           </p>
         </div>
-        {mayUse && <Actions row={row} />}
+        {mayUse && <Actions row={row} session={session} />}
       </div>
 
       {["failed", "lost", "throttled", "parked"].includes(row.state) && !isQueued && (
@@ -122,9 +142,9 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
-      {!row.live && tab !== "attempts" && <Result session={session} />}
-      {tab !== "attempts" && <Warnings session={session} />}
-      {tab !== "attempts" && <Preview session={session} />}
+      {!row.live && hasSummary && <Result session={session} />}
+      {hasSummary && <Warnings session={session} />}
+      {hasSummary && <Preview session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {!tab && <Loading />}
@@ -152,52 +172,10 @@ function Back() {
       ? [place, "Back to the inbox"]
       : place === "projects" && project
         ? [`projects/${project}`, "Back to the project"]
-        : ["sessions", "All sessions"];
+        : ["sessions", "All tasks"];
   return (
     <a class="button plain" href={`#/${path}`} aria-label={label}>
       <Icon name="back" />
     </a>
-  );
-}
-
-function Actions({ row }: { row: Item }) {
-  const [asking, setAsking] = useState<"stop" | "again" | undefined>(undefined);
-  const action = useAction();
-  const close = () => setAsking(undefined);
-  const stop = () => change("KillRunners", { runners: [row.runner] });
-  const again = async () =>
-    row.session
-      ? resumeAsItWas((await call("GetSession", { session: row.id })).session!)
-      : change("RestartRunner", { runner: row.runner });
-  const verb = (stops: boolean) => (stops ? "Stop" : row.session ? "Resume" : "Run again");
-  const stops = asking === "stop";
-  const showsPlan = asking === "again" && row.has_plan;
-  return (
-    <>
-      <button onClick={() => setAsking(row.live ? "stop" : "again")}>{verb(row.live)}</button>
-      {showsPlan && <Plan id={row.id} name={row.name} close={close} />}
-      {asking && !showsPlan && (
-        <Dialog title={`${verb(stops)} ${row.name}?`} onClose={close}>
-          <p>
-            {stops
-              ? `Its program ends now.${row.session ? " Its conversation and files are kept, and you can resume it." : ""}`
-              : row.session
-                ? `It goes on with its conversation and its files${row.outcome ? ", as a task that ends with its checks" : ""}.`
-                : "Its command starts from the beginning."}
-          </p>
-          <Problem failure={action.failure} />
-          <div class="buttons">
-            <button onClick={close}>Cancel</button>
-            <button
-              class={stops ? "danger" : "primary"}
-              aria-disabled={action.busy}
-              onClick={() => action.run(() => (stops ? stop() : again()).then(close))}
-            >
-              {verb(stops)}
-            </button>
-          </div>
-        </Dialog>
-      )}
-    </>
   );
 }

@@ -11,3 +11,7 @@ export const checksOf = (session?: Session): CheckReport | undefined =>
 /** Whether the cluster advises the action of this kind. */
 export const advises = (session: Session | undefined, kind: string): boolean =>
   session?.next.some((action) => action.kind === kind) ?? false;
+
+/** Whether it has failed for a key that is missing or refused. Only the reason says that one is missing. */
+export const needsKey = ({ result }: Session): boolean =>
+  result?.report?.cause === "key" || Boolean(result?.reason.includes("stratavore secrets set"));

@@ -1,7 +1,7 @@
 // Launches that go on from a session: resuming it, and forking it.
 
 import { call, change, Failure, type Sparse } from "../../api/http";
-import type { ChangeAction, LaunchRunnersResponse, RunnerSpec, Session } from "../../api/types";
+import type { ChangeAction, LaunchRunnersResponse, ResumeChoices, RunnerSpec, Session } from "../../api/types";
 
 const isTask = ({ spec, summary }: Session): boolean => spec?.session?.mode === "task" || !!summary?.task;
 
@@ -19,10 +19,16 @@ function specOf(session: Session, message: string): Sparse<RunnerSpec> {
   return { ...spec, priority: Math.min(0, spec?.priority ?? 0), god: "", session: { ...spec?.session, chat, message } };
 }
 
-export function resume(session: Session, message: string, request?: string): Promise<LaunchRunnersResponse> {
+/** With `plan`, the agent answers the message with a plan. */
+export function resume(
+  session: Session,
+  message: string,
+  request?: string,
+  { choices, plan }: { choices?: Sparse<ResumeChoices>; plan?: boolean } = {},
+): Promise<LaunchRunnersResponse> {
   const spec = specOf(session, message);
-  spec.session = { ...spec.session, id: session.id, origin: undefined };
-  return change("LaunchRunners", { project: session.project, spec }, request);
+  spec.session = { ...spec.session, id: session.id, origin: undefined, plan: plan || spec.session?.plan };
+  return change("LaunchRunners", { project: session.project, spec, resume: choices }, request);
 }
 
 /** Resumes a session in its own mode, so a task goes on by itself and ends with its checks. */

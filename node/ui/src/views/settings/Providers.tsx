@@ -6,6 +6,7 @@ import type { SetProviderResponse } from "../../api/types";
 import { Problem, Table } from "../../parts/small";
 import { useAction, useQuery } from "../../state/query";
 import { Field, Options, Tick, VERBATIM } from "../start/Field";
+import { AllowedUrls } from "./AllowedUrls";
 import { Remove } from "./Remove";
 
 const APIS: Record<string, string> = {
@@ -78,6 +79,7 @@ export function Providers() {
       ) : (
         <button onClick={() => (setStored(undefined), setOpen(true))}>Set up a provider</button>
       )}
+      {query.data && <AllowedUrls secrets={query.data.secrets} refresh={query.refresh} />}
     </section>
   );
 }

@@ -2,18 +2,19 @@ import { useState } from "preact/hooks";
 import { change, Failure } from "../../api/http";
 import type { Project } from "../../api/types";
 import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
-import { withImages } from "../../images/upload";
+import { withImages } from "../../images/marks";
 import { Heading, Loaded, Problem } from "../../parts/small";
-import { kept } from "../../state/kept";
 import { isDeveloper } from "../../state/me";
 import { useAction, useQuery } from "../../state/query";
 import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
-import { Unkept } from "../session/Writing";
+import { isSubmit, Unkept } from "../session/Writing";
+import { draftImages, draftPrompt, takeEarlierChoices } from "./earlier";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
 import { isAddress, launchOf, SHELL, formOf, type Farm, type Text, type Typed, type LaunchForm } from "./launchForm";
 import { Obstacles, useObstacles } from "./Obstacles";
+import { BranchField, ModelPicker } from "./Pickers";
 import { useResolution } from "./resolution";
 
 const WORKSPACES = {
@@ -23,7 +24,7 @@ const WORKSPACES = {
 };
 const ISOLATED_WORKSPACES = { ...WORKSPACES, UNSPECIFIED: "A copy of the project's directory" };
 const REPOSITORY_WORKSPACES = { UNSPECIFIED: "A clone of the repository", SCRATCH: WORKSPACES.SCRATCH };
-const MODES = { task: "A task", chat: "A chat", terminal: "The program's own terminal" };
+const MODES = { task: "A task", chat: "A chat", terminal: "The agent's own terminal" };
 const MODE_HINTS: Record<string, string> = {
   chat: "It stays for your next message.",
   task: "It ends when it is done. A message resumes it.",
@@ -37,7 +38,7 @@ export function Start() {
   const connected = useQuery("ListForges", {}, { topics: ["forge"] }).data?.forges.map(({ project }) => project) ?? [];
   return (
     <div class="view reading">
-      <Heading title="New session" />
+      <Heading title="New task" />
       <Loaded query={projects}>
         {({ projects }) => (
           <Loaded query={hosts}>
@@ -75,9 +76,9 @@ function firstChoice(projects: Project[]): string {
 }
 
 function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "profiles"> }) {
-  const [chosen, setChosen] = useState<Typed>(() => ({ project: firstChoice(projects) }));
-  const prompt = kept("new/prompt", "");
-  const keptImages = kept<string[]>("new/images", []);
+  const [chosen, setChosen] = useState<Typed>(() => takeEarlierChoices() ?? { project: firstChoice(projects) });
+  const prompt = draftPrompt();
+  const keptImages = draftImages();
   const typed = { ...chosen, prompt: prompt.read() };
   const project = projects.find(({ name }) => name === typed.project);
   const listed = useQuery("ListProfiles", { project: project?.name ?? "" }, { topics: ["profile"] });
@@ -127,120 +128,156 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     }
     go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
   };
+  const submit = () => resolution.isCurrent && action.run(start);
   return (
-    <form
-      class="card padded form"
-      onSubmit={(event) => (event.preventDefault(), resolution.isCurrent && action.run(start))}
-    >
-      <What {...part} images={images} />
-      <div class="pair">
-        <Where {...part} projects={projects} />
-        <ProfileChoice {...part} />
-      </div>
-      <How {...part} />
-      <More {...part} />
-      <Obstacles {...obstacles} />
-      <Problem failure={resolution.failure ?? action.failure} />
-      <div class="buttons">
-        <a class="button" href="#/">
-          Cancel
-        </a>
+    <form class="card padded form start" onSubmit={(event) => (event.preventDefault(), submit())}>
+      <What {...part} images={images} submit={submit} />
+      <Pickers {...part} projects={projects} />
+      {!project && <NewProject {...part} />}
+      <div class="chips">
+        {!form.isShell && <AttachButton {...images} />}
+        {form.mode === "task" && !form.isShell && (
+          <Tick label="Plan first" checked={form.plans} onChange={(plans) => set({ plans })} />
+        )}
         <button class="primary" aria-disabled={action.busy || !resolution.isCurrent}>
-          {action.busy ? "Starting…" : "Start session"}
+          {action.busy ? "Starting…" : "Start"}
         </button>
       </div>
+      <Problem failure={resolution.failure ?? action.failure} />
+      <Obstacles {...obstacles} />
+      <details>
+        <summary>More options</summary>
+        <div class="form">
+          <Limits {...part} />
+          <How {...part} />
+          <Where {...part} />
+        </div>
+      </details>
     </form>
   );
 }
 
-function What({ form, farm, set, bind, images }: Part & { images: ReturnType<typeof useImages> }) {
+function What({ form, bind, images, submit }: Part & { images: ReturnType<typeof useImages>; submit(): void }) {
+  if (form.isShell) {
+    return (
+      <Field label="Command" hint="Leave it empty for a shell to type into.">
+        <input class="code" {...VERBATIM} {...bind("command")} />
+      </Field>
+    );
+  }
   return (
     <>
-      <fieldset>
-        <legend>Program</legend>
-        <div class="options">
-          {farm.programs.map((it) => (
-            <label key={it.agent}>
-              <input
-                type="radio"
-                name="agent"
-                checked={it.agent === form.agent || it.command[0] === form.agent}
-                onChange={() => set({ agent: it.agent, command: undefined })}
-              />
-              {it.label}
-            </label>
-          ))}
-        </div>
-      </fieldset>
-      {form.isShell ? (
-        <Field label="Command" hint="Leave it empty for a shell to type into.">
-          <input class="code" {...VERBATIM} {...bind("command")} />
-        </Field>
-      ) : (
-        <>
-          <Field label="What shall it do?">
-            <textarea
-              rows={4}
-              placeholder="Find out why the login test is flaky, and fix it."
-              {...bind("prompt")}
-              {...images.handlers}
-            />
-          </Field>
-          <AttachButton {...images} />
-          <DraftImages {...images} />
-          <Unkept />
-        </>
-      )}
+      <textarea
+        rows={5}
+        aria-label="Describe the task"
+        placeholder="Describe the task. For example: Find out why the login test is flaky, and fix it."
+        onKeyDown={(event) => isSubmit(event) && submit()}
+        {...bind("prompt")}
+        {...images.handlers}
+      />
+      <DraftImages {...images} />
+      <Unkept />
     </>
   );
 }
 
-function Where({ form, project, projects, bind }: Part & { projects: Project[] }) {
+function Pickers({ form, farm, project, projects, set, bind }: Part & { projects: Project[] }) {
+  const agent =
+    farm.programs.find((it) => it.agent === form.agent || it.command[0] === form.agent)?.agent ?? form.agent;
+  const agents = { [agent]: agent, ...Object.fromEntries(farm.programs.map((it) => [it.agent, it.label])) };
   return (
-    <>
-      <Field label="Project" hint={project?.repository?.url ?? project?.path}>
-        <select {...bind("project")}>
-          {projects.map(({ name }) => (
-            <option key={name} value={name}>
-              {name}
-            </option>
-          ))}
+    <div class="pickers">
+      <Field label="Project">
+        <select title={project?.repository?.url ?? project?.path} {...bind("project")}>
+          <Options choices={Object.fromEntries(projects.map(({ name }) => [name, name]))} />
           <option value="">A new project…</option>
         </select>
       </Field>
-      {!project && (
-        <>
-          <Field label="Name of the project">
-            <input required placeholder="web" {...VERBATIM} {...bind("newName")} />
-          </Field>
-          <Field label="Its repository or directory" hint="An address that git can clone, or a path on the hosts.">
-            <input required placeholder="https://example.com/team/web.git" {...VERBATIM} {...bind("source")} />
-          </Field>
-        </>
-      )}
-      <Field
-        label="Works in"
-        hint={
-          !form.hasRepository && form.isolation === "PROCESS" && form.workspace === "UNSPECIFIED"
-            ? "In a clone, if another session works there."
-            : undefined
-        }
-      >
-        <select {...bind("workspace")}>
-          <Options
-            choices={
-              form.hasRepository
-                ? REPOSITORY_WORKSPACES
-                : form.isolation === "PROCESS"
-                  ? WORKSPACES
-                  : ISOLATED_WORKSPACES
-            }
-          />
+      {form.hasBranch && <BranchField project={project} {...bind("branch")} />}
+      <Field label="Agent">
+        <select
+          value={agent}
+          onInput={({ currentTarget }) => set({ agent: currentTarget.value, command: undefined, model: "" })}
+        >
+          <Options choices={agents} />
         </select>
       </Field>
-      {form.hasBranch && (
-        <Field label="Branch" hint="The session starts from it as it is now.">
-          <input placeholder={project?.repository?.branch || "the default branch"} {...VERBATIM} {...bind("branch")} />
+      {!form.isShell && (
+        <Field label="Model">
+          <ModelPicker agent={agent} {...bind("model")} />
+        </Field>
+      )}
+    </div>
+  );
+}
+
+function NewProject({ bind }: Part) {
+  return (
+    <div class="pair">
+      <Field label="Name of the project">
+        <input required placeholder="web" {...VERBATIM} {...bind("newName")} />
+      </Field>
+      <Field label="Its repository or directory" hint="An address that git can clone, or a path on the hosts.">
+        <input required placeholder="https://example.com/team/web.git" {...VERBATIM} {...bind("source")} />
+      </Field>
+    </div>
+  );
+}
+
+function Limits({ form, bind }: Part) {
+  return (
+    <div class="pair">
+      {!form.isShell && (
+        <Field label="Cost limit in dollars" hint="It pauses there, and asks you.">
+          <input inputMode="decimal" placeholder="as in .stratavore.yaml" {...bind("cost")} />
+        </Field>
+      )}
+      <Field label="Time limit in minutes" hint="It is stopped then.">
+        <input inputMode="numeric" placeholder="none" {...bind("minutes")} />
+      </Field>
+      {form.mode === "task" && !form.isShell && (
+        <Field label="Attempts" hint="They run side by side, and the best one counts.">
+          <select {...bind("attempts")}>
+            <option value="">1</option>
+            <Options choices={{ 2: "2", 3: "3", 4: "4", 5: "5" }} />
+          </select>
+        </Field>
+      )}
+    </div>
+  );
+}
+
+function Where(part: Part) {
+  const { form, farm, bind } = part;
+  const isInPlace = !form.hasRepository && form.isolation === "PROCESS";
+  const workspaces = form.hasRepository ? REPOSITORY_WORKSPACES : isInPlace ? WORKSPACES : ISOLATED_WORKSPACES;
+  return (
+    <>
+      <div class="pair">
+        <ProfileChoice {...part} />
+        <Field
+          label="Works in"
+          hint={
+            isInPlace && form.workspace === "UNSPECIFIED" ? "In a clone, if another session works there." : undefined
+          }
+        >
+          <select {...bind("workspace")}>
+            <Options choices={workspaces} />
+          </select>
+        </Field>
+        <Field label="Short name">
+          <input placeholder="automatic" {...VERBATIM} {...bind("name")} />
+        </Field>
+        <Field label="Host">
+          <select {...bind("host")}>
+            <option value="">Any that fits</option>
+            <Options choices={Object.fromEntries(farm.hosts.map(({ name }) => [name, name]))} />
+          </select>
+        </Field>
+      </div>
+      {!form.isShell && (
+        <Field label="Command" hint="With the program's own options.">
+          <input class="code" {...VERBATIM} {...bind("command")} />
         </Field>
       )}
     </>
@@ -298,47 +335,14 @@ function How({ form, set, bind }: Part) {
           onChange={(unattended) => set({ unattended })}
         />
       )}
-      {form.mode === "task" && !form.isShell && (
-        <Tick label="Plan first, and wait for my approval" checked={form.plans} onChange={(plans) => set({ plans })} />
-      )}
       {(form.mayPublish || form.publishes) && (
         <Tick
-          label="Publish its work as a pull request"
+          label="Create a pull request when it is done"
           checked={form.publishes}
           isFixed={form.preset?.pull_request}
           onChange={(publishes) => set({ publishes })}
         />
       )}
     </>
-  );
-}
-
-function More({ form, farm, bind }: Part) {
-  return (
-    <details>
-      <summary>More options</summary>
-      <div class="form">
-        {!form.isShell && (
-          <Field label="Command" hint="With the program's own options, such as --model.">
-            <input class="code" {...VERBATIM} {...bind("command")} />
-          </Field>
-        )}
-        <div class="pair">
-          <Field label="Name of the session">
-            <input placeholder="automatic" {...VERBATIM} {...bind("name")} />
-          </Field>
-          <Field label="Host">
-            <select {...bind("host")}>
-              <option value="">Any that fits</option>
-              {farm.hosts.map(({ name }) => (
-                <option key={name} value={name}>
-                  {name}
-                </option>
-              ))}
-            </select>
-          </Field>
-        </div>
-      </div>
-    </details>
   );
 }

@@ -32,6 +32,10 @@ const TEXTS = {
   isolation: "",
   checks: "",
   host: "",
+  model: "",
+  cost: "",
+  minutes: "",
+  attempts: "",
   name: "",
 };
 
@@ -91,6 +95,7 @@ export function formOf(
     isShell: agent === SHELL.agent,
     command: typed.command ?? (typed.agent === SHELL.agent ? "" : joinCommand(shown?.command ?? [])),
     mode: typed.mode ?? "task",
+    model: (agent !== SHELL.agent && typed.model) || "",
     hasRepository,
     workspace,
     hasBranch,
@@ -107,6 +112,21 @@ export function formOf(
 
 const invalid = (what: string, next: string): Failure => new Failure(what, next, "INVALID_ARGUMENT");
 
+/** A positive number as people type it, with a decimal point or comma. Absent if the field is empty. */
+function amountOf(text: string, what: string, example: string): number | undefined {
+  const digits = text.replace(/^\s*\$?|\s+$/g, "");
+  if (!digits) return undefined;
+  const amount = /^\d{1,7}([.,]\d{1,2})?$/.test(digits) ? Number(digits.replace(",", ".")) : 0;
+  if (amount === 0) throw invalid(`the ${what} is not a positive number`, `write it like ${example}`);
+  return amount;
+}
+
+/** In millionths of a dollar. */
+export function costLimitOf(text: string): number | undefined {
+  const amount = amountOf(text, "cost limit", "5 or 2.50");
+  return amount && Math.round(amount * 1e6);
+}
+
 export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Sparse<LaunchRunnersRequest> {
   const { agent, command, isolation, unattended } = resolved;
   const { mode, publishes } = form;
@@ -115,7 +135,10 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
     .split("\n")
     .map((line) => line.trim())
     .filter(Boolean);
-  const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended };
+  const minutes = amountOf(form.minutes, "time limit", "90");
+  const max_runtime_ms = minutes && Math.round(minutes * 60_000);
+  const micro_usd = form.isShell ? undefined : costLimitOf(form.cost);
+  const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended, max_runtime_ms };
   const choices: Sparse<LaunchChoices> = {
     agent,
     workspace: `WORKSPACE_${form.workspace}` as LaunchChoices["workspace"],
@@ -123,11 +146,17 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
     branch: branch || undefined,
     checks: commands.length > 0 ? { commands } : undefined,
     pull_request: publishes || undefined,
+    model: form.model.trim() || undefined,
+    cost_limit: micro_usd ? { micro_usd } : undefined,
   };
   if (form.isShell) return { spec, choices };
   if (mode === "task") {
     if (!prompt) throw invalid("a task needs to be told what to do", "write that, or let it run as a chat");
-    return { spec: { ...spec, tty: false }, choices: { ...choices, task: prompt, plan: form.plans || undefined } };
+    const attempts = form.attempts ? { attempts: Array.from({ length: Number(form.attempts) }, () => ({})) } : {};
+    return {
+      spec: { ...spec, tty: false },
+      choices: { ...choices, ...attempts, task: prompt, plan: form.plans || undefined },
+    };
   }
   if ((choices.checks || form.preset?.checks) && !publishes)
     throw invalid(

@@ -4,7 +4,7 @@ import { change } from "../../../api/http";
 import type { Session, WaitingMessage } from "../../../api/types";
 import { count, person } from "../../../format";
 import { AttachButton, DraftImages, useImages } from "../../../images/Images";
-import { withImages } from "../../../images/upload";
+import { withImages } from "../../../images/marks";
 import { Badge, Problem } from "../../../parts/small";
 import { stateOf } from "../../../state/groups";
 import { kept } from "../../../state/kept";

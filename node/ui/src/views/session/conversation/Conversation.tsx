@@ -1,8 +1,8 @@
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { ConversationMessage, Session } from "../../../api/types";
-import { count } from "../../../format";
+import { count, person } from "../../../format";
 import { Images } from "../../../images/Images";
-import { imagesIn, withoutImages } from "../../../images/upload";
+import { imagesIn, withoutImages } from "../../../images/marks";
 import { Icon } from "../../../parts/Icon";
 import { Empty, Loading, Problem } from "../../../parts/small";
 import { stateOf } from "../../../state/groups";
@@ -144,12 +144,35 @@ function OneTurn({ turn: { number, blocks }, row, session }: { turn: Turn; row: 
   );
 }
 
-function Said({ role, text, truncated }: ConversationMessage) {
+function Said(message: ConversationMessage) {
+  const { text, words = text, notices } = message;
+  return (
+    <>
+      {notices && (
+        <details class="message notice-said">
+          <summary class="line">
+            <strong>Stratavore</strong> {notices.split("\n", 1)[0]!.replace("[Stratavore] ", "")}
+          </summary>
+          <pre tabIndex={0}>
+            {notices.replaceAll("[Stratavore] ", "") + (message.truncated && !words ? "\n… (cut here)" : "")}
+          </pre>
+        </details>
+      )}
+      {(words || !notices) && <Words {...message} text={words} />}
+    </>
+  );
+}
+
+function Words({ role, text, truncated, authors = [] }: ConversationMessage) {
   const speaker = SPEAKERS[role];
   const images = role === "person" ? imagesIn(text) : [];
   return (
     <div class={`message ${speaker ? role : "note"}-said`}>
-      <span class="unseen">{speaker ?? "Note"}: </span>
+      {authors.length > 0 ? (
+        <p class="author">{authors.map(person).join(", ")}</p>
+      ) : (
+        <span class="unseen">{speaker ?? "Note"}: </span>
+      )}
       {speaker ? (
         <Markdown text={images.length > 0 ? withoutImages(text) : text} isTyped={role === "person"} />
       ) : (

@@ -2,7 +2,7 @@
 
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { call, Failure } from "../../../api/http";
-import type { ConversationMessage, GetConversationResponse } from "../../../api/types";
+import type { AwaitedMessage, ConversationMessage, GetConversationResponse } from "../../../api/types";
 import { visible, type Item } from "../../../state/live";
 import { refresher } from "../../../state/refresher";
 
@@ -32,20 +32,21 @@ export function useMessages(row: Item): Messages {
   const [, redraw] = useState({});
   const reader = useMemo(() => {
     const abort = new AbortController();
-    const read = (place: { cursor: string } | { before: string }) =>
+    const read = (place: { cursor: string; awaited: AwaitedMessage[] } | { before: string }) =>
       call("GetConversation", { session: row.id, newest: PART, details: true, ...place }, { signal: abort.signal });
     let cursor = "";
+    let awaited: AwaitedMessage[] = [];
     const reader: Messages & { abort: AbortController; refresh(): void } = {
       abort,
       refresh: refresher(async () => {
         const { part, failure } = reader;
         try {
           for (let more = true; more && !abort.signal.aborted;) {
-            const answer = await read({ cursor });
+            const answer = await read({ cursor, awaited });
             if (answer.reset) reader.part = partOf(answer);
             else if (answer.messages.length > 0)
               reader.part = { ...reader.part!, messages: reader.part!.messages.concat(answer.messages) };
-            ({ cursor, more } = answer);
+            ({ cursor, more, awaited = [] } = answer);
           }
           reader.failure = undefined;
         } catch (error) {

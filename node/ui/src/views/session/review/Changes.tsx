@@ -5,14 +5,16 @@ import type { Session } from "../../../api/types";
 import { Sums } from "../../../diff/Lines";
 import { count } from "../../../format";
 import { Icon } from "../../../parts/Icon";
+import { lazy } from "../../../parts/lazy";
 import { Age, Choice, Empty, Loaded } from "../../../parts/small";
 import type { Item } from "../../../state/live";
 import { parameter, setParameter } from "../../../state/route";
+import { roomy } from "../../../state/screen";
 import { checksOf } from "../change";
 import { TurnActions } from "../TurnActions";
 import { Unkept } from "../Writing";
 import { CommentBox } from "./CommentBox";
-import { commentsOf, inOrder } from "./comments";
+import { commentsOf, inOrder, sentCommentsOf } from "./comments";
 import { FileDiff } from "./FileDiff";
 import { FileList } from "./FileList";
 import { useDiff, useFiles } from "./files";
@@ -20,9 +22,12 @@ import { isSplit, Layouts } from "./Layouts";
 import { DiffNotes, FilePages } from "./notes";
 import { Checks, PullRequest } from "./Outcome";
 import { SendReview } from "./SendReview";
+import { Summary } from "./Summary";
 import "../../../style/review.css";
 
-const BESIDE = "Checks, pull request and files";
+const Conversation = lazy(() => import("../conversation/Conversation").then((module) => module.Conversation));
+
+const BESIDE = "Show the conversation beside the diff";
 
 export function Changes({ row, session }: { row: Item; session?: Session }) {
   const turn = Math.max(0, Number.parseInt(parameter("turn")) || 0);
@@ -38,6 +43,8 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
   // The line numbers are those of the files that were checked.
   const untested = turn === 0 && !row.live ? checksOf(session)?.coverage?.untested : undefined;
   const [hasAside, setAside] = useState(true);
+  const sentComments = sentCommentsOf(row.id).read();
+  const showsConversation = hasAside && talks && roomy.value;
   const [sending, setSending] = useState(false);
   // The number of turns that had ended when a review was sent.
   const [sentAfter, setSentAfter] = useState<number | undefined>(undefined);
@@ -67,15 +74,17 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
         <button class="plain refresh" title="Refresh" aria-label="Refresh" onClick={query.refresh}>
           <Icon name="refresh" />
         </button>
-        <button
-          class="plain beside"
-          title={BESIDE}
-          aria-label={BESIDE}
-          aria-pressed={hasAside}
-          onClick={() => setAside(!hasAside)}
-        >
-          <Icon name="beside" />
-        </button>
+        {talks && roomy.value && (
+          <button
+            class="plain beside"
+            title={BESIDE}
+            aria-label={BESIDE}
+            aria-pressed={hasAside}
+            onClick={() => setAside(!hasAside)}
+          >
+            <Icon name="beside" />
+          </button>
+        )}
         <Layouts />
         {talks && (
           <button class={unsent ? "primary" : undefined} onClick={() => setSending(true)}>
@@ -92,13 +101,19 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
           <a href={`#/sessions/${row.id}/conversation`}>Read the answer</a>
         </p>
       )}
-      <div class={`pane review ${hasAside ? "" : "alone"}`}>
-        <aside class="stack" aria-label={BESIDE} tabIndex={0}>
-          <Checks row={row} session={session} />
-          <PullRequest row={row} session={session} unsent={unsent} />
+      <div class={`pane review ${showsConversation ? "" : "alone"}`}>
+        {showsConversation && (
+          <div class="talk">
+            <Conversation row={row} session={session} />
+          </div>
+        )}
+        <div class="stack changes" key={turn} tabIndex={0} role="group" aria-label="The change">
+          {turn === 0 && <Summary row={row} session={session} />}
+          <div class="facts-of-change">
+            <Checks row={row} session={session} />
+            <PullRequest row={row} />
+          </div>
           {files.length > 1 && <FileList files={files} />}
-        </aside>
-        <div class="stack changes" key={turn}>
           {rewound && !turn && (
             <p class="note good" role="status">
               The files were put back as they were {rewound === "0" ? "at the start" : `after turn ${rewound}`}.
@@ -125,13 +140,15 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                 )}
                 {diff.files_changed === 0 && !diff.is_pending && (
                   <Empty icon="check" title={turn ? "No files changed in this turn" : "No files changed"}>
-                    <p>What the session adds, edits or deletes appears here, turn by turn.</p>
+                    <p>What the task adds, edits or deletes appears here, turn by turn.</p>
                   </Empty>
                 )}
                 {files.map((it) => (
                   <FileDiff
                     key={it.file.path}
                     {...it}
+                    session={row.id}
+                    sent={sentComments.filter(({ path }) => path === it.file.path)}
                     turn={turn}
                     split={isSplit.value}
                     comments={talks ? comments : undefined}

@@ -4,7 +4,7 @@ import { capital, fileName } from "../../../format";
 import { Badge } from "../../../parts/small";
 import { CodeBlock } from "../../../text/Code";
 import { GrowingField, isSubmit } from "../Writing";
-import { quoteOf, rangeOf, remove, update, type Comments } from "./comments";
+import { quoteOf, rangeOf, remove, update, type Comment, type Comments } from "./comments";
 
 /** The comment that was opened last in this tab. One that was open before a reload does not take the focus. */
 export const newest = signal("");
@@ -67,6 +67,20 @@ export function CommentBox({ comments, id, withQuote }: { comments: Comments; id
       ) : (
         <p class="words">{text}</p>
       )}
+    </div>
+  );
+}
+
+/** `isOutdated` says that its lines have changed since, so it quotes them as they were. */
+export function SentComment({ comment, isOutdated }: { comment: Comment; isOutdated: boolean }) {
+  return (
+    <div class="comment sent">
+      <header>
+        <span class="place">{capital(rangeOf(comment))}</span>
+        <Badge tone="resting">{isOutdated ? "sent, and changed since" : "sent"}</Badge>
+      </header>
+      {isOutdated && <CodeBlock text={quoteOf(comment)} language="diff" />}
+      <p class="words">{comment.text}</p>
     </div>
   );
 }

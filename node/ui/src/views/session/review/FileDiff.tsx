@@ -7,8 +7,9 @@ import type { File, Line } from "../../../diff/patch";
 import { count, fileName } from "../../../format";
 import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
-import { CommentBox, newest } from "./CommentBox";
-import { placeOf, update, type Comment, type Comments } from "./comments";
+import { CommentBox, newest, SentComment } from "./CommentBox";
+import { placeOf, placeOfSent, update, type Comment, type Comments } from "./comments";
+import { ImageDiff, isImage } from "./ImageDiff";
 import { useWhole } from "./whole";
 
 /** Files are open until so many lines are shown, and a file shows so many at a time. */
@@ -38,7 +39,10 @@ export interface Reviewed {
 }
 
 interface Props extends Reviewed {
+  session: string;
   turn: number;
+  /** The comments that this browser has sent. */
+  sent: Comment[];
   split: boolean;
   /** Absent where nobody would read them. */
   comments?: Comments;
@@ -62,19 +66,25 @@ export function FileDiff(props: Props) {
   useEffect(() => void (isOpen && !isBusy && load?.()), [isOpen, props.mark, !load]);
   const whole = useWhole(props);
   const [steps, setSteps] = useState(1);
-  const limit = Math.max(steps * LINES_STEP, ...placed.map(([, at]) => at + 1));
+  const sent = props.sent.map((comment): [Comment, number | undefined] => [comment, placeOfSent(comment, file)]);
+  const limit = Math.max(steps * LINES_STEP, ...[...placed, ...sent].map(([, at = 0]) => at + 1));
   const lines = useMemo(() => file.lines.slice(0, limit), [file, limit]);
   // Typing in a comment does not draw the lines again.
-  const places = placed.map(([{ id, lines }, at]) => `${id} ${at} ${lines.length}`).join();
+  const places = [...placed, ...sent].map(([{ id, lines }, at]) => `${id} ${at} ${lines.length}`).join();
   const commenting = useMemo((): Commenting | undefined => {
     if (!comments) return undefined;
     const [selected, below] = [new Set<number>(), new Map<number, ComponentChildren>()];
-    for (const [{ lines }, at] of placed) {
-      lines.forEach((_, back) => selected.add(at - back));
+    for (const [{ lines }, at] of placed) lines.forEach((_, back) => selected.add(at - back));
+    for (const [, at] of [...placed, ...sent]) {
+      if (at === undefined) continue;
       const here = placed.filter(([, other]) => other === at);
       below.set(
         at,
         <div class="comments">
+          {sent.map(
+            ([it, other]) =>
+              other === at && <SentComment key={it.id} comment={it} isOutdated={placeOf(it, file) !== at} />,
+          )}
           {here.map(([{ id }]) => (
             <CommentBox key={id} comments={comments} id={id} />
           ))}
@@ -100,6 +110,9 @@ export function FileDiff(props: Props) {
           <span>Viewed</span>
         </label>
       </header>
+      {isOpen && isImage(file.path) && (
+        <ImageDiff key={props.mark} session={props.session} turn={turn} path={file.path} notes={file.notes} />
+      )}
       {/* A new or deleted file has only one side. */}
       {isOpen && lines.length > 0 && (
         <Lines
@@ -119,10 +132,14 @@ export function FileDiff(props: Props) {
       {isOpen && (
         <>
           <Problem failure={props.failure} />
+          {sent.some(([, at]) => at === undefined) && !load && (
+            <div class="comments apart">
+              {sent.map(([it, at]) => at === undefined && <SentComment key={it.id} comment={it} isOutdated />)}
+            </div>
+          )}
           {props.isCut && (
             <p class="note waiting">
-              The page shows the first 1 MiB of this file's diff. <code>stratavore sessions diff</code> prints all of
-              it.
+              The page shows the first 1 MiB of this file's diff. The downloaded patch has all of it.
             </p>
           )}
           {(load || context) && (

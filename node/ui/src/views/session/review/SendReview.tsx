@@ -10,7 +10,7 @@ import { useAction } from "../../../state/query";
 import { obstacle, send } from "../send";
 import { GrowingField, isSubmit } from "../Writing";
 import { CommentBox } from "./CommentBox";
-import { inOrder, messageOf, type Comments } from "./comments";
+import { inOrder, messageOf, rememberSent, type Comments } from "./comments";
 
 interface Props {
   row: Item;
@@ -32,6 +32,7 @@ export function SendReview({ row, session, comments, onClose, onSent }: Props) {
     const sentSummary = summary.read();
     action.run(async () => {
       await send(row, session, message, action.idFor(message));
+      rememberSent(row.id, written);
       // What was changed while the message was on its way, perhaps in another tab, stays.
       comments.change((now) => now.filter(({ id, text }) => !all.some((sent) => sent.id === id && sent.text === text)));
       summary.change((now) => (now === sentSummary ? "" : now));

@@ -23,6 +23,15 @@ const SIGNS = { added: "+", removed: "-", same: " ", hunk: "" };
 
 export const commentsOf = (session: string): Comments => kept<Comment[]>(`comments/${session}`, []);
 
+const SENT_MAX = 200;
+
+export const sentCommentsOf = (session: string): Comments => kept<Comment[]>(`sent/${session}`, []);
+
+export function rememberSent(session: string, comments: Comment[]): void {
+  const isNew = (all: Comment[]) => comments.filter(({ id }) => !all.some((other) => other.id === id));
+  sentCommentsOf(session).change((all) => [...all, ...isNew(all)].slice(-SENT_MAX));
+}
+
 export function update(comments: Comments, id: string, changes: Partial<Comment>): void {
   comments.change((all) => all.map((comment) => (comment.id === id ? { ...comment, ...changes } : comment)));
 }
@@ -39,6 +48,13 @@ export function placeOf({ path, lines }: Comment, file: File): number | undefine
     line.text === last.text && line.kind !== "hunk" && (line.kind === "removed") === (side === "before") ? [at] : [],
   );
   return alike.find((at) => file.lines[at]![side] === last[side]) ?? (alike.length === 1 ? alike[0] : undefined);
+}
+
+/** A sent comment usually makes the agent change its line. It then stays at that line's number. */
+export function placeOfSent(comment: Comment, file: File): number | undefined {
+  const { after } = comment.lines.at(-1)!;
+  const at = placeOf(comment, file) ?? (after ? file.lines.findIndex((line) => line.after === after) : -1);
+  return at < 0 ? undefined : at;
 }
 
 /** Such as "lines 3 to 5". */

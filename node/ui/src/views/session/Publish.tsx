@@ -1,0 +1,101 @@
+// The dialog that makes a session's work a pull request.
+
+import { useState } from "preact/hooks";
+import { change } from "../../api/http";
+import type { Session } from "../../api/types";
+import { count, number, revealed } from "../../format";
+import { Dialog } from "../../parts/Dialog";
+import { Problem } from "../../parts/small";
+import type { Item } from "../../state/live";
+import { useAction, useQuery } from "../../state/query";
+import { Field } from "../start/Field";
+import { commentsOf } from "./review/comments";
+
+const NAMES_MAX = 8;
+
+interface Props {
+  row: Item;
+  session?: Session;
+  repository?: string;
+  label: string;
+  close(): void;
+}
+
+export function Publish({ row, session, repository, label, close }: Props) {
+  const { pull } = row;
+  const action = useAction();
+  // What the person has not edited stays the agent's, and follows later turns.
+  const [title, setTitle] = useState<string | undefined>(undefined);
+  const [description, setDescription] = useState<string | undefined>(undefined);
+  const stated = session?.change;
+  const unsent = commentsOf(row.id)
+    .read()
+    .filter(({ text }) => text.trim()).length;
+  const publish = () => change("PublishSession", { session_id: row.id, title, description }).then(close);
+  return (
+    <Dialog title={label} onClose={close}>
+      <p>
+        Its work becomes a pull request in <strong>{repository}</strong>, and so does that of each later turn.
+      </p>
+      {stated?.tree && (
+        <>
+          <Field label="Title">
+            <input
+              value={title ?? stated.title ?? ""}
+              maxLength={200}
+              onInput={({ currentTarget }) => setTitle(currentTarget.value)}
+            />
+          </Field>
+          <Field
+            label="Description"
+            hint={
+              stated.description_is_cut
+                ? "Only its beginning is shown. An edit replaces all of it."
+                : "If you edit a text, later turns keep yours."
+            }
+          >
+            <textarea
+              rows={7}
+              value={description ?? stated.description ?? ""}
+              onInput={({ currentTarget }) => setDescription(currentTarget.value)}
+            />
+          </Field>
+        </>
+      )}
+      {!pull && <Uncommitted session={row.id} />}
+      {unsent > 0 && <p class="note waiting">You have {count(unsent, "comment")} that the agent has not seen.</p>}
+      {row.checks === "failed" && <p class="note waiting">Its checks have failed.</p>}
+      {row.checks === "outdated" && <p class="note waiting">Its checks are outdated, so they run first.</p>}
+      {row.warnings > 0 && <p class="note waiting">It has {count(row.warnings, "open warning")}.</p>}
+      <Problem failure={action.failure} />
+      <div class="buttons">
+        <button onClick={close}>Cancel</button>
+        <button class="primary" aria-disabled={action.busy} onClick={() => action.run(publish)}>
+          {label}
+        </button>
+      </div>
+    </Dialog>
+  );
+}
+
+/** The diff begins after this work, so the person has not reviewed it. */
+function Uncommitted({ session }: { session: string }) {
+  const { data, failure } = useQuery("GetDiff", { session, uncommitted_at_start: true });
+  const work = data?.uncommitted_at_start;
+  if (!data && !failure) return <p class="quiet">Looking for work that was uncommitted when it began…</p>;
+  if (!work) {
+    return (
+      <p class="note waiting">
+        Anything that was uncommitted when it began is published too, and cannot be listed now.
+      </p>
+    );
+  }
+  if (work.files === 0) return null;
+  return (
+    <p class="note waiting">
+      The diff does not show what was uncommitted when the session began. That is published too, unless it was undone:{" "}
+      <code>{revealed(work.paths.slice(0, NAMES_MAX).join(", "))}</code>
+      {work.files > NAMES_MAX && ` and ${number(work.files - NAMES_MAX)} more`}
+    </p>
+  );
+}

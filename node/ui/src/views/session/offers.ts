@@ -1,0 +1,72 @@
+// What a person can do with a session now. The node's advice comes first.
+
+import type { Session } from "../../api/types";
+import type { Item } from "../../state/live";
+import { advises, needsKey } from "./change";
+
+export type Offer =
+  | "stop"
+  | "edit"
+  | "key"
+  | "approve"
+  | "continue"
+  | "retry"
+  | "accept"
+  | "output"
+  | "check"
+  | "update"
+  | "publish"
+  | "forge"
+  | "resume"
+  | "download"
+  | "archive"
+  | "restore"
+  | "delete";
+
+/** For each kind of action in `Session.next` that has a button. */
+const ADVISED: Record<string, Offer> = {
+  approve: "approve",
+  answer: "continue",
+  continue: "continue",
+  fresh: "continue",
+  other_model: "retry",
+  rerun: "resume",
+  accept: "accept",
+  logs: "output",
+  check: "check",
+  update: "update",
+  publish: "publish",
+  pull_request: "forge",
+};
+
+export const hasOpenPull = ({ pull }: Item): boolean => Boolean(pull && !["merged", "closed"].includes(pull.state));
+
+export function offersOf(row: Item, session: Session | undefined, hasForge: boolean): Offer[] {
+  if (!session) return [row.live ? "stop" : "resume"];
+  const own = session.spec?.session;
+  const hasEnded = !row.live;
+  const isTask = hasEnded && own?.agent !== "command" && own?.mode === "task";
+  const advised = session.next.flatMap(({ kind }) => ADVISED[kind] ?? []);
+  const hasNotBegun = isTask && row.outcome === "failed" && !session.summary?.own_id;
+  const conditions: [Offer, unknown][] = [
+    ["restore", row.is_archived],
+    ["key", hasEnded && needsKey(session)],
+    ["edit", hasNotBegun && own?.prompt],
+    ...advised.map((offer): [Offer, unknown] => [
+      offer,
+      offer === "forge" ? row.pull?.url : hasEnded || offer === "publish",
+    ]),
+    ["stop", row.live],
+    ["check", hasEnded && ["outdated", "missing"].includes(session.change?.checks ?? "")],
+    ["publish", hasForge && !hasOpenPull(row) && row.files_changed > 0],
+    // The project's repository is the only source that the page can update from.
+    ["update", hasEnded && !hasOpenPull(row) && own?.repository && session.result && row.files_changed > 0],
+    ["download", row.files_changed > 0],
+    ["archive", hasEnded && !row.is_archived],
+    ["retry", isTask],
+    ["resume", hasEnded && !row.has_plan && !advised.includes("continue")],
+    ["edit", isTask && own?.prompt && !advises(session, "approve")],
+    ["delete", hasEnded],
+  ];
+  return [...new Set(conditions.flatMap(([offer, applies]) => (applies ? [offer] : [])))];
+}

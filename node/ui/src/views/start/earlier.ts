@@ -1,0 +1,44 @@
+// What a task was started with, so that it can be edited and started again.
+
+import type { Session } from "../../api/types";
+import { imagesIn, withoutImages } from "../../images/marks";
+import { kept } from "../../state/kept";
+import { go } from "../../state/route";
+import type { Typed } from "./launchForm";
+
+export const draftPrompt = () => kept("new/prompt", "");
+export const draftImages = () => kept<string[]>("new/images", []);
+
+let choices: Typed | undefined;
+
+/** The choices for the form that opens now, if it is for another try. */
+export function takeEarlierChoices(): Typed | undefined {
+  const taken = choices;
+  choices = undefined;
+  return taken;
+}
+
+/** Opens the form with the session's request. A draft that the person has begun stays below it. */
+export function editAndRetry({ project, spec }: Session, changes: Typed = {}): void {
+  const own = spec?.session;
+  const request = own?.prompt || own?.message || "";
+  const words = withoutImages(request);
+  draftPrompt().change((draft) => (draft.includes(words) ? draft : `${words}\n\n${draft}`.trim()));
+  draftImages().change((draft) => [...new Set([...imagesIn(request), ...draft])]);
+  const command = spec?.command ?? [];
+  const modelAt = command.indexOf("--model");
+  choices = {
+    project,
+    agent: own?.program || undefined,
+    mode: own?.mode || undefined,
+    model: (modelAt >= 0 && command[modelAt + 1]) || "",
+    branch: own?.repository?.branch ?? "",
+    profile: own?.profile ?? "",
+    checks: own?.profile ? "" : (own?.checks?.commands.join("\n") ?? ""),
+    cost: own?.cost_limit ? (own.cost_limit.micro_usd / 1e6).toFixed(2) : "",
+    plans: own?.plan ?? false,
+    publishes: Boolean(own?.publishing),
+    ...changes,
+  };
+  go("#/new");
+}
