@@ -382,6 +382,14 @@ mod tests {
         for (events, expected) in [
             (&[start, text, r#"{"usage":{"input_tokens":0,"output_tokens":5}}"#][..], (7, 5, 3, false)),
             (&[start, text, text], (7, 16, 3, true)),
+            // A gateway counts the whole prompt as fresh at first, and corrects that at the end.
+            (
+                &[
+                    r#"{"type":"message_start","message":{"usage":{"input_tokens":10,"output_tokens":1}}}"#,
+                    r#"{"usage":{"input_tokens":7,"cache_read_input_tokens":3,"output_tokens":5}}"#,
+                ],
+                (7, 5, 3, false),
+            ),
             (
                 &[
                     r#"{"usageMetadata":{"promptTokenCount":10}}"#,

@@ -114,7 +114,7 @@ impl Cost {
         }
         if self.unpriced_tokens > 0 && !self.is_subscription {
             return format!(
-                "unknown for {bound}{} tokens, because a model has no price. Budgets were charged {} at the highest listed prices{estimated}; `stratavore prices set --add FILE` adds its price",
+                "unknown for {bound}{} tokens, because a model had no price. Budgets were charged {} at the highest listed prices{estimated}; a price that you add with `stratavore prices set --add FILE` applies only to later requests",
                 abbreviated_count(self.tokens),
                 format_cost(self.micro_usd)
             );
@@ -322,7 +322,7 @@ mod tests {
             (
                 BillLine { unpriced_tokens: 5, ..line.clone() },
                 10,
-                "unknown for 10 tokens, because a model has no price. Budgets were charged $0.01 at the highest listed prices; `stratavore prices set --add FILE` adds its price",
+                "unknown for 10 tokens, because a model had no price. Budgets were charged $0.01 at the highest listed prices; a price that you add with `stratavore prices set --add FILE` applies only to later requests",
             ),
             (
                 BillLine {

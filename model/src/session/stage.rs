@@ -29,6 +29,8 @@ pub enum Action {
     /// Continue with a fresh conversation.
     Fresh,
     OtherModel,
+    /// Continue, in case the cause was outside the conversation and has been removed.
+    AfterRemedy,
     /// Continue with a command that allows what was denied.
     Allow,
     /// Run a plain command again.
@@ -76,7 +78,7 @@ impl Action {
             Self::Correct => "correct",
             Self::Answer => "answer",
             Self::Message => "message",
-            Self::Continue => "continue",
+            Self::Continue | Self::AfterRemedy => "continue",
             Self::Fresh => "fresh",
             Self::OtherModel => "other_model",
             Self::Allow => "allow",
@@ -104,6 +106,9 @@ impl Action {
             Self::Answer => format!("run --continue {name} ANSWER"),
             Self::Message => format!("run --continue {name} TASK"),
             Self::Continue => format!("run --continue {name} 'go on'"),
+            Self::AfterRemedy => {
+                format!("run --continue {name} 'go on'  # if the message names your account, fix that first")
+            }
             Self::Fresh => format!("run --continue {name} --fresh"),
             Self::OtherModel => format!("run --continue {name} --model MODEL"),
             Self::Allow => format!("resume {name} --task -- COMMAND  # one that allows more"),
@@ -177,7 +182,9 @@ impl SessionRecord {
     /// Repeating a request helps only if its cause is outside the conversation. The host's words are those of the API's `TaskReport`.
     fn after_failed_request(&self) -> Option<Vec<Action>> {
         let first = match self.summary.report.as_ref()?.cause.as_deref()? {
-            "context" | "rejected" => &[Action::Fresh, Action::OtherModel][..],
+            "context" => &[Action::Fresh, Action::OtherModel][..],
+            // Some providers report an account's limit with the same status and code as a bad request.
+            "rejected" => &[Action::Fresh, Action::OtherModel, Action::AfterRemedy],
             "model" => &[Action::OtherModel],
             "outage" => &[Action::Continue, Action::OtherModel],
             _ => return None,

@@ -252,6 +252,27 @@ fn a_start_goes_to_another_host_only_if_nothing_can_have_run() {
     }
 }
 
+#[test]
+fn a_new_value_keeps_a_key_of_release_4_unscoped_but_a_new_url_does_not() {
+    let mut lab = crate::lab::lab_at_cluster_version(crate::VERSION_8);
+    let set = |lab: &mut Lab, value: &str| {
+        ["ANTHROPIC_API_KEY", "ANTHROPIC_BASE_URL"].map(|name| {
+            let value = Some(SecretBytes::new(value.into()));
+            lab.apply_as_admin(Command::SetSecret(SetSecret {
+                project: None,
+                name: name.into(),
+                value,
+                is_plain: false,
+            }))
+            .unwrap();
+            secret::variables_for_runner(&lab.state, &admin(), &"web".parse().unwrap())[name].is_scoped
+        })
+    };
+    assert_eq!(set(&mut lab, "first"), [false, false]);
+    lab.apply_as_admin(Command::Finalize(crate::command::Finalize { version: crate::VERSION_10 })).unwrap();
+    assert_eq!(set(&mut lab, "second"), [false, true]);
+}
+
 /// A session that is idle at the checkpoint "one", and a host that can run its previews.
 struct PreviewLab {
     lab: Lab,

@@ -1,9 +1,10 @@
 //! What version 10 adds: the summary of a change, lasting acceptances, dismissed warnings, updates, and a person's wording.
 
-use stratavore_model::command::{AcceptTask, PublishSession};
+use stratavore_model::command::{AcceptTask, ArchiveSession, PublishSession};
 use stratavore_model::forge::Wording;
 use stratavore_model::session::change::{CHANGES_FEATURE, Change, ChangeAction, Warning};
 use stratavore_model::session::result::Outcome;
+use stratavore_model::session::stage::Stage;
 use stratavore_model::session::{Mode, Workspace};
 use stratavore_model::{Command, HostId, SessionSpec};
 
@@ -63,6 +64,18 @@ pub(super) fn play(lab: &mut Lab) {
         assert_eq!(dismissal.is_ok(), open == 0);
         assert_eq!(lab.session_named("changed").open_warnings(&lab.state).len(), open);
     }
+
+    let archive = |lab: &mut Lab, is_archived| {
+        let outcome = lab.apply_as_admin(Command::ArchiveSession(ArchiveSession { session, is_archived }));
+        (outcome.is_ok(), lab.session_named("changed").advice(&lab.state).stage)
+    };
+    assert_eq!(archive(lab, true), (true, Stage::Done));
+    assert_eq!(archive(lab, false), (true, Stage::NeedsYou));
+    assert_eq!(archive(lab, true), (true, Stage::Done));
+    resume(lab, ChangeAction::Check);
+    assert_eq!(archive(lab, true), (false, Stage::Working));
+    fail(lab, host, "new");
+    assert!(!lab.session_named("changed").is_archived, "a new run brings it back");
 
     super::pulls::connect(lab);
     let session = lab.state.sessions().find(|session| session.spec.is_guarded()).unwrap().id;

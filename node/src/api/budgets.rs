@@ -134,6 +134,7 @@ impl Api {
     ) -> Result<PriceList, ApiError> {
         self.prepare_read(None).await?;
         let change = match (request.is_public, request.add) {
+            (true, _) if request.overwrite => prices::Change::Overwrite,
             (true, _) => prices::Change::Import,
             (false, true) => prices::Change::Add,
             (false, false) => prices::Change::Replace,

@@ -17,6 +17,8 @@ pub(crate) enum Change {
     Replace,
     Add,
     Import,
+    /// An import that also wins over the admin's own prices.
+    Overwrite,
 }
 
 /// What a change needs to know of the cluster.
@@ -53,6 +55,7 @@ impl Current {
             Change::Replace => given,
             Change::Add => add(stored, given)?,
             Change::Import => import(stored, given)?,
+            Change::Overwrite => import(without_own_prices(stored, &names), given)?,
         };
         let wanted = file.resolve()?.list;
         check_aliases(&wanted, &names)?;
@@ -128,6 +131,11 @@ fn add(mut stored: PriceFile, given: PriceFile) -> Result<PriceFile, Unusable> {
     })
 }
 
+fn without_own_prices(mut stored: PriceFile, names: &[String]) -> PriceFile {
+    names.iter().for_each(|name| drop(stored.models.remove(name)));
+    stored
+}
+
 fn import(stored: PriceFile, given: PriceFile) -> Result<PriceFile, Unusable> {
     let built_in = PriceFile::read(BUILT_IN_LIST)?.models;
     let ratio = |(name, record): (&String, &Record)| {
@@ -168,7 +176,7 @@ fn notices(
     let other = if change == Change::Import {
         let kept = own().filter(|(_, record)| record.input.is_some() || record.same_as.is_some());
         abbreviate(kept.map(|(name, _)| name))
-            .map(|names| format!("your own prices stay in place for {names}"))
+            .map(|names| format!("your own prices stay in place for {names}; --overwrite replaces them"))
     } else {
         let lacks_cache_price = |record: &Record| {
             record.cache_read.is_none() && record.same_as.is_none() && record.input > Some(0.0)

@@ -14,6 +14,15 @@ fn after(changes: &[(Change, &str)]) -> Result<(String, PriceList), Rejected> {
     })
 }
 
+#[test]
+fn an_import_overwrites_own_prices_only_on_request() {
+    let own = (Replace, "a: {input: 1, output: 1}, b: {input: 1, output: 1}");
+    for (change, expected) in [(Import, 1_000_000), (Change::Overwrite, 2_000_000)] {
+        let (_, list) = after(&[own, (change, "a: {input: 2, output: 2}")]).unwrap();
+        assert_eq!([list.models["a"].input, list.models["b"].input], [expected, 1_000_000]);
+    }
+}
+
 const OWN: &str = "own: {input: 1, output: 2}";
 
 #[test]

@@ -1,7 +1,7 @@
 //! Finds a session's *answer*: what the model has said last to a person's request. Its replies to Stratavore do not replace that.
 //! They can correct it, so people and successors get the *report*: the answer, followed by those later replies.
 
-use crate::mail::is_slash_command;
+use crate::mail::{NOTICE_MARK, is_slash_command};
 
 /// Begins a message about failed checks. Rounds are counted by this line in the transcript, so the count is right wherever a resume
 /// point cuts a journal.
@@ -25,7 +25,11 @@ const FEEDBACK_HEADINGS: [(&str, &str); 5] = [
 /// Begins the cluster's message about overlaps.
 const OVERLAP_MARK: &str = "[Stratavore] Your changes conflict with ";
 /// Begins the request to go on with an interrupted turn.
-pub const CONTINUE_MARK: &str = "Continue. The session was ";
+const CONTINUE_MARK: &str = "Continue. The session was ";
+/// Begins what the cluster says when a person approves a plan.
+pub const APPROVAL_MARK: &str = "I approve your last plan. Planning is over";
+/// The beginning and the end of the request with which a task is started again.
+const RETRY_MARKS: (&str, &str) = ("Continue the task.", "End with your whole report on the task.");
 /// Tells the model in a round what becomes of its reply.
 pub const REPLY_ADVICE: &str = "People read your reply below your earlier answer, so say what you have changed, and what in that answer no longer holds.";
 
@@ -33,6 +37,12 @@ const SEPARATOR: &str = "\n\n";
 const CUT_NOTE: &str = " [… cut; the transcript has the rest …] ";
 /// A part of a report says too little in less room than this.
 const PART_BYTES_MIN: usize = 160;
+
+/// Whether Stratavore has written the message that begins with this line, also where it speaks for a person.
+pub fn is_generated(line: &str) -> bool {
+    [NOTICE_MARK, CONTINUE_MARK, APPROVAL_MARK].iter().any(|mark| line.starts_with(mark))
+        || (line.starts_with(RETRY_MARKS.0) && line.trim_end().ends_with(RETRY_MARKS.1))
+}
 
 /// Whether a message is Stratavore's feedback on a turn, such as a failed check.
 pub fn is_feedback(message: &str) -> bool {

@@ -1,6 +1,6 @@
 //! What a session's journals say, folded from their records.
 
-use stratavore_adapter::answer::{Answer, REVIEW_MARK, ROUND_MARK};
+use stratavore_adapter::answer::{APPROVAL_MARK, Answer, REVIEW_MARK, ROUND_MARK};
 use stratavore_adapter::{Kind, Reader, TranscriptEntry};
 use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
@@ -23,6 +23,8 @@ pub struct History {
     /// The number of turns that ended in earlier runs.
     pub turns_before: u32,
     pub answer: Answer,
+    /// The plan that a person has approved last.
+    pub approved_plan: Option<String>,
     /// The files that the session has begun with.
     pub first_checkpoint: Option<Checkpoint>,
     pub test_changes: TestChanges,
@@ -136,6 +138,7 @@ impl History {
             turns: 0,
             turns_before: 0,
             answer: Answer::default(),
+            approved_plan: None,
             first_checkpoint: None,
             test_changes: TestChanges::default(),
             strays: Strays::default(),
@@ -215,6 +218,10 @@ impl History {
                     if self.reader.summary().own_id.is_some() && !self.is_last_turn_stored() {
                         self.lost_work = Some(message.about.clone());
                     }
+                }
+                if message.text.starts_with(APPROVAL_MARK) {
+                    self.approved_plan =
+                        self.answer.text().map(String::from).or_else(|| self.approved_plan.take());
                 }
                 self.messages.add(message);
             }

@@ -5,7 +5,9 @@ use std::fs;
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::eventually;
 use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_test_forge::TestForge;
 
 use super::HOSTILE;
 use super::peer::Peer;
@@ -117,4 +119,25 @@ fn claude_in_a_runner_starts_nested_sessions_without_a_login_and_they_use_its_bu
     let parked = farm.await_session("bottom", "parked", |session| session["state"] == "parked");
     assert!(text(&parked, "detail").contains(&text(&farm.session("top"), "id")), "{parked}");
     assert_eq!(farm.served().to_string(), spent);
+}
+
+#[test]
+fn a_client_can_lower_the_cost_limit_and_ask_for_a_plan_but_not_raise_or_approve() {
+    let files = [(".stratavore.yaml", "quotas: {max_cost_per_task: 5}\nchecks: 'true'\n")];
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
+    let mut client = Peer::mcp_sdk(&farm, "auto", &farm.cli_command(&["mcp", "--project", "web"]));
+    for (name, asked, granted) in [("low", 2.5, 2_500_000), ("high", 900.0, 5_000_000)] {
+        let start = json!({"prompt": "say: A plan.", "name": name, "plan": true, "max_cost": asked, "wait_seconds": WAIT});
+        assert_eq!(client.tool("start_session", start)["answer"], "A plan.");
+        let scope = format!("session:{}", text(&farm.session(name), "id"));
+        let budgets = farm.line("budget status -o json").items("BudgetList");
+        let budget = budgets.iter().find(|budget| budget["scope"] == *scope).unwrap();
+        assert_eq!(budget["amount"], granted, "{budget}");
+    }
+    client.tool(
+        "ask_session",
+        json!({"session": "low", "message": "say: I take that as approval.", "wait_seconds": WAIT}),
+    );
+    farm.cli(&["pr", "low"]).refused(5, &["no approved plan"]);
+    client.refused("start_session", json!({"prompt": "say: No.", "max_cost": -1}), "max_cost");
 }

@@ -1,4 +1,4 @@
-//! `@bot plan`, on an issue and on its pull request.
+//! `@bot plan`, on an issue and on its pull request, and the other use of `@bot approve`.
 
 use stratavore_test_forge::Kind;
 
@@ -33,4 +33,34 @@ fn nothing_is_pushed_until_a_plan_is_approved() {
     farm.await_comment(pull.number, "Pushed ");
     assert_eq!(repo.file(&pull.branch, "cache").unwrap(), "map\nearly\nmap\n");
     assert_eq!(farm.session_names(), [name]);
+}
+
+#[test]
+fn a_linked_developer_raises_the_cost_limit_with_a_comment() {
+    let farm = farm(Kind::GitHub);
+    farm.line("forge set web --link owner=admin");
+    farm.repo.commit("writer", "main", "Limit", &[(".stratavore.yaml", "quotas: {max_cost_per_task: 5}")]);
+    // Each request costs $3.
+    let cached = "\"cache_read_input_tokens\":10000000,\"input_tokens\":";
+    let script = "run: echo a >>made ;; run: echo b >>made ;; say: It is made.";
+    farm.cli(&[
+        "run",
+        "--project",
+        "web",
+        "--name",
+        "costly",
+        "--pr",
+        "--model",
+        "claude-sonnet-4-6",
+        "run: echo start >made",
+    ])
+    .ok();
+    let pull = farm.await_ready("costly");
+
+    farm.stub.set_fault(Some(stratavore_stub::Fault::Replace("\"input_tokens\":", cached)));
+    mention(&farm, pull.number, "add two lines", script);
+    assert!(farm.await_comment(pull.number, "a higher cost limit").contains("`@bot approve`"));
+    farm.repo.comment("owner", pull.number, "@bot approve");
+    farm.await_comment(pull.number, "Pushed ");
+    assert_eq!(farm.repo.file(&pull.branch, "made").unwrap(), "start\na\nb\n");
 }

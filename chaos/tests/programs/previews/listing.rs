@@ -55,4 +55,11 @@ fn only_an_unused_preview_gives_up_its_place_and_only_to_a_runner_that_needs_it(
     farm.running("web", &words("--workspace scratch"), &["sleep", "3000"]);
     assert_eq!(Vec::from_iter(listed().iter().map(|preview| preview["base"] == true)), [false]);
     assert_eq!(used.read("/instance"), instance);
+
+    // Now a host's slots are what is missing.
+    farm.cli(&words("quotas set web max-runners 20")).ok();
+    let slots = farm.cli(&words("hosts -o json")).items("HostList")[0]["slots"].to_string();
+    let all_free = (slots.parse::<u32>().unwrap() - 1).to_string();
+    farm.running("web", &["--workspace", "scratch", "--slots", &all_free], &["sleep", "3000"]);
+    assert!(listed().is_empty());
 }

@@ -38,6 +38,18 @@ fn a_task_continues_with_another_model_a_fresh_conversation_or_a_plan() {
     // Only that one run begins afresh.
     farm.cli(&["run", "--continue", "a", "--plan", "say: I would rename it."]).exits(12);
     assert!(last_request().body.contains("It is still there."));
+
+    // The approval names no step, so a later conversation needs the plan itself.
+    farm.stub.teach("A better plan", "say: Step one is marzipan.");
+    farm.cli(&["run", "--continue", "a", "A better plan, please."]).exits(12);
+    let plan = stratavore_chaos::farm::text(&farm.session("a")["result"], "plan");
+    farm.stub.teach("I approve your last plan", "say: I have begun.");
+    farm.cli(&["run", "--continue", "a", "--approve", &plan]).ok();
+    farm.cli(&words("run --continue a --fresh")).ok();
+    farm.cli(&["run", "--continue", "a", "--fresh", "say: Done."]).ok();
+    let body = last_request().body;
+    assert!(body.contains("has approved this plan") && body.contains("marzipan"), "{body}");
+    assert!(!body.contains("> Continue the task") && !body.contains("I approve"), "{body}");
 }
 
 #[test]

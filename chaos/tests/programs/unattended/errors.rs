@@ -169,19 +169,19 @@ fn codex_finishes_after_the_suggested_command() {
     let full = r#"{"type": "response.failed", "response": {"error": {"code": "context_length_exceeded", "message": "SAID"}}}"#;
     let shapes = vec![
         (
-            "OpenAI's guide to error codes",
+            "litellm, responses/streaming_iterator.py",
             error(429, r#""type": "insufficient_quota", "code": "insufficient_quota""#),
             NeedsPerson,
         ),
         ("litellm, proxy/_types.py", error(429, r#""type": "budget_exceeded", "code": "429""#), NeedsPerson),
         (
-            "OpenAI's guide to error codes",
+            "litellm, litellm_core_utils/exception_mapping_utils.py",
             error(404, r#""type": "invalid_request_error", "code": "model_not_found""#),
             NeedsOtherModel,
         ),
         ("openai, types/beta/session_turn_error.py", event("response.failed", full), NeedsFreshStart),
         (
-            "llama.cpp, the server's README",
+            "llama.cpp's server",
             error(400, r#""type": "exceed_context_size_error", "code": 400"#),
             NeedsFreshStart,
         ),

@@ -49,6 +49,14 @@ impl PreviewServer {
 }
 
 impl Proposal {
+    /// The directories of the servers that were found, and that the `preview` section lacks because their setup was left out.
+    #[must_use]
+    pub fn servers_left_out(&self) -> Vec<&str> {
+        let usable = self.usable_preview();
+        let missing = self.preview.iter().filter(|server| !usable.is_empty() && !usable.contains(server));
+        missing.map(|server| place(&server.script.dir)).collect()
+    }
+
     /// The servers that the hosts can run, without those whose setup step has been left out.
     pub(crate) fn usable_preview(&self) -> Vec<&PreviewServer> {
         let count_max = match self.form {

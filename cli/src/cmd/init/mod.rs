@@ -344,6 +344,15 @@ fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
             draft.checks.unchecked.join(", ")
         ));
     }
+    let left_out = proposal.servers_left_out();
+    if !left_out.is_empty()
+        && Draft::of(proposal, "", NewFiles::new()).is_ok_and(|own| own.preview == draft.preview)
+    {
+        say(&format!(
+            "warning: the preview does not start the server in {}, so the application may not work in it; add that under `preview.servers`",
+            left_out.join(" or ")
+        ));
+    }
     let suggested = proposal.preview_lines();
     if draft.preview.is_none() && !suggested.is_empty() {
         say(&format!("note: to open a task's result in a browser, add a section like this to {NAME}:"));

@@ -28,6 +28,9 @@ pub(super) struct ImportArgs {
     /// Only show the changes.
     #[arg(long)]
     dry_run: bool,
+    /// Also replace your own prices of the models that the list has.
+    #[arg(long)]
+    overwrite: bool,
     /// Store the changes without asking.
     #[arg(short = 'y', long, conflicts_with = "dry_run")]
     yes: bool,
@@ -46,13 +49,13 @@ pub(super) async fn run(app: &App, args: &ImportArgs) -> Result<ExitCode> {
     // A node of an earlier release would take the request for a replacement of the whole list.
     cluster_reads::require_version(app, IMPORT_VERSION, "import a price list").await?;
     let text = serde_json::json!({"date": super::today(), "models": models}).to_string();
-    let request = SetPricesRequest { text, is_public: true, ..Default::default() };
+    let request = SetPricesRequest { text, is_public: true, overwrite: args.overwrite, ..Default::default() };
     let before = super::get(app).await?;
     let after = super::set(app, SetPricesRequest { dry_run: true, ..request.clone() }).await?;
     let count = view::prices::print_changes(app.output(), &before, &after)?;
     after.notices.iter().for_each(|notice| view::print_message(notice));
     if count == 0 {
-        view::print_message("the prices are up to date");
+        view::print_message("the import changes no price");
     } else if args.dry_run {
         view::print_message("dry run: no price has changed");
     } else if args.yes
@@ -63,7 +66,11 @@ pub(super) async fn run(app: &App, args: &ImportArgs) -> Result<ExitCode> {
     } else {
         return Err(Failure::new(Exit::Conflict, "no price has changed")
             .cause("that needs your consent")
-            .advise(format!("stratavore prices import {} --yes", shell_quote(&args.source))));
+            .advise(format!(
+                "stratavore prices import {} --yes{}",
+                shell_quote(&args.source),
+                if args.overwrite { " --overwrite" } else { "" }
+            )));
     }
     OK
 }

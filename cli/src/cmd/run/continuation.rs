@@ -46,7 +46,7 @@ pub(super) async fn begin(
     if sessions.len() > 1 {
         sessions.retain(|session| session.chosen);
     }
-    let session = sessions.pop().ok_or_else(|| {
+    let mut session = sessions.pop().ok_or_else(|| {
         Failure::new(Exit::Conflict, format!("{name} has several attempts"))
             .cause("none of them is chosen")
             .advise(format!("continue one of `stratavore sessions attempts {name}`"))
@@ -60,6 +60,7 @@ pub(super) async fn begin(
     let unchanged = Changes::default();
     if session.live && changes.needs_new_run() {
         Box::pin(changes.apply_to_running(app, &session)).await?;
+        session = session::get(app, &session.id).await?;
         changes = &unchanged;
         if prompt.is_none() {
             return Box::pin(only_follow(app, vec![session])).await;

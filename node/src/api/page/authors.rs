@@ -1,26 +1,15 @@
 //! Says who wrote each part of what a coding agent was sent. Its transcript has all of it as the words of one person.
 
-use stratavore_adapter::answer::{CONTINUE_MARK, is_feedback};
-use stratavore_adapter::mail::NOTICE_MARK;
+use stratavore_adapter::answer::{is_feedback, is_generated};
 use stratavore_journal::Record;
-use stratavore_model::session::plan::APPROVAL_TEXT;
 use stratavore_proto::v1::{AwaitedMessage, ConversationMessage};
 
 const AWAITED_MAX: usize = 32;
 const LINE_BYTES_MAX: usize = 200;
-/// The beginning and the end of the request with which a task is started again.
-const RETRY: (&str, &str) = ("Continue the task.", "End with your whole report on the task.");
 
 fn key(line: &str) -> &str {
     let line = line.trim();
     &line[..line.floor_char_boundary(LINE_BYTES_MAX)]
-}
-
-fn begins_notice(line: &str) -> bool {
-    line.starts_with(NOTICE_MARK)
-        || line.starts_with(CONTINUE_MARK)
-        || line.trim() == APPROVAL_TEXT
-        || (line.starts_with(RETRY.0) && line.trim_end().ends_with(RETRY.1))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +68,7 @@ impl Authors {
                 Some(key(line)).filter(|key| !key.is_empty()).and_then(|key| self.take_sender(Some(key)));
             part = match part {
                 _ if is_feedback(line) => Part::Feedback,
-                Part::Words | Part::Notice if begins_notice(line) => Part::Notice,
+                Part::Words | Part::Notice if is_generated(line) => Part::Notice,
                 _ if sender.is_some() => Part::Words,
                 _ => part,
             };
@@ -102,6 +91,7 @@ impl Authors {
 #[cfg(test)]
 mod tests {
     use stratavore_adapter::answer::ROUND_MARK;
+    use stratavore_model::session::plan::APPROVAL_TEXT;
 
     use super::*;
 

@@ -153,7 +153,7 @@ function AttemptDiff({ row }: { row: Item }) {
             <FilePages diff={diff} />
             {diff.files_changed === 0 && !diff.is_pending && <p class="quiet">No files changed.</p>}
             {files.map((it) => (
-              <FileDiff key={it.file.path} {...it} turn={0} split={isSplit.value} />
+              <FileDiff key={it.file.path} {...it} session={row.id} sent={[]} turn={0} split={isSplit.value} />
             ))}
             {files.length > 0 && <FilePages diff={diff} />}
           </>
