@@ -118,6 +118,16 @@ fn a_suite_still_runs_if_the_manifests_command_has_the_same_tests() {
 }
 
 #[test]
+fn the_manifests_command_keeps_the_values_that_ci_computes() {
+    let secret = "A_SECRET=$(openssl rand -hex 8); echo A_SECRET=$A_SECRET >> $GITHUB_ENV";
+    let steps = ["pip install -e . pytest", secret, "pytest -n 4"];
+    let proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &workflow(&steps))]);
+    let commands = proposal.without(&proposal.check_commands()).unwrap().check_commands().concat();
+    assert!(commands.contains("export A_SECRET=$(openssl rand -hex 8) && "), "{commands}");
+    assert!(!commands.contains("-n 4"), "{commands}");
+}
+
+#[test]
 fn a_guess_is_no_suite_beside_those_of_ci() {
     let browser = ("web/package.json", r#"{"scripts": {"test": "playwright test"}}"#);
     let ci = workflow(&["npm test"]);

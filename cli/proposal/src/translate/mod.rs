@@ -287,10 +287,8 @@ fn check(
 
 /// The manifest's command for the tests of the same package.
 fn simpler(tree: &Tree<'_>, layout: &[Package], action: &Action) -> Option<Substitute> {
-    let package = action.covers.first().filter(|package| package.dir == action.script.dir)?;
     let roots = BTreeSet::from_iter(action.covers.iter().map(|package| (package.language, package.root())));
-    let script =
-        crate::Script::new(&package.dir, stacks::test_command(tree, package).filter(|_| roots.len() == 1)?);
+    let script = action.plain.clone().filter(|_| roots.len() == 1)?;
     let is_installed = !action.effects.runs("tox|nox|hatch");
     if !is_installed || script.is_same_command(&action.script) {
         return None;

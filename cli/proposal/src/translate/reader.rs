@@ -1,6 +1,6 @@
 //! Decides for each statement of a job whether it is setup, a check, or left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_settings::project::{Tool, is_package_name};
 
@@ -14,7 +14,7 @@ use crate::pattern::{is_command, is_in, mentions};
 use crate::services::Service;
 use crate::shell::{self, Statement};
 use crate::tree::Tree;
-use crate::{Omission, Package, Reason, containers, installers, stacks, versions};
+use crate::{Omission, Package, Reason, Script, containers, installers, stacks, versions};
 
 const LINT_LINES_MAX: usize = 20;
 const ACTIONS_MAX: usize = 100;
@@ -310,7 +310,8 @@ impl<'a> Reader<'a> {
                     .cloned(),
             );
         }
-        let action = Action { kind, script, effects, covers };
+        let plain = self.plain_test(&covers, &script.dir);
+        let action = Action { kind, script, effects, covers, plain };
         let is_rerun = |other: &Action| {
             other.kind == Kind::Test
                 && other.covers == action.covers
@@ -347,6 +348,11 @@ impl<'a> Reader<'a> {
                 self.plan.unrun.push(lost);
             }
         }
+    }
+
+    fn plain_test(&self, covers: &BTreeSet<Package>, dir: &str) -> Option<Script> {
+        let package = covers.first().filter(|package| package.dir == dir)?;
+        self.state.script(&stacks::test_command(self.tree, package)?, &self.plan.services).ok()
     }
 
     fn finish(self) -> Result<Plan<'a>, Rejection> {

@@ -41,7 +41,9 @@ pub(super) struct Prover<'a> {
     pub(super) existing: String,
     pub(super) repository: &'a Repository,
     questions: Questions,
-    /// The newest proof stays if it has failed, until the next one.
+    /// The failed proofs of an earlier `init`, which are deleted when the first new one starts.
+    leftovers: Vec<Session>,
+    /// These stay until `init` succeeds, because its messages refer to their logs.
     ended: Vec<Session>,
 }
 
@@ -97,7 +99,8 @@ impl<'a> Prover<'a> {
             existing: String::new(),
             repository,
             questions,
-            ended,
+            leftovers: ended,
+            ended: Vec::new(),
         })
     }
 
@@ -159,7 +162,7 @@ impl<'a> Prover<'a> {
 
     /// The checks run after `script`.
     pub(super) async fn run_script(&mut self, script: &str, draft: &Draft) -> Result<Session> {
-        self.delete_proofs().await;
+        delete_all(self.app, std::mem::take(&mut self.leftovers)).await;
         let mut launch = self.launch_args("proof");
         launch.session.agent = Some(Kind::Command.into());
         launch.command = ["sh", "-c", script, PROOF_MARK].map(String::from).into();
@@ -290,10 +293,15 @@ impl<'a> Prover<'a> {
     }
 
     pub(super) async fn delete_proofs(&mut self) {
-        for session in std::mem::take(&mut self.ended) {
-            if let Err(failure) = session::delete(self.app, &session).await {
-                say(&format!("note: {}", failure.render_one_line()));
-            }
+        self.ended.append(&mut self.leftovers);
+        delete_all(self.app, std::mem::take(&mut self.ended)).await;
+    }
+}
+
+async fn delete_all(app: &App, sessions: Vec<Session>) {
+    for session in sessions {
+        if let Err(failure) = session::delete(app, &session).await {
+            say(&format!("note: {}", failure.render_one_line()));
         }
     }
 }
@@ -367,7 +375,7 @@ impl Proof {
 
     pub(super) fn show_output(&self) {
         if let Some((name, output)) = &self.output {
-            say(&format!("`stratavore logs {name}` shows the full output, which ends with:"));
+            say(&format!("`stratavore logs {name}` shows the full output until init succeeds. It ends with:"));
             show_end(output);
         }
     }
