@@ -153,7 +153,8 @@ impl Failure {
         let mut failure = Self::new(exit, format!("cannot {operation}"));
         failure.0.report.cause = match (status.message(), details.field.as_str()) {
             ("", _) => default_message(status.code()).to_owned(),
-            (message, "") => message.to_owned(),
+            // `text` holds a file or an answer, which the user does not know by that name.
+            (message, "" | "text") => message.to_owned(),
             // Naming the field helps only for an invalid argument.
             (message, field) if status.code() != Code::InvalidArgument || mentions_field(message, field) => {
                 message.to_owned()

@@ -62,8 +62,10 @@ impl Egress {
 
     /// Waits until the rules allow the target. Nothing is looked up before, since a name in a DNS query is a way out too.
     pub(super) async fn admit(&self, target: &Target) -> Result<(), Refusal> {
-        if self.rules().judge(target) == Decision::Allow {
-            return Ok(());
+        match self.rules().judge(target) {
+            Decision::Allow => return Ok(()),
+            Decision::Ask => self.check_literal_address(target)?,
+            _ => {}
         }
         self.note_unadmitted(target);
         let waiting = Waiting(Some((self, target)));
@@ -72,6 +74,16 @@ impl Egress {
         result?;
         self.unadmitted.lock().entry(target.to_string()).and_modify(|count| *count = count.saturating_sub(1));
         Ok(())
+    }
+
+    /// Nobody is asked about an address that would be refused whatever they answer, such as a cloud's metadata service.
+    fn check_literal_address(&self, target: &Target) -> Result<(), Refusal> {
+        let Ok(ip) = target.host.parse() else { return Ok(()) };
+        let address = SocketAddr::new(ip, target.port);
+        if address::may_reach(address, &self.settings.private_addresses, Reach::PublicAndLan) {
+            return Ok(());
+        }
+        Err(Refusal::PrivateAddress { target: target.clone(), address: ip })
     }
 
     async fn await_consent(&self, target: &Target) -> Result<(), Refusal> {

@@ -172,6 +172,9 @@ pub(crate) async fn run(app: &App, args: ProvidersArgs) -> Result<ExitCode> {
     OK
 }
 
+/// No model costs less than this for a million tokens, or more than this for one.
+const PER_TOKEN_PRICE_MAX: f64 = 0.001;
+
 async fn set(app: &App, project: &str, args: SetArgs) -> Result<()> {
     let key = match (args.personal_keys, args.no_key) {
         (true, _) if project.is_empty() => {
@@ -261,6 +264,11 @@ async fn set_record(app: &App, model: &str, record: &ModelRecord) -> Result<()> 
         "in the whole cluster, {model} now has this record, in dollars per million tokens: {}",
         view::prices::describe(&list, model)
     ));
+    if record.price.is_some_and(|price| price.output > 0.0 && price.output < PER_TOKEN_PRICE_MAX) {
+        view::print_message(
+            "warning: these look like prices per token, but --price takes dollars per million tokens, like 3,15",
+        );
+    }
     let has_no_discount =
         list.models.get(model).is_some_and(|price| price.input > 0 && price.cache_read >= price.input);
     if has_no_discount && record.price.is_some_and(|price| price.cache_read.is_none()) {

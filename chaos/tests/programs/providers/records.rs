@@ -18,6 +18,7 @@ fn two_prices_and_an_alias_keep_the_cache_prices() {
         ("--model claude-sonnet-4-6 --price 3,15", "cache_read: 0.30, cache_write: 3.75"),
         ("--model team-claude --same-as claude-sonnet-4-6 --context-window 90000", "context_window: 90000"),
         ("--model own --price 1,2", "no cache price is known"),
+        ("--model own --price 0.000003,0.000015", "look like prices per token"),
         ("--model claude-sonnet-9", "estimated from claude-sonnet-"),
     ] {
         set_provider(&farm, "anthropic", options).ok().says(&[said]);

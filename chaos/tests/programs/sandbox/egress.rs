@@ -68,6 +68,9 @@ fn x4_a_host_that_is_not_listed_is_one_question_and_its_answer_holds_for_the_ses
     });
     farm.await_traffic("a", "other.test:82", |line| line["connections"] == 0 && line["reason"] == "denied");
 
+    // No answer could allow this address, so nobody is asked.
+    assert!(farm.attempt("a", "curl -sm 20 --noproxy '' 127.9.9.9").contains("which is not public"));
+
     // The session keeps its own host on another machine, and another session has only the project's.
     farm.idle("b", "--isolation sandbox");
     assert_eq!(farm.attempt("b", "curl -s other.test:81; curl -sm 1 asked.test"), "hello\n");

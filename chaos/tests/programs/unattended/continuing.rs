@@ -60,6 +60,7 @@ fn a_new_cost_limit_includes_what_was_spent_and_answers_the_question() {
     farm.await_question("a", "limit of $1.00");
     farm.cli(&words("run --continue a --model other")).refused(5, &["still running"]);
     farm.cli(&words("run --continue a --max-cost 7.50")).ok().says(&["$7.50"]);
+    farm.cli(&words("run --continue a --max-cost 9")).exits(2).says(&["has already finished"]);
     farm.cli(&words("run --continue a --max-cost 2 again")).exits(2).says(&["already spent"]);
     farm.cli(&["run", "-d", "--continue", "a", "--max-cost", "8", &expensive(&night, 3)]).ok();
     farm.await_question("a", "limit of $8.00");

@@ -375,7 +375,9 @@ impl Proof {
 
     pub(super) fn show_output(&self) {
         if let Some((name, output)) = &self.output {
-            say(&format!("`stratavore logs {name}` shows the full output until init succeeds. It ends with:"));
+            say(&format!(
+                "`stratavore logs {name}` shows the full output until init succeeds. It ends with:"
+            ));
             show_end(output);
         }
     }

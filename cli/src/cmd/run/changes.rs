@@ -37,6 +37,18 @@ impl Changes {
         self.plan || self.choices().is_some()
     }
 
+    /// Without a message, a new cost limit would only make a finished task spend more.
+    pub(super) fn check_has_purpose(&self, session: &Session) -> Result<()> {
+        let has_succeeded = !session.live && session.result.as_ref().is_some_and(|result| result.succeeded);
+        let changes_more = self.plan || self.choices.fresh || self.choices.model.is_some();
+        if !has_succeeded || changes_more || session.waiting_messages > 0 {
+            return Ok(());
+        }
+        Err(Failure::usage(format!("{} has already finished", session.name))
+            .cause("a new cost limit applies to further work")
+            .advise("add a message that says what to do next"))
+    }
+
     /// A node of an earlier release would ignore them.
     pub(super) async fn check_cluster_version(&self, app: &App) -> Result<()> {
         if self.choices().is_some() {

@@ -56,6 +56,9 @@ pub(super) async fn begin(
             .cause("it is a plain command")
             .advise("run `stratavore send` to type into it"));
     }
+    if prompt.is_none() {
+        changes.check_has_purpose(&session)?;
+    }
     let mut changes = changes;
     let unchanged = Changes::default();
     if session.live && changes.needs_new_run() {
