@@ -8,6 +8,8 @@ use protox::prost_reflect::prost_types::{FileDescriptorSet, MethodDescriptorProt
 const NOT_API: [&str; 2] = ["JoinService", "PeerService"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    // A profile gives all of our crates the same level, except a few that tests depend on.
+    println!("cargo:rustc-env=STRATAVORE_OPT_LEVEL={}", std::env::var("OPT_LEVEL")?);
     let root = Path::new("proto");
     let mut files = Vec::new();
     for dir in ["proto/stratavore/v1", "proto/stratavore/raft/v1"] {

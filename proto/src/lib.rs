@@ -80,3 +80,8 @@ pub const REPAIR_VARIABLE: &str = "SANDBOX_INIT_REPAIR";
 
 /// The recorded reason for a connection that only `agent.egress_private` can allow.
 pub const PRIVATE_ADDRESS_REASON: &str = "private address";
+
+/// Whether this program was compiled without optimisation, as `make up` and `make test` do.
+pub const IS_UNOPTIMISED: bool = matches!(env!("STRATAVORE_OPT_LEVEL").as_bytes(), b"0");
+/// The feature with which a host agent reports [`IS_UNOPTIMISED`].
+pub const UNOPTIMISED_FEATURE: &str = "build:unoptimised";

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stratavore_certs::{Credentials, Identity as CertificateIdentity};
+use stratavore_proto::{IS_UNOPTIMISED, UNOPTIMISED_FEATURE};
 use stratavore_settings::{dirs, format_error_chain};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
@@ -209,6 +210,7 @@ async fn build_event_loop_parts(
             offer.features(),
             pacing,
             session_features.clone(),
+            Vec::from_iter(IS_UNOPTIMISED.then(|| UNOPTIMISED_FEATURE.into())),
         ]
         .concat(),
         containment.default_kill_mechanism(),

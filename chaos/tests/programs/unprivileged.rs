@@ -91,6 +91,9 @@ fn what_differs_for_an_ordinary_user_passes_there_too() {
 fn doctor_names_what_this_host_cannot_do() {
     let farm = LocalFarm::start();
     let ran = farm.cli(&["doctor"]);
+    if std::env::var_os("STRATAVORE_CHAOS_BIN_DIR").is_none() {
+        assert!(ran.stdout.contains("slower: this CLI, node 1, host "), "{ran}");
+    }
     assert!(matches!(ran.code, Some(0 | 1)), "{ran}");
     let said = (ran.stdout.clone() + &ran.stderr).to_lowercase();
     assert!(said.contains("cgroup") && said.contains("namespaces"), "{ran}");

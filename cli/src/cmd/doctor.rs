@@ -1,6 +1,7 @@
 //! The `doctor` command. It checks this machine, the user's context, each node address, and the cluster with its hosts. It
 //! suggests a next step for every problem.
 
+mod builds;
 mod bundle;
 mod collect;
 pub(super) mod isolation;
@@ -15,6 +16,7 @@ use clap::Args;
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
+use self::builds::Unoptimised;
 use super::{prices, status};
 use crate::app::App;
 use crate::args::Output;
@@ -67,6 +69,7 @@ async fn run_checks(app: &App) -> Vec<Check> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
     checks.extend(crate::local::machine_checks::checks());
+    let mut unoptimised = Unoptimised::new(stratavore_proto::IS_UNOPTIMISED);
     // `app.target()` returns the context that this command uses.
     match app.target() {
         Err(failure) => {
@@ -76,10 +79,11 @@ async fn run_checks(app: &App) -> Vec<Check> {
         Ok(target) => {
             checks.push(Check::ok("context", format!("{} ({})", target.name, target.file.display())));
             checks.extend(check_identity(target));
-            checks.extend(check_endpoints(app, target).await);
-            checks.extend(check_cluster(app).await);
+            checks.extend(check_endpoints(app, target, &mut unoptimised).await);
+            checks.extend(check_cluster(app, &mut unoptimised).await);
         }
     }
+    checks.extend(unoptimised.check());
     checks
 }
 
@@ -146,7 +150,7 @@ fn check_identity(target: &Target) -> Vec<Check> {
 }
 
 /// Checks each endpoint separately, so that one dead node among running ones is noticed.
-async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
+async fn check_endpoints(app: &App, target: &Target, unoptimised: &mut Unoptimised) -> Vec<Check> {
     let mut checks = Vec::new();
     let Ok(credentials) = target.credentials() else { return checks };
     let Ok(tls) = stratavore_certs::tls::grpc_client(&credentials) else { return checks };
@@ -160,6 +164,7 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
         let result = cluster_reads::fetch_status(&client, allow_stale, ENDPOINT_TIMEOUT).await;
         checks.push(match result {
             Ok(answer) => {
+                unoptimised.add_node(&answer);
                 let ms = started_at.elapsed().as_secs_f64() * 1000.0;
                 Check::ok(
                     name,
@@ -182,9 +187,10 @@ async fn check_endpoints(app: &App, target: &Target) -> Vec<Check> {
 
 /// Checks the nodes, the cluster's alarms and the hosts. Returns no checks if the cluster's status cannot be fetched, since
 /// [`check_endpoints`] already reports the nodes that do not answer.
-async fn check_cluster(app: &App) -> Vec<Check> {
+async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
     let allow_stale = false;
     let Ok(status) = status::fetch(app, allow_stale).await else { return Vec::new() };
+    unoptimised.add_hosts(&status.hosts);
     let mut checks = vec![check_control_plane(&status)];
     checks.extend(status.alarms.iter().map(|alarm| match alarm.strip_prefix("backup: ") {
         Some(problem) => {

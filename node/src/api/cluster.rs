@@ -333,6 +333,7 @@ impl Api {
             maintenance_until_unix_ms: maintenance_until(state, self.current_time(state)),
             cluster_version: state.cluster().map_or(0, |cluster| cluster.version),
             max_version: NEWEST_CLUSTER_VERSION,
+            unoptimised: stratavore_proto::IS_UNOPTIMISED,
             ..Default::default()
         }
     }
