@@ -57,6 +57,9 @@ SERVERS = $(if $(findstring sandbox,$(AREA))$(filter all,$(AREA)),servers)
 # And the test runners whose reports we read.
 RECORDINGS = $(if $(findstring forge,$(AREA))$(filter all,$(AREA)),recordings)
 REPORTS = $(if $(findstring reports,$(AREA))$(filter all,$(AREA)),reports)
+# Of `make release-check`. With CHECK_PROFILE=dev, the tests and demos use the programs of `make test`.
+CHECK_PROFILE ?= release
+RELEASE_CHECK = "$(DEV_DIR)/stratavore-suite" release --records "$(CACHE)/release-check"
 # Of `make test-long`.
 PARTS := 6
 # Of `make fuzz`: all targets, and for each of them this long.
@@ -68,7 +71,7 @@ DEV_NODE ?= target/dev-node
 ARGS ?=
 
 .PHONY: help up down demo demo-budget demo-claude demo-failover demo-forge demo-history demo-inbox demo-install demo-sandbox demo-workflow package build test test-tools test-build test-long chaos record manual site stub page deny doc lint bench sim sim-long mutants fuzz install uninstall packages cargo
-.PHONY: advisories check check-forge lint-python lint-rust sim-short suite optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
+.PHONY: release-check release-status test-newest-agents advisories check check-forge lint-python lint-rust sim-short suite optional-tools quick format proto run-cli run-daemon systemd-install test-coverage test-integration
 
 help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST) | expand -t 24
@@ -163,7 +166,7 @@ down: ## stop the local cluster and its runners
 	@test -x target/release/stratavore || { echo "error: nothing is built here" >&2; echo "next: make up" >&2; exit 2; }
 	@target/release/stratavore down
 
-test test-long test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
+test test-long test-newest-agents test-tools optional-tools: export PATH := $(CACHE)/bin:$(PATH)
 
 test-tools: packages cargo ## install all that the tests need, or print the commands that do
 	@chaos/tools/nextest.sh
@@ -198,9 +201,21 @@ test-long: optional-tools suite ## all areas, with more rounds and cases; PART=1
 	@$(SUITE) --records "$(RECORDS)" $(SELECTION) $(if $(PART),--partition slice:$(PART)/$(PARTS)) --profile long -- $(LONG_BUILD)
 ifeq ($(AREA)$(ONLY)$(filter-out 1,$(PART)),)
 	@$(MAKE) doc
-	@chaos/tools/agents.sh --newest
-	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)/newest" --only 'binary(agents) + test(the_bill_equals_the_cost_that_claude_code_reports)' -- $(LONG_BUILD)
+	@$(MAKE) test-newest-agents RECORDS="$(RECORDS)/newest"
 endif
+
+test-newest-agents: optional-tools suite ## test the adapters and the prices with the newest release of each coding agent
+	@chaos/tools/agents.sh --newest
+	@STRATAVORE_AGENTS_DIR=$(CACHE)/agents-newest/bin $(SUITE) --records "$(RECORDS)" --only 'binary(agents) + test(the_bill_equals_the_cost_that_claude_code_reports)'
+
+release-check: export UP_PROFILE = $(CHECK_PROFILE)
+release-check: export FUZZ_PROFILE = $(CHECK_PROFILE)
+release-check: suite ## run all that a release must pass, with optimised programs; it resumes; PART=forge,sim for some
+	@$(call build_of,$(CHECK_PROFILE)) --bins
+	@$(if $(filter release,$(CHECK_PROFILE)),STRATAVORE_CHAOS_BIN_DIR="$(call dir_of,release)") $(RELEASE_CHECK) check --profile $(CHECK_PROFILE) $(PART)
+
+release-status: suite ## print the results that release-check has recorded
+	@$(RELEASE_CHECK) status
 
 chaos: build ## sessions, workflows, a pool and pull requests under overlapping faults, judged from outside; needs root; options in CHAOS_FLAGS
 	@chaos/tools/packages.sh chaos && chaos/tools/conda.sh gitea

@@ -23,23 +23,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          init-shell: none
-      - name: Allow the user namespaces of sandboxes
-        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
-      - name: Build the bubblewrap that stored environments need, which is newer than Ubuntu's
-        working-directory: ${{ runner.temp }}
-        run: |
-          sudo apt-get update
-          sudo apt-get install -y --no-install-recommends meson libcap-dev
-          git clone --depth 1 --branch v0.12.0 https://github.com/containers/bubblewrap
-          meson setup --prefix /usr bubblewrap/build bubblewrap
-          sudo meson install -C bubblewrap/build
+      - uses: ./.github/actions/prepare
       - name: Run the lints and the gate, as root
-        run: |
-          sudo --set-home git config --global safe.directory '*'
-          sudo --set-home env PATH="$PATH" RUSTUP_HOME="$(rustup show home)" .ci/run
+        run: sudo --set-home --preserve-env=CARGO_TARGET_DIR,CARGO_HOME,CARGO_INCREMENTAL,CCACHE_DIR,RUSTUP_HOME env PATH="$PATH" .ci/run
       - name: Collect the output of the tests
         if: ${{ !cancelled() }}
         run: sudo tar -czf tests.tar.gz -C /root/.cache/stratavore/ci runs

@@ -65,8 +65,12 @@ impl Areas {
         self.0.values().flat_map(|area| &area.may_repeat).any(|prefix| name.starts_with(prefix))
     }
 
+    pub(crate) fn iter_names(&self) -> impl Iterator<Item = &str> {
+        self.0.keys().map(String::as_str)
+    }
+
     pub(crate) fn names(&self) -> String {
-        self.0.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
+        self.iter_names().collect::<Vec<_>>().join(", ")
     }
 
     /// Returns the filter for cargo-nextest. Without `areas` and `only`, it selects the gate.

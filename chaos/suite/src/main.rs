@@ -6,6 +6,7 @@ mod build;
 mod measure;
 mod nextest;
 mod record;
+mod release;
 mod report;
 mod targets;
 
@@ -26,6 +27,7 @@ use crate::nextest::{Nextest, Test};
 use crate::record::Record;
 use crate::report::{Entry, Report, Strictness};
 
+const AREAS_FILE: &str = "chaos/suite/areas.yaml";
 const PROGRESS_INTERVAL: Duration = Duration::from_mins(1);
 const NO_MATCH: &str = "no test matches\nnext: correct AREA or ONLY";
 
@@ -33,6 +35,8 @@ const NO_MATCH: &str = "no test matches\nnext: correct AREA or ONLY";
 enum Command {
     /// Run the gate, or the chosen tests.
     Run(Options),
+    /// Run everything that a release must pass.
+    Release(release::Options),
     /// Run one test and record it. cargo-nextest calls this.
     Measure {
         program: OsString,
@@ -68,6 +72,7 @@ struct Options {
 fn main() -> ExitCode {
     let ended = match Command::parse() {
         Command::Run(options) => run(&options),
+        Command::Release(options) => release::run(&options),
         Command::Measure { program, arguments } => measure::run(&program, &arguments),
     };
     ended.unwrap_or_else(|error| {
@@ -77,7 +82,7 @@ fn main() -> ExitCode {
 }
 
 fn run(options: &Options) -> Result<ExitCode> {
-    let areas = Areas::read(Path::new("chaos/suite/areas.yaml"))?;
+    let areas = Areas::read(Path::new(AREAS_FILE))?;
     let only = options.only.as_deref().map(nextest::only_filter);
     let mut selection = vec!["-E".to_owned(), areas.filter(&options.area, only.as_deref())?];
     selection.extend(options.partition.iter().map(|part| format!("--partition={part}")));
@@ -111,6 +116,7 @@ fn run(options: &Options) -> Result<ExitCode> {
         entry.again = Some(Record::read(&again, &entry.test));
     }
     fs::write(options.records.join("times.tsv"), report.times())?;
+    fs::write(options.records.join(record::SKIPPED_FILE), report.skipped())?;
     print!("\nThe output and the times of each test are in {}.\n{report}", options.records.display());
     Ok(if report.is_green() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

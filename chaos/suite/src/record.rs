@@ -13,6 +13,8 @@ use crate::nextest::Test;
 pub(crate) const DIRECTORY_VARIABLE: &str = "STRATAVORE_TEST_RECORDS";
 /// Lists all tests of the workspace, in that directory.
 pub(crate) const LIST_FILE: &str = "tests.json";
+/// Lists the tests of a run that lacked something, next to its times.
+pub(crate) const SKIPPED_FILE: &str = "skipped.txt";
 const PANIC: &str = "panicked at";
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]

@@ -73,6 +73,17 @@ impl Report<'_> {
         std::iter::once("processor\twall\ttest\n".to_owned()).chain(rows).collect()
     }
 
+    /// A line for each reason that kept a test from running in full.
+    pub(crate) fn skipped(&self) -> String {
+        let mut lines = Vec::new();
+        for Entry { test, first, .. } in &self.entries {
+            for marker in [NOT_TESTED, TESTED_IN_PART] {
+                lines.extend(first.notes(marker).into_iter().map(|why| format!("{test}: {marker}{why}\n")));
+            }
+        }
+        lines.concat()
+    }
+
     fn write_areas(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut areas = BTreeMap::<&str, Vec<f64>>::new();
         for entry in self.entries.iter().filter(|entry| entry.outcome() != Outcome::NotTested) {
@@ -218,6 +229,7 @@ mod tests {
     fn a_run_that_tested_nothing_fails() {
         let entries = vec![entry("t", record(Some(true), "not tested: why"))];
         let report = Report { areas: &areas(), entries, left_out: None, strictness: Strictness::Local };
+        assert_eq!(report.skipped(), "x/t: not tested: why\n");
         assert!(!report.is_green());
         let text = report.to_string();
         assert!(text.contains("none of the selected") && text.contains("0        0 s"), "{text}");
