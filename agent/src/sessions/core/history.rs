@@ -6,8 +6,8 @@ use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
 use stratavore_journal::change::Event;
 use stratavore_journal::{
-    CheckpointReason, CheckpointRecord, Ending, Handover, MessageSource, Pinned, Record, Strays, Terms,
-    Totals, Verdict,
+    CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource, Pinned, Record,
+    Strays, Terms, Totals, Verdict,
 };
 use stratavore_proto::v1::{SessionSummary, TaskReport};
 
@@ -211,20 +211,7 @@ impl History {
             }
             // A run writes its first totals at the end of its preparation. Journal 0 is what the session was created with.
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,
-            Record::Message(message) => {
-                if message.id.starts_with(super::messages::FILE_LOSS_PREFIX) {
-                    self.change.see_loss_of_files();
-                    // Even if no call is known to be lost, the last ones may not have reached the journal.
-                    if self.reader.summary().own_id.is_some() && !self.is_last_turn_stored() {
-                        self.lost_work = Some(message.about.clone());
-                    }
-                }
-                if message.text.starts_with(APPROVAL_MARK) {
-                    self.approved_plan =
-                        self.answer.text().map(String::from).or_else(|| self.approved_plan.take());
-                }
-                self.messages.add(message);
-            }
+            Record::Message(message) => self.add_message(message),
             Record::Delivered(id) => self.messages.mark_delivered(id),
             Record::Ending(ending) => self.run.ending = Some(ending),
             Record::End { cut, by_itself } => {
@@ -268,6 +255,20 @@ impl History {
             }
             Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
         }
+    }
+
+    fn add_message(&mut self, message: MessageRecord) {
+        if message.id.starts_with(super::messages::FILE_LOSS_PREFIX) {
+            self.change.see_loss_of_files();
+            // Even if no call is known to be lost, the last ones may not have reached the journal.
+            if self.reader.summary().own_id.is_some() && !self.is_last_turn_stored() {
+                self.lost_work = Some(message.about.clone());
+            }
+        }
+        if message.text.starts_with(APPROVAL_MARK) {
+            self.approved_plan = self.answer.text().map(String::from).or_else(|| self.approved_plan.take());
+        }
+        self.messages.add(message);
     }
 
     /// How many messages, tool calls and results the conversation has.

@@ -42,7 +42,7 @@ fn a_task_continues_with_another_model_a_fresh_conversation_or_a_plan() {
     // The approval names no step, so a later conversation needs the plan itself.
     farm.stub.teach("A better plan", "say: Step one is marzipan.");
     farm.cli(&["run", "--continue", "a", "A better plan, please."]).exits(12);
-    let plan = stratavore_chaos::farm::text(&farm.session("a")["result"], "plan");
+    let plan = text(&farm.session("a")["result"], "plan");
     farm.stub.teach("I approve your last plan", "say: I have begun.");
     farm.cli(&["run", "--continue", "a", "--approve", &plan]).ok();
     farm.cli(&words("run --continue a --fresh")).ok();
