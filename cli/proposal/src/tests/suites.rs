@@ -123,7 +123,7 @@ fn the_manifests_command_keeps_the_values_that_ci_computes() {
     let steps = ["pip install -e . pytest", secret, "pytest -n 4"];
     let proposal = of(&[PROJECT, PYTEST, (WORKFLOW, &workflow(&steps))]);
     let commands = proposal.without(&proposal.check_commands()).unwrap().check_commands().concat();
-    assert!(commands.contains("export A_SECRET=$(openssl rand -hex 8) && "), "{commands}");
+    assert!(commands.contains(r#"export A_SECRET="$(openssl rand -hex 8)" && "#), "{commands}");
     assert!(!commands.contains("-n 4"), "{commands}");
 }
 

@@ -20,7 +20,7 @@ use crate::effects::{Effect, Effects, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
-use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, Substitute, stacks, suites};
+use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, Substitute, suites};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
 const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
