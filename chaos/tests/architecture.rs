@@ -132,7 +132,7 @@ const EDGES: [(&str, &[&str]); 32] = [
 
 /// The modules of `node`, from the bottom up. A module uses only those before it.
 const NODE_LAYERS: [&str; 6] = [
-    "limits tasks exit gate pace paged outcomes changes convert time_zone cron propose term config prices spending error persons forges data_dir storage",
+    "limits tasks exit gate pace paged outcomes changes prices convert time_zone cron propose term config spending error persons forges data_dir storage",
     "hub identity listen peer address hosts health project_file join",
     "history notify sign_on sessions backups contributions leader link",
     "api",
