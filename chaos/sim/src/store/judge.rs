@@ -90,7 +90,7 @@ pub(super) struct Copy {
     length: u64,
 }
 
-/// Reads the voters' files by the format in docs/concepts/store.md, so as not to take the store's word for it.
+/// Reads the voters' files by the format in docs/internals/disk.md, so as not to take the store's word for it.
 pub(super) fn copies(world: &World) -> Vec<Copy> {
     let (voters, mut copies) = (world.state().all_voters(), Vec::new());
     for (node, stream) in voters.into_iter().flat_map(|node| (0..STREAMS).map(move |stream| (node, stream))) {
