@@ -7,7 +7,7 @@ use stratavore_settings::project::{self, Engine, Server};
 
 use crate::pattern::{file_name, mentions, option_values};
 use crate::tree::{Dir, Tree, entries, items, merge, resolve_path, text_of, texts};
-use crate::{Destinations, destinations, servers, services};
+use crate::{Destinations, destinations, dotenv, servers, services};
 
 const DOCKER: &str = "@docker";
 /// Words in the names of services and images that support an application, beside the well-known servers.
@@ -112,10 +112,13 @@ fn is_supporting(name: &str, service: &Value) -> bool {
         && !mentions(image, "express exporter commander backup adminer")
 }
 
-fn select(files: &[String], all: &Value, wanted: &[(&String, &Value)]) -> Option<Services> {
+fn select(top: Dir<'_>, files: &[String], all: &Value, wanted: &[(&String, &Value)]) -> Option<Services> {
     let (file, overrides) = files.split_first().filter(|_| !wanted.is_empty())?;
     let is_all = wanted.len() == entries(all).count();
-    let (servers, containers) = servers::divide(wanted.iter().copied());
+    let variables = dotenv::parse(&top.text(&resolve_path(file, "../.env")?));
+    let filled =
+        Vec::from_iter(wanted.iter().map(|(name, service)| (*name, dotenv::fill_in(service, &variables))));
+    let (servers, containers) = servers::divide(filled.iter().map(|(name, service)| (*name, service)));
     Some(Services {
         servers,
         containers,
@@ -150,7 +153,7 @@ pub(crate) fn of_compose_command(dir: Dir<'_>, words: &[String]) -> Option<Servi
     let is_ready = wanted.iter().all(|(_, service)| service["build"].is_null())
         && (mentions(&files[0], "test tests ci")
             || wanted.iter().any(|(name, service)| is_supporting(name, service)));
-    select(&files, &all, &wanted).filter(|_| is_ready)
+    select(top, &files, &all, &wanted).filter(|_| is_ready)
 }
 
 /// For tests that CI does not describe. A service without a published port is out of their reach.
@@ -168,7 +171,7 @@ pub(crate) fn of_compose_file(tree: &Tree<'_>) -> Option<Services> {
                 && texts(&service["env_file"])
                     .all(|name| resolve_path(dir, name).is_some_and(|path| top.has(&path)))
         };
-        let found = select(&files, &all, &Vec::from_iter(entries(&all).filter(is_wanted)));
+        let found = select(top, &files, &all, &Vec::from_iter(entries(&all).filter(is_wanted)));
         if found.is_none() {
             tree.note(format!(
                 "{file} is not used, since it has no ready database or similar service with a published port"

@@ -6,6 +6,7 @@ mod ci;
 mod commands;
 mod containers;
 mod destinations;
+mod dotenv;
 mod effects;
 mod fallback;
 mod inputs;

@@ -44,6 +44,26 @@ fn a_service_runs_in_the_sandbox_only_if_it_is_the_same_there() {
 }
 
 #[test]
+fn compose_variables_come_from_the_env_file() {
+    for (reference, line, expected) in [
+        ("${PW}", "PW=abc", "password: abc"),
+        ("$PW", "export PW='abc' # comment", "password: abc"),
+        ("${PW:?must be set}", "PW=\"abc\"", "password: abc"),
+        ("x${PW:-other}", "\u{feff}PW=abc # comment\r", "password: xabc"),
+        ("${PW:-other}", "PW=", "password: other"),
+        ("a$$PW", "PW=abc", "password: a$PW"),
+        ("${PW:+other}", "PW=abc", "services: compose.yml"),
+        ("${PW}", "PW=${OTHER}", "services: compose.yml"),
+        ("${PW}", "# PW=abc", "services: compose.yml"),
+    ] {
+        let compose = format!(
+            "services: {{db: {{image: postgres, ports: [5432], environment: ['POSTGRES_PASSWORD={reference}']}}}}"
+        );
+        assert_shows(&of(&[PACKAGE, ("compose.yml", &compose), (".env", line)]), &[expected]);
+    }
+}
+
+#[test]
 fn the_published_port_is_kept() {
     for ports in [
         "'5433:5432'",
