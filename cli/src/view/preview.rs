@@ -107,6 +107,9 @@ pub(crate) fn print_stopped(output: Output, session: &str, previews: &[Preview])
     match (output, previews.len()) {
         (Output::Json, _) => print_json(previews),
         (Output::Table, 0) => super::print(&format!("no preview of {session} is running\n")),
+        (Output::Table, 1) if previews.iter().all(|preview| preview.is_base) => {
+            super::print(&format!("stopped the preview of the base of {session}\n"))
+        }
         (Output::Table, 1) => super::print(&format!("stopped the preview of {session}\n")),
         (Output::Table, _) => super::print(&format!("stopped both previews of {session}\n")),
     }

@@ -219,7 +219,7 @@ impl<'a> Application<'a> {
         let lines = failed.map(|(_, process)| process.last_lines()).unwrap_or_default();
         if self.servers.len() > 1 && !lines.is_empty() {
             say(&format!("the last output of {name}:"));
-            std::io::stdout().write_all(lines.as_bytes()).ok();
+            std::io::stderr().write_all(lines.as_bytes()).ok();
         }
     }
 }

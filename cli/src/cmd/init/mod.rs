@@ -266,6 +266,7 @@ async fn repair_if_needed(
     if args.repair || can_ask(prover.app) {
         proof.failure.iter().for_each(|failure| say(failure));
         suites::show_open(&draft.checks);
+        prover.show_refused();
     }
     let cost = repair::describe_cost(repair::cost_limit(args, proposal));
     if !args.repair

@@ -87,7 +87,7 @@ pub(super) async fn try_out(app: &App, proof: &Session) -> Result<Trial> {
     } else if preview.servers.is_empty() {
         say("preview: the application answers, but this cluster does not report with which status");
     } else {
-        preview.servers.iter().for_each(|server| say(&format!("preview: {}", describe(server))));
+        preview.servers.iter().for_each(|server| say(&format!("preview works: {}", describe(server))));
     }
     // A repair needs its place. If this fails, the preview ends with the proof.
     crate::cmd::preview::stop(app, &[preview]).await.ok();

@@ -118,6 +118,13 @@ impl<'a> Prover<'a> {
         self.questions.destinations.iter().flat_map(|known| known.refused.clone()).collect()
     }
 
+    pub(super) fn show_refused(&self) {
+        let refused = self.refused().join(",");
+        if !refused.is_empty() {
+            say(&format!("note: if the project needs what was refused, run init with `--allow {refused}`"));
+        }
+    }
+
     pub(super) fn refuse(&mut self, entries: Vec<String>) {
         self.questions.destinations.get_or_insert_default().refused.extend(entries);
     }
