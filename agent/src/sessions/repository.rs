@@ -52,7 +52,7 @@ impl Repository {
         }
         let some = Vec::from_iter(refs.branches.into_keys().take(5)).join(", ");
         Err(Error::Failed(format!(
-            "{url} has no branch {name}, which may have been deleted; next: launch with --branch and another, such as: {some}"
+            "{url} has no branch {name}, which may have been deleted; next: start the task on another branch, such as: {some}"
         )))
     }
 }

@@ -18,7 +18,9 @@ export const count = (value: number, noun: string) => `${number(value)} ${noun}$
 export const moment = (ms: number) => moments.format(ms);
 export const tokens = (usage: Usage) => usage.input + usage.output + usage.cache_read + usage.cache_write;
 export const person = (actor: string) => actor.replace(/^user\//, "");
-export const capital = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+/** A text that begins with an address stays as it is. */
+export const capital = (text: string) =>
+  /^\w+(:\/\/|@)/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 export const sentence = (text: string) => capital(text) + (/[.?!…]$/.test(text) ? "" : ".");
 
 export function dollars(micro: number): string {

@@ -160,10 +160,10 @@ export const rewrite = (page, method, edit) =>
   });
 
 /** Waits until the diffs in sight have exactly these lines of a kind. */
-export const showsLines = (page, kind, lines) =>
+export const showsLines = (page, kind, lines, within = ".file") =>
   until(
     `the ${kind} lines ${lines}`,
-    async () => String(await texts(page, `.file .diff .${kind} code`)) === String(lines),
+    async () => String(await texts(page, `${within} .diff .${kind} code`)) === String(lines),
   );
 
 /** Checks the present view: no fault by axe, nothing wider than the window, no markup of others. */

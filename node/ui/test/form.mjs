@@ -74,7 +74,7 @@ async function leastIsolation(page) {
 
 async function missingProgram(page) {
   await open(page);
-  await page.getByLabel("Agent").selectOption("codex");
+  await page.getByLabel(/^Agent/).selectOption("codex");
   await sees(page, "No host has Codex");
   await press(page, "Start");
   await sees(page, "Nothing was started");

@@ -76,7 +76,7 @@ async function markdown(page) {
 async function toolsAndWaitingMessages(page) {
   const write = JSON.stringify({ file_path: "new.js", content: `let a = 1;\n// ${MARKUP}\n` });
   await say(page, `tool: Write ${write} ;; run: seq 1 500; false ;; run: until rm go; do sleep 0.2; done 2>/dev/null`);
-  await showsLines(page, "added", ["let a = 1;", `// ${MARKUP}`]);
+  await showsLines(page, "added", ["let a = 1;", `// ${MARKUP}`], ".conversation");
   const failed = page.locator(".call", { hasText: "seq 1 500" });
   await failed.getByText("failed").waitFor();
   assert.equal(await failed.locator("pre").count(), 0);

@@ -59,7 +59,7 @@ async function many(page) {
   await cli(`quotas set web max-runners ${2 * MANY}`);
   for (let launched = 0; launched < MANY; launched += 500)
     await cli("launch web --detach --count 500 --label nowhere=yes -- true");
-  const counted = () => page.getByRole("button", { name: "2,500 Queued" }).click();
+  const counted = () => page.getByRole("button", { name: "2,502 Working" }).click();
   await counted();
   await page.reload();
   await counted();

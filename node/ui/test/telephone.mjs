@@ -51,7 +51,7 @@ await scenario(async () => {
   const { url } = JSON.parse(await cli("ui --phone -o json"));
   const page = await visit(url, { viewport: NARROW, isMobile: true, hasTouch: true });
   await follow(page, "New task");
-  await page.getByLabel("Agent").selectOption("command");
+  await page.getByLabel(/^Agent/).selectOption("command");
   await unfold(page);
   await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Works in").selectOption("WORKTREE");
@@ -87,7 +87,7 @@ await scenario(async () => {
   await follow(page, "All tasks");
   await follow(page, "New task");
   await page.getByLabel("Project").first().selectOption("app");
-  await page.getByLabel("Agent").selectOption("command");
+  await page.getByLabel(/^Agent/).selectOption("command");
   await unfold(page);
   await page.getByLabel("Isolation").selectOption("PROCESS");
   await page.getByLabel("Branch").fill("next");

@@ -39,7 +39,7 @@ async function start(page) {
   await sees(page, "No tasks yet");
   await inspect(page, "empty");
   await follow(page, "New task");
-  await page.getByLabel("Agent").selectOption("claude");
+  await page.getByLabel(/^Agent/).selectOption("claude");
   await page
     .getByLabel("Describe the task")
     .fill(`run: echo '${MARKUP}' | tee '${FILE}' ;; say: The first file is there.`);

@@ -69,11 +69,11 @@ fn spend_the_day(device: &str) {
     let link = device_link(&farm, &crate::roles::person(&farm, "colleague", "--as developer"));
     let picture = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/preview.png");
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            eventually_true("the approval", TIMEOUT, || farm.has_model_read("I approve your last plan"));
-            farm.repo.commit("writer", "main", "Add a menu", &[("menu.html", "Assam")]);
+        let browser = scope.spawn(|| drive(&farm, &farm.endpoints(), "day", &[device, &link, picture]));
+        eventually_true("the approval", TIMEOUT, || {
+            browser.is_finished() || farm.has_model_read("I approve your last plan")
         });
-        drive(&farm, &farm.endpoints(), "day", &[device, &link, picture]);
+        farm.repo.commit("writer", "main", "Add a menu", &[("menu.html", "Assam")]);
     });
 
     let pull = farm.repo.pull(farm.pulls()[0]["number"].as_u64().unwrap());

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Api, Request};
-use crate::wire::parse;
+use crate::wire::{Named, parse};
 use crate::{Error, Kind, Result, Time};
 
 const READINGS: usize = 5;
@@ -42,6 +42,13 @@ struct Reading {
 impl Api {
     pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>> {
         Ok(self.read_list(&List { path, ..List::default() }).await?.1)
+    }
+
+    /// For items that have names in place of ids, as branches do.
+    pub(crate) async fn list_names(&self, path: &str) -> Result<Vec<String>> {
+        let list = List { path, fields: Some(&["name"]), is_unnumbered: true, ..List::default() };
+        let (_, all) = self.read_list::<Named>(&list).await?;
+        Ok(all.into_iter().map(|item| item.name).collect())
     }
 
     pub(crate) async fn list_within<T: DeserializeOwned>(

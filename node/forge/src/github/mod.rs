@@ -129,15 +129,7 @@ impl Forge for GitHub {
     }
 
     fn branch_names(&self) -> Call<'_, Vec<String>> {
-        Box::pin(async {
-            Ok(self
-                .api
-                .list::<wire::Named>("/branches")
-                .await?
-                .into_iter()
-                .map(|branch| branch.name)
-                .collect())
-        })
+        Box::pin(self.api.list_names("/branches"))
     }
 
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {

@@ -252,15 +252,7 @@ impl Forge for GitLab {
     }
 
     fn branch_names(&self) -> Call<'_, Vec<String>> {
-        Box::pin(async {
-            Ok(self
-                .api
-                .list::<crate::wire::Named>("/repository/branches")
-                .await?
-                .into_iter()
-                .map(|branch| branch.name)
-                .collect())
-        })
+        Box::pin(self.api.list_names("/repository/branches"))
     }
 
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {

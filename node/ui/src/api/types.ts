@@ -645,6 +645,7 @@ export interface GetStatusResponse {
   quorum: boolean;
   runners_by_state: Record<string, number>;
   self_stop_ms?: number;
+  unoptimised: boolean;
   uptime_ms: number;
   version: string;
   whoami: string;

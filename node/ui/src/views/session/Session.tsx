@@ -142,7 +142,7 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
-      {!row.live && hasSummary && <Result session={session} />}
+      {!row.live && hasSummary && <Result row={row} session={session} />}
       {hasSummary && <Warnings session={session} />}
       {hasSummary && <Preview session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />

@@ -18,6 +18,13 @@ export function takeEarlierChoices(): Typed | undefined {
   return taken;
 }
 
+/** A launch writes `--model=NAME`, and a person's own command may have `--model NAME`. */
+function modelOf(command: string[]): string {
+  const words = command.flatMap((word) => (word.startsWith("--model=") ? ["--model", word.slice(8)] : [word]));
+  const at = words.indexOf("--model");
+  return (at >= 0 && words[at + 1]) || "";
+}
+
 /** Opens the form with the session's request. A draft that the person has begun stays below it. */
 export function editAndRetry({ project, spec }: Session, changes: Typed = {}): void {
   const own = spec?.session;
@@ -25,13 +32,11 @@ export function editAndRetry({ project, spec }: Session, changes: Typed = {}): v
   const words = withoutImages(request);
   draftPrompt().change((draft) => (draft.includes(words) ? draft : `${words}\n\n${draft}`.trim()));
   draftImages().change((draft) => [...new Set([...imagesIn(request), ...draft])]);
-  const command = spec?.command ?? [];
-  const modelAt = command.indexOf("--model");
   choices = {
     project,
     agent: own?.program || undefined,
     mode: own?.mode || undefined,
-    model: (modelAt >= 0 && command[modelAt + 1]) || "",
+    model: modelOf(spec?.command ?? []),
     branch: own?.repository?.branch ?? "",
     profile: own?.profile ?? "",
     checks: own?.profile ? "" : (own?.checks?.commands.join("\n") ?? ""),

@@ -15,7 +15,7 @@ export function Summary({ row, session }: { row: Item; session?: Session }) {
   return (
     <>
       <Warnings session={session} />
-      {!row.live && <Result session={session} />}
+      {!row.live && <Result row={row} session={session} />}
       {said && (
         <section class="card padded">
           <h2>The agent's report</h2>
