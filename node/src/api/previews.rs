@@ -236,6 +236,9 @@ impl Api {
         request: v1::ListPreviewsRequest,
     ) -> Result<v1::ListPreviewsResponse, ApiError> {
         self.prepare_read(None).await?;
+        if !request.project.is_empty() {
+            self.check_project_permission(&caller, &request.project)?;
+        }
         let mut found = self.raft.read(|state| {
             let wanted = Some(&request.session).filter(|name| !name.is_empty());
             let wanted = wanted.map(|name| resolve_task(state, &caller, name)).transpose()?.map(|row| row.id);
