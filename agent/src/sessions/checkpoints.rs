@@ -300,7 +300,7 @@ impl SessionRun {
     pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
         let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
         let _guard = self.checkpoint_lock.lock().await;
-        let checkpoint = Box::pin(self.save_checkpoint_locked(reason, None)).await?;
+        let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
         if reason == CheckpointReason::End {
             Box::pin(self.record_added_preview()).await?;
         }
@@ -345,7 +345,7 @@ impl SessionRun {
         saved
     }
 
-    fn base_of(&self, checkpoint: &Checkpoint) -> Option<Base> {
+    pub(super) fn base_of(&self, checkpoint: &Checkpoint) -> Option<Base> {
         let first = || self.plan.work.terms.first_commit.clone().map(Base::at_start);
         checkpoint.line.base.as_deref().cloned().or_else(first)
     }
@@ -354,23 +354,15 @@ impl SessionRun {
     ///
     /// A checkpoint with the reason `Work` is taken within a turn and is temporary: a later checkpoint replaces it. All others
     /// are permanent, and build on the permanent one before them.
-    ///
-    /// After a rewind, `rewound_to` brings back its base, which otherwise only moves forward.
     pub(super) async fn save_checkpoint_locked(
         self: &Arc<Self>,
         reason: CheckpointReason,
-        rewound_to: Option<&Checkpoint>,
     ) -> Result<Checkpoint, Error> {
-        let Earlier { turn, steps, has_permanent, newest_record, base, last, mut base_rule } =
+        let Earlier { turn, steps, has_permanent, newest_record, base, last, base_rule } =
             self.with_journal(move |_, journal| Ok(Earlier::of(journal, reason))).await?;
         // The application's data is not kept.
         if let Some(record) = newest_record.as_ref().filter(|_| self.plan.preview.is_some()) {
             return Ok(record.checkpoint.clone());
-        }
-        if let Some((rule, base)) =
-            base_rule.as_mut().zip(rewound_to.and_then(|earlier| self.base_of(earlier)))
-        {
-            rule.current = base;
         }
         let at_ms = now_ms();
 
@@ -514,7 +506,7 @@ impl SessionRun {
                 Ok(())
             })
             .await?;
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, None)).await?;
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
         }
         Ok(())
     }

@@ -3,11 +3,39 @@
 use std::sync::Arc;
 
 use stratavore_journal::conversation::covers_turn;
-use stratavore_journal::{CheckpointReason, Point, Record};
+use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, change};
 
 use super::core::Event;
 use super::start_log::Progress;
 use super::{Error, SessionRun, journal};
+
+/// Finds the checkpoint of a turn in a session's records, and whether other people's commits have arrived since.
+#[derive(Default)]
+struct Search {
+    /// The first permanent checkpoint of the turn or a later one.
+    found: Option<Box<CheckpointRecord>>,
+    newest: Option<Box<CheckpointRecord>>,
+    foreign_tip: Option<String>,
+    has_foreign_commits: bool,
+}
+
+impl Search {
+    fn see(&mut self, record: Record, turn: u32) {
+        match record {
+            Record::Checkpoint(record) if self.found.is_none() && covers_turn(&record, turn) => {
+                self.found = Some(record);
+            }
+            Record::Checkpoint(record) if self.found.is_some() => self.newest = Some(record),
+            Record::Change(event) => {
+                if let change::Event::Run(change::Run { foreign_tip: tip @ Some(_), .. }) = *event {
+                    self.has_foreign_commits |= self.found.is_some() && tip != self.foreign_tip;
+                    self.foreign_tip = tip;
+                }
+            }
+            _ => {}
+        }
+    }
+}
 
 impl SessionRun {
     /// Replaces the work tree with its state at the end of `turn`. A checkpoint of the current work tree is stored first.
@@ -27,10 +55,8 @@ impl SessionRun {
             ));
         }
         let _guard = self.checkpoint_lock.lock().await;
-        // Find the first permanent checkpoint of `turn` or a later turn (`covers_turn`), and accept it only if it was taken
-        // for `turn` itself.
-        let target_record = self.with_journal(move |session_run, journal| {
-            let mut found = None;
+        let search = self.with_journal(move |session_run, journal| {
+            let mut search = Search::default();
             for part in session_run
                 .plan
                 .parts
@@ -38,21 +64,25 @@ impl SessionRun {
                 .chain([&Point { epoch: session_run.plan.epoch, offset: journal.length }])
             {
                 journal::for_each_record(&session_run.session_dir, *part, |record| {
-                    if let Record::Checkpoint(checkpoint_record) = record
-                        && covers_turn(&checkpoint_record, turn)
-                    {
-                        found.get_or_insert(checkpoint_record);
-                    }
+                    search.see(record, turn);
                     Ok(())
                 })?;
             }
-            Ok(found.filter(|checkpoint_record| checkpoint_record.turn == turn))
+            Ok(search)
         });
-        let target_record = target_record
-            .await?
+        let Search { found, newest, has_foreign_commits, .. } = search.await?;
+        let target_record = found
+            .filter(|record| record.turn == turn)
             .ok_or_else(|| Error::Failed(format!("there is no checkpoint of turn {turn}")))?;
+        let base_of = |record: &CheckpointRecord| self.base_of(&record.checkpoint).map(|base| base.commit);
+        // HEAD would keep those commits, so a pull request would revert their edits.
+        if has_foreign_commits || newest.is_some_and(|newest| base_of(&newest) != base_of(&target_record)) {
+            return Err(Error::Failed(format!(
+                "other people's commits were merged after turn {turn}, and a rewind would undo their edits; fork the session at that turn instead"
+            )));
+        }
         let (current, tree) = (
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind, None)).await?,
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind)).await?,
             self.work_tree().to_owned(),
         );
         // The flag `apart` in the summary tells the user that the store has files that are no longer part of the conversation:
@@ -68,8 +98,8 @@ impl SessionRun {
                 rewind,
             )
             .await?;
-        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, Some(&target_record.checkpoint)))
-            .await?;
+        self.with_journal(move |_, journal| journal.append([change::Event::Rewound(turn).into()])).await?;
+        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
         self.report_summary().await;
         Ok(())
     }

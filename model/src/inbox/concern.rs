@@ -52,11 +52,9 @@ impl Concern {
         else {
             let advice = match self {
                 Self::CostLimit if takes_cents => {
-                    "answer continue or stop, or give a new limit in dollars, like --text 37.50"
+                    "answer continue or stop, or give a new limit in dollars, like 37.50"
                 }
-                Self::CostLimit => {
-                    "answer continue or stop, or give a new limit in whole dollars, like --text 100"
-                }
+                Self::CostLimit => "answer continue or stop, or give a new limit in whole dollars, like 100",
                 Self::NoProgress => "answer wait or stop",
                 Self::UsageLimit => "answer wait, retry or stop",
             };

@@ -21,6 +21,8 @@ pub enum Event {
     Lost(String),
     /// Why the last request was not carried out. `None` once one has been.
     Unfinished(Option<String>),
+    /// A person has put the files back to the end of this turn.
+    Rewound(u32),
     /// Near the end of a journal, for a node that has lost the session's row.
     Summary(Box<Summary>),
 }
@@ -33,6 +35,9 @@ pub struct Run {
     pub is_task: bool,
     /// It runs a plain command, which leaves no trace in a conversation.
     pub runs_command: bool,
+    /// The tip of the pull request's branch, if somebody else has pushed it. The run merges it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_tip: Option<String>,
 }
 
 /// The branch that the change is for. A host has fetched its tip, or a person has uploaded it.
@@ -75,6 +80,7 @@ pub enum WarningKind {
     ChangedAutomation,
     OutdatedBuild,
     UnrunSuite,
+    Rewound,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -125,6 +131,7 @@ impl WarningKind {
             Self::DetachedBase => "detached_base",
             Self::UnrunTest => "unrun_test",
             Self::UnrunSuite => "unrun_suite",
+            Self::Rewound => "rewound",
             Self::OutdatedBuild => "outdated_build",
             Self::ChangedAutomation => "changed_automation",
         }

@@ -35,6 +35,8 @@ pub struct ChangeLog {
     /// How often work was lost, and the newest description of it.
     lost: Option<(u32, String)>,
     unfinished: Option<String>,
+    /// The turn that the files were put back to, until the model works again.
+    rewound_to: Option<u32>,
     runner: Runner,
     /// The one that the current journal has.
     summary: Option<Summary>,
@@ -109,6 +111,7 @@ impl ChangeLog {
                 self.lost = Some((self.lost.as_ref().map_or(0, |(count, _)| *count).saturating_add(1), what));
             }
             Event::Unfinished(reason) => self.unfinished = reason,
+            Event::Rewound(turn) => self.rewound_to = Some(turn),
             Event::Summary(summary) => {
                 self.has_gap |= summary.has_gap;
                 self.summary = Some(*summary);
@@ -120,6 +123,7 @@ impl ChangeLog {
     pub(super) fn see_model(&mut self) {
         self.has_gap |= !self.is_recording;
         self.runner.has_model_worked = true;
+        self.rewound_to = None;
         self.runner.assessed_tree = None;
     }
 
@@ -354,9 +358,19 @@ impl History {
             .chain(self.suite_warning())
             .chain(self.automation_warning())
             .chain(unfinished)
+            .chain(self.rewind_warning())
             .chain(self.opinion_warning())
             .chain(detached)
             .collect()
+    }
+
+    fn rewind_warning(&self) -> Option<Warning> {
+        let turn = self.change.rewound_to.filter(|turn| *turn < self.turns)?;
+        let text = format!(
+            "its files were rewound to turn {turn} of {}, so the agent's report and description may name edits that are gone",
+            self.turns
+        );
+        Some(Warning::new(WarningKind::Rewound, &format!("{turn} {}", self.turns), text))
     }
 
     fn unrun_warning(&self) -> Option<Warning> {

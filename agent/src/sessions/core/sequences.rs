@@ -106,7 +106,7 @@ impl World {
         self.history.begin_journal(self.serial.into());
         self.record(Record::Begin(Begin { runner: self.serial.to_string(), ..Begin::default() }.into()));
         self.record(
-            Event::Run(Run { checks: Some(self.checks.to_string()), is_task, runs_command: false }).into(),
+            Event::Run(Run { checks: Some(self.checks.to_string()), is_task, ..Run::default() }).into(),
         );
         self.record(Record::Totals(Totals::default()));
     }

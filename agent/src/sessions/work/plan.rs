@@ -172,6 +172,10 @@ impl Work {
             checks: self.has_check_commands().then(digest),
             is_task: self.is_task,
             runs_command: start.kind == Kind::Command && !start.is_woken,
+            foreign_tip: self
+                .publishing
+                .as_ref()
+                .and_then(|publishing| publishing.branch_tip.clone().filter(|tip| *tip != publishing.pushed)),
         }
     }
 

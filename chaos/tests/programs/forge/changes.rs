@@ -145,10 +145,26 @@ fn g9_an_update_moves_the_base_and_calls_the_model_only_for_a_conflict() {
             );
             assert_eq!(changed_paths(&farm, name), ["src/shared"], "{name}");
         }
+        farm.cli(&["rewind", name, "--to", "1"]).refused(5, &["would undo their edits", "fork"]);
         farm.line(&format!("pull {name}"));
         assert_eq!(farm.laptop(&format!("git log --format=%s main..stratavore/{name}")), "Share it\n");
         assert_eq!(farm.beside(name, "cat src/shared"), format!("task\n{name}\n"));
     }
+}
+
+#[test]
+fn g9_a_rewind_warns_of_the_report_until_the_agent_works_again() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "a", "run: touch src/one"]).ok();
+    farm.cli(&["run", "-c", "a", "run: touch src/two"]).ok();
+    let kinds = || farm.session("a")["change"]["warnings"].to_string();
+    farm.line("rewind a --to 1");
+    eventually_true("the warning", TIMEOUT, || kinds().contains("rewound to turn 1 of 2"));
+    farm.cli(&["run", "-c", "a", "run: touch src/three"]).ok();
+    assert_eq!(kinds(), "[]");
+
+    farm.line("sessions delete a");
+    eventually_true("the log to go", TIMEOUT, || farm.cli(&["logs", "a"]).stderr.contains("was deleted"));
 }
 
 #[test]

@@ -45,6 +45,8 @@ fn g2_secrets_and_ci_definitions_wait_for_a_person_and_commits_of_people_stay() 
     farm.await_comment(pull.number, "Slowly done");
     assert!(farm.repo.log(&pull.branch).iter().any(|commit| commit.id == theirs));
     assert_eq!(farm.session(&name)["turns"], 3, "a clean merge needs no model");
+    farm.await_session(&name, "closed", |session| session["closed"] == true);
+    farm.cli(&["rewind", &name, "--to", "1"]).refused(5, &["would undo their edits"]);
 
     farm.repo.force_commit("writer", &pull.branch, "main", "anew", &[("anew", "")]);
     mention(&farm, pull.number, "on top", "run: echo made >top ;; say: On top");

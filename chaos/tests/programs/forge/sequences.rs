@@ -167,7 +167,15 @@ impl Sequence<'_> {
             }
             Action::Rewind => {
                 let turn = self.draw(before["turns"].as_u64().unwrap() + 1);
-                self.run_at_rest(&["rewind", &name, "--to", &turn.to_string()], &[0]);
+                eventually("a rewind", TIMEOUT, || {
+                    let is_published = !self.settle()["pull"].is_null();
+                    let ran = self.farm.cli(&["rewind", &name, "--to", &turn.to_string()]);
+                    let has_merged = self.done.iter().any(|done| matches!(done, Action::MoveBase { .. }));
+                    let is_settled =
+                        ran.code == Some(0) || has_merged && ran.stderr.contains("were merged after");
+                    assert!(is_settled || is_published && ran.code == Some(5), "seed {}: {ran}", self.seed);
+                    is_settled.then_some(()).ok_or_else(|| ran.to_string())
+                });
             }
             Action::Fork => {
                 self.close_pull_request(before);
