@@ -85,7 +85,17 @@ pub(crate) async fn run(app: &App, args: LogsArgs) -> Result<ExitCode> {
         args.tail = None;
     }
     printer.finish()?;
+    if printer.is_untouched && Box::pin(is_session_deleted(app, &name)).await {
+        view::print_message(&format!("the session {name} was deleted, and its output with it"));
+    }
     OK
+}
+
+/// A runner is still listed for a while after its session has been deleted.
+async fn is_session_deleted(app: &App, name: &str) -> bool {
+    let runner = describe::fetch_runner(app, name).await.ok().and_then(|found| found.runner);
+    let Some(own) = runner.and_then(|runner| runner.spec?.session) else { return false };
+    crate::session::get(app, &own.id).await.is_err_and(|failure| failure.exit_status() == Exit::NotFound)
 }
 
 /// Waits for the runner's next start and sets `epoch` to it. Returns false if the runner will not start again.
@@ -243,6 +253,7 @@ impl Position {
 struct Printer {
     /// Stdout at index 0 and stderr at index 1.
     streams: VecDeque<(UnbufferedOutput, LogFilter)>,
+    is_untouched: bool,
 }
 
 impl Printer {
@@ -253,10 +264,11 @@ impl Printer {
             (UnbufferedOutput::stdout()?, LogFilter::new(use_colour(std::io::stdout().is_terminal())));
         let stderr =
             (UnbufferedOutput::stderr()?, LogFilter::new(use_colour(std::io::stderr().is_terminal())));
-        Ok(Self { streams: VecDeque::from([stdout, stderr]) })
+        Ok(Self { streams: VecDeque::from([stdout, stderr]), is_untouched: true })
     }
 
     fn print(&mut self, data: &[u8], is_stderr: bool) -> Result<()> {
+        self.is_untouched &= data.is_empty();
         let (sink, filter) = &mut self.streams[usize::from(is_stderr)];
         let mut out = Vec::with_capacity(data.len());
         filter.push(data, &mut out);
