@@ -40,6 +40,7 @@ pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};
 pub use self::packages::{Language, Package};
 pub use self::preview::PreviewServer;
+pub use self::render::OMISSIONS_HEADING;
 pub use self::script::Script;
 pub use self::services::{COMPOSE_FILE, unreachable_in};
 pub use self::suites::Suite;

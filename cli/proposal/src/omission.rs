@@ -46,7 +46,7 @@ pub enum Reason {
     Conflict,
     #[error("is not a shell script")]
     OtherShell,
-    #[error("runs outside the repository")]
+    #[error("uses a directory that is not in the repository")]
     OutsideTree,
     #[error("includes itself, or is nested too deeply")]
     Recursive,

@@ -8,6 +8,8 @@ use crate::tree::entries;
 use crate::{Form, Proposal, Services};
 
 const OMISSIONS_MAX: usize = 30;
+/// The comment line above the list of what a draft omits.
+pub const OMISSIONS_HEADING: &str = "# Left out:";
 
 /// Also what YAML takes for the end of a line, or refuses.
 pub(crate) fn is_unprintable(c: char) -> bool {
@@ -115,7 +117,7 @@ impl Proposal {
             }
         }
         if !added.is_empty() && !self.omitted.is_empty() {
-            added += "# Left out:\n";
+            added += &format!("{OMISSIONS_HEADING}\n");
             added.extend(self.omitted.iter().take(OMISSIONS_MAX).map(|omission| format!("# - {omission}\n")));
             if self.omitted.len() > OMISSIONS_MAX {
                 added += &format!("# - and {} more\n", self.omitted.len() - OMISSIONS_MAX);

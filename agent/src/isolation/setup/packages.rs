@@ -43,7 +43,7 @@ fn compare(packages: &[String], list: Option<&str>) -> Option<String> {
         packages.iter().map(String::as_str).filter(|name| !installed.contains(name.trim_end_matches("t64"))),
     );
     (!missing.is_empty()).then(|| {
-        format!("the host lacks system packages that the project needs; its operator can run `sudo apt-get install {}`", missing.join(" "))
+        format!("the host lacks some of `workspace.packages`; if a command needs them, its operator can run `sudo apt-get install {}`", missing.join(" "))
     })
 }
 

@@ -1,6 +1,6 @@
 //! Has a coding agent repair a draft. Only the project file and its Compose file are taken from its session, and a new proof judges them.
 
-use stratavore_proposal::{COMPOSE_FILE, Form, Proposal, Suite};
+use stratavore_proposal::{COMPOSE_FILE, Form, OMISSIONS_HEADING, Proposal, Suite};
 use stratavore_proto::REPAIR_VARIABLE;
 use stratavore_proto::v1::Session;
 use stratavore_settings::project::NAME;
@@ -190,6 +190,8 @@ impl<'a> Repair<'a> {
         }
         let mut new_files = old.new_files.clone();
         new_files.extend(compose.map(|content| (COMPOSE_FILE.into(), content)));
+        // The agent may have added what that list names.
+        let text = text.map(|text| text.replace(OMISSIONS_HEADING, "# Left out before the repair:"));
         let new = Draft::parse(text.unwrap_or_else(|| old.text.clone()), new_files);
         Ok(Some(new.and_then(|new| self.within_bounds(prover, new.with_cost_limit_of(self.original), old))))
     }
