@@ -135,8 +135,10 @@ async function preview(page) {
 
 async function updateAndRetry(page) {
   const before = await session();
+  await sees(page, "has new commits that this change was not checked with");
   await afterRun(page, () => act(page, "Update from main"), "Ready for review");
   assert.notEqual((await session()).change.base, before.change.base);
+  await page.getByText("has new commits").waitFor({ state: "detached" });
   await act(page, "Retry with another model");
   await page.getByRole("dialog").getByLabel("Model").fill("claude-opus-5");
   await look(page, "retry");
@@ -151,6 +153,9 @@ async function publish(page) {
   const title = page.getByRole("dialog").getByLabel("Title");
   assert.equal(await title.inputValue(), "Show the opening hours");
   await title.fill(`Hours from a ${device} ${MARKUP}`);
+  await page.keyboard.press("Escape");
+  await act(page, "Create pull request");
+  assert.match(await title.inputValue(), /^Hours from/);
   await look(page, "publish");
   await confirm(page, "Create pull request");
   await page.locator(".pull .badge", { hasText: "ready" }).waitFor();

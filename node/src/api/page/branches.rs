@@ -38,10 +38,24 @@ impl Api {
         else {
             return Ok(ListBranchesResponse::default());
         };
+        if let Some(branch) = &request.tip_of {
+            let tip = Box::pin(self.tip_on_forge(&project, branch)).await;
+            return Ok(ListBranchesResponse { tip, ..Default::default() });
+        }
         let listed = Box::pin(self.branches_on_forge(&project)).await;
         let is_complete = listed.as_ref().is_some_and(|all| all.len() <= BRANCHES_MAX);
         let names = listed.unwrap_or_else(|| self.raft.read(|state| used_branches(state, &project)));
-        Ok(ListBranchesResponse { branches: names.into_iter().take(BRANCHES_MAX).collect(), is_complete })
+        Ok(ListBranchesResponse {
+            branches: names.into_iter().take(BRANCHES_MAX).collect(),
+            is_complete,
+            tip: None,
+        })
+    }
+
+    async fn tip_on_forge(&self, project: &ProjectName, branch: &str) -> Option<String> {
+        let forge = self.raft.read(|state| state.forge(project).cloned())?;
+        let client = self.sessions.forges.client(&forge).ok()?;
+        tokio::time::timeout(FORGE_TIMEOUT, client.branch_head(branch)).await.ok()?.ok()
     }
 
     /// `None` without a forge, or if it does not answer.

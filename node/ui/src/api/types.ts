@@ -781,11 +781,13 @@ export interface ListAuditResponse {
 
 export interface ListBranchesRequest {
   project: string;
+  tip_of?: string;
 }
 
 export interface ListBranchesResponse {
   branches: string[];
   is_complete: boolean;
+  tip?: string;
 }
 
 export interface ListBudgetsRequest {

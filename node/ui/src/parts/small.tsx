@@ -62,7 +62,12 @@ export function Badge({ tone, children }: Children & { tone: Group | "good" }) {
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
-const STATE_WORDS: Record<string, string> = { pending: "queued", terminated: "ended", resting: "ended" };
+const STATE_WORDS: Record<string, string> = {
+  pending: "queued",
+  terminated: "ended",
+  resting: "ended",
+  throttled: "delayed",
+};
 
 export function State({ row }: { row: Item }) {
   return <Badge tone={groupOf(row)}>{STATE_WORDS[row.state] ?? stateOf(row)}</Badge>;

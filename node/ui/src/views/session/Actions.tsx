@@ -161,7 +161,9 @@ function Confirmation({ row, offer, verb, close }: ConfirmationProps) {
           : change("RestartRunner", { runner: row.runner }),
     },
     delete: {
-      effect: "Its conversation and files are deleted for good. To only hide it, archive it instead.",
+      effect: `Its conversation and files are deleted for good.${
+        hasOpenPull(row) ? " Its pull request stays open, but the agent can no longer work on it." : ""
+      } To only hide it, archive it instead.`,
       run: () => change("DeleteSession", { session_id: row.id }).then(() => go("#/sessions")),
     },
   }[offer];

@@ -1,11 +1,11 @@
 // The dialog that makes a session's work a pull request.
 
-import { useState } from "preact/hooks";
 import { change } from "../../api/http";
 import type { Session } from "../../api/types";
 import { count, number, revealed } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Problem } from "../../parts/small";
+import { kept } from "../../state/kept";
 import type { Item } from "../../state/live";
 import { useAction, useQuery } from "../../state/query";
 import { Field } from "../start/Field";
@@ -25,13 +25,26 @@ export function Publish({ row, session, repository, label, close }: Props) {
   const { pull } = row;
   const action = useAction();
   // What the person has not edited stays the agent's, and follows later turns.
-  const [title, setTitle] = useState<string | undefined>(undefined);
-  const [description, setDescription] = useState<string | undefined>(undefined);
+  const edits = kept<{ title?: string; description?: string }>(`publish/${row.id}`, {});
+  const { title, description } = edits.read();
+  const setTitle = (title: string) => edits.change((edited) => ({ ...edited, title }));
+  const setDescription = (description: string) => edits.change((edited) => ({ ...edited, description }));
   const stated = session?.change;
   const unsent = commentsOf(row.id)
     .read()
     .filter(({ text }) => text.trim()).length;
-  const publish = () => change("PublishSession", { session_id: row.id, title, description }).then(close);
+  const publish = async () => {
+    await change("PublishSession", {
+      session_id: row.id,
+      title: title || undefined,
+      description: description || undefined,
+    });
+    edits.change(() => ({}));
+    close();
+  };
+  const emptyHint = stated?.description
+    ? "If you leave this empty, the agent's description is published."
+    : "The agent has written none. If you leave this empty, its replies in the conversation are published.";
   return (
     <Dialog title={label} onClose={close}>
       <p>
@@ -43,15 +56,18 @@ export function Publish({ row, session, repository, label, close }: Props) {
             <input
               value={title ?? stated.title ?? ""}
               maxLength={200}
+              placeholder={row.task_title}
               onInput={({ currentTarget }) => setTitle(currentTarget.value)}
             />
           </Field>
           <Field
             label="Description"
             hint={
-              stated.description_is_cut
-                ? "Only its beginning is shown. An edit replaces all of it."
-                : "If you edit a text, later turns keep yours."
+              !(description ?? stated.description)
+                ? emptyHint
+                : stated.description_is_cut
+                  ? "Only its beginning is shown. An edit replaces all of it."
+                  : "If you edit a text, later turns keep yours."
             }
           >
             <textarea

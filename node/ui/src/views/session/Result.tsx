@@ -5,7 +5,7 @@ import { change } from "../../api/http";
 import type { Session } from "../../api/types";
 import { person, revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
-import { Problem, Prose } from "../../parts/small";
+import { Badge, Problem, Prose } from "../../parts/small";
 import type { Item } from "../../state/live";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
@@ -20,13 +20,16 @@ export function Result({ row, session }: { row: Item; session?: Session }) {
   const accepted = result.accepted_by && `by ${person(result.accepted_by)}${because}`;
   const noEvidence = result.no_evidence ? `no evidence, because ${result.no_evidence}` : "";
   const isInHeader = row.state === "failed" && row.detail === result.reason;
+  // A rewind brings back the result of the checks on those files.
+  const failsNow = result.succeeded && !result.accepted_by && session.change?.checks === "failed";
+  const isCurrent = !isOutdated(session) && !failsNow;
   const texts = [accepted, isInHeader ? "" : result.reason, ...result.remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
-        <Mark of="" state={result.outcome} />
-        {!isOutdated(session) && <KnownFailures checks={result.checks} />}
-        {!isOutdated(session) && <AssessmentMarks result={result} session={session.id} />}
+        {failsNow ? <Badge tone="failed">checks failed</Badge> : <Mark of="" state={result.outcome} />}
+        {isCurrent && <KnownFailures checks={result.checks} />}
+        {isCurrent && <AssessmentMarks result={result} session={session.id} />}
         {texts.map((text) => (
           <bdi class={text === result.reason ? undefined : "quiet"}>
             <Prose text={sentence(revealed(text))} />

@@ -129,7 +129,7 @@ function Known({ row }: { row: Item }) {
           {row.state === "lost" && !row.detail ? (
             "Its host does not answer. It may still be running there."
           ) : (
-            <Prose text={capital(row.detail || row.state)} />
+            <Prose text={capital((row.state === "throttled" && session?.wait) || row.detail || row.state)} />
           )}
         </p>
       )}

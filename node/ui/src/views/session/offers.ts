@@ -41,6 +41,10 @@ const ADVISED: Record<string, Offer> = {
 
 export const hasOpenPull = ({ pull }: Item): boolean => Boolean(pull && !["merged", "closed"].includes(pull.state));
 
+/** The project's repository is the only source that the page can update from. */
+export const canUpdate = (row: Item, { spec, result }: Session): boolean =>
+  Boolean(!row.live && !hasOpenPull(row) && spec?.session?.repository && result && row.files_changed > 0);
+
 export function offersOf(row: Item, session: Session | undefined, hasForge: boolean): Offer[] {
   if (!session) return [row.live ? "stop" : "resume"];
   const own = session.spec?.session;
@@ -59,9 +63,9 @@ export function offersOf(row: Item, session: Session | undefined, hasForge: bool
     ["stop", row.live],
     ["check", hasEnded && ["outdated", "missing"].includes(session.change?.checks ?? "")],
     ["publish", hasForge && !hasOpenPull(row) && row.files_changed > 0],
-    // The project's repository is the only source that the page can update from.
-    ["update", hasEnded && !hasOpenPull(row) && own?.repository && session.result && row.files_changed > 0],
-    ["download", row.files_changed > 0],
+    ["update", canUpdate(row, session)],
+    // Within a turn, the files may be half edited or have conflict markers.
+    ["download", (hasEnded || row.state === "idle") && row.files_changed > 0],
     ["archive", hasEnded && !row.is_archived],
     ["retry", isTask],
     ["resume", hasEnded && !row.has_plan && !advised.includes("continue")],

@@ -4,6 +4,7 @@ import type { Session } from "../../../api/types";
 import type { Item } from "../../../state/live";
 import { Markdown } from "../../../text/Markdown";
 import { reportText } from "../../../text/report";
+import { MovedBase } from "../MovedBase";
 import { Preview } from "../Preview";
 import { Result } from "../Result";
 import { Warnings } from "../Warnings";
@@ -15,6 +16,7 @@ export function Summary({ row, session }: { row: Item; session?: Session }) {
   return (
     <>
       <Warnings session={session} />
+      <MovedBase row={row} session={session} />
       {!row.live && <Result row={row} session={session} />}
       {said && (
         <section class="card padded">

@@ -6,13 +6,33 @@ import { Prose } from "../../../parts/small";
 import { setParameter } from "../../../state/route";
 import { skippedFiles } from "./files";
 
+const UNFOLDED_LENGTH_MAX = 120;
+
+/** A long list of paths is folded behind the words that introduce it. */
+function Note({ text }: { text: string }) {
+  const colon = text.indexOf(": ");
+  if (text.length <= UNFOLDED_LENGTH_MAX || colon < 0) {
+    return (
+      <p class="note">
+        <Prose text={text} />
+      </p>
+    );
+  }
+  return (
+    <details class="note">
+      <summary>
+        <Prose text={text.slice(0, colon)} />
+      </summary>
+      <Prose text={text.slice(colon + 2)} />
+    </details>
+  );
+}
+
 export function DiffNotes({ diff }: { diff: GetDiffResponse }) {
   return (
     <>
       {diff.notes.map((note) => (
-        <p class="note">
-          <Prose text={sentence(revealed(note))} />
-        </p>
+        <Note text={sentence(revealed(note))} />
       ))}
     </>
   );
