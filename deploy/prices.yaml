@@ -2,8 +2,8 @@
 # docs/concepts/budgets.md explains the keys. A name also stands for its dated versions, such as claude-haiku-4-5-20251001.
 #
 # These are the providers' list prices and context windows as the package litellm 1.116.0 (MIT) records them. gpt-6.3-astra and
-# Gemini 3.6 to 3.8 Flash are from the package genai-prices 0.4.2 (MIT), and fast mode of Opus 4.6 and 4.8 from the cost that
-# Claude Code 2.1.353 reports. Gemini's searches are not charged.
+# Gemini 3.6 to 3.8 Flash are from the package genai-prices 0.4.2 (MIT), and fast mode of Opus 4.6, 4.8 and 5.6 from the cost
+# that Claude Code reports. Gemini's searches are not charged.
 date: 2027-01-04
 models:
   claude-fable-5-2: {input: 8, output: 40, cache_read: 0.2, cache_write: 10, cache_write_1h: 16, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}
@@ -12,7 +12,7 @@ models:
   claude-mythos-5-2: {input: 8, output: 40, cache_read: 0.2, cache_write: 10, cache_write_1h: 16, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}
   claude-mythos-5-1: {input: 10, output: 50, cache_read: 0.25, cache_write: 12.5, cache_write_1h: 20, web_search: 0.01, tiers: {us: 1.1}, context_window: 1000000}
   claude-mythos-5: {input: 10, output: 50, cache_read: 1, cache_write: 12.5, cache_write_1h: 20, web_search: 0.01, tiers: {us: 1.1}, context_window: 1000000}
-  claude-opus-5-6: {input: 4, output: 20, cache_read: 0.2, cache_write: 5, cache_write_1h: 8, web_search: 0.01, tiers: {us: 1.1}, context_window: 1000000}
+  claude-opus-5-6: {input: 4, output: 20, cache_read: 0.2, cache_write: 5, cache_write_1h: 8, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}
   claude-opus-5-5: {input: 4, output: 20, cache_read: 0.2, cache_write: 5, cache_write_1h: 8, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}
   claude-opus-5: {input: 5, output: 25, cache_read: 0.5, cache_write: 6.25, cache_write_1h: 10, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}
   claude-opus-4-8: {input: 5, output: 25, cache_read: 0.5, cache_write: 6.25, cache_write_1h: 10, web_search: 0.01, tiers: {fast: 2, us: 1.1}, context_window: 1000000}

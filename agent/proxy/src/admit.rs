@@ -16,7 +16,7 @@ use stratavore_proto::v1::{RateLimit, Usage, UsageItem};
 
 use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS, Waiting};
 use crate::ledger::{Position, Slot, Tally, UsageLedger};
-use crate::price::{Service, Tariff};
+use crate::price::{FAST, Service, Tariff};
 use crate::usage::{Counter, Tokens, cost};
 use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, random_bytes};
 
@@ -150,7 +150,7 @@ impl PendingRequest {
             return Ok(AdmitDecision::Throttled(until_ms));
         }
         let tariff = Tariff::of(&dir.prices(), &self.item.model, self.speaks_anthropic);
-        let speed = if self.is_fast { "fast" } else { "" };
+        let speed = if self.is_fast { FAST } else { "" };
         let service = Service { tiers: [speed, "", ""].map(Into::into), web_searches: 0 };
         let (usage, (ledger, tally)) = (tariff.usage(self.estimate, &service), &mut *accounting);
         if !terms.from_cluster.allowances.is_empty() {

@@ -7,6 +7,10 @@ use crate::usage::Tokens;
 
 /// Factors are in thousandths.
 const ONE: u128 = 1000;
+/// The `speed` of fast mode.
+pub(crate) const FAST: &str = "fast";
+/// For a model whose record has no factor for fast mode. Public price lists lack it, and all recent models have this one.
+const USUAL_FAST_FACTOR: u64 = 2000;
 
 /// What a model costs.
 #[derive(Debug, Default)]
@@ -93,7 +97,10 @@ impl Tariff {
         let sum = parts.map(|(tokens, price, factor)| {
             (u128::from(tokens) * u128::from(price)).saturating_mul(factor) / ONE
         });
-        let factors = service.tiers.iter().filter_map(|tier| tiers.get(tier));
+        let factors = service
+            .tiers
+            .iter()
+            .filter_map(|tier| tiers.get(tier).or((tier == FAST).then_some(&USUAL_FAST_FACTOR)));
         let sum = sum.into_iter().fold(0, u128::saturating_add);
         // Prices are in millionths of a dollar for a million tokens.
         let sum = factors.fold(sum, |sum, factor| sum.saturating_mul((*factor).into()) / ONE);
@@ -115,6 +122,25 @@ mod tests {
     fn price(dollars: [u64; 5]) -> Price {
         let [input, output, cache_read, cache_write, cache_write_1h] = dollars.map(|usd| usd * 1_000_000);
         Price { input, output, cache_read, cache_write, cache_write_1h }
+    }
+
+    #[test]
+    fn fast_mode_costs_double_unless_the_record_says_otherwise() {
+        for (listed, tier, expected) in [
+            (None, "fast", 108_642),
+            (None, "standard", 54_321),
+            (Some(6000), "fast", 325_926),
+            (Some(1000), "fast", 54_321),
+        ] {
+            let tiers = listed.map(|factor| (FAST.into(), factor)).into_iter().collect();
+            let tariff = Tariff {
+                price: price([1, 10, 100, 1000, 10_000]),
+                surcharges: Surcharges { tiers, ..Default::default() },
+                ..Default::default()
+            };
+            let service = Service { tiers: [tier, "", ""].map(Into::into), web_searches: 0 };
+            assert_eq!(tariff.usage(TOKENS, &service).micro_usd, expected, "{listed:?} {tier}");
+        }
     }
 
     #[test]
