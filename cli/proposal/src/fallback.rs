@@ -142,7 +142,7 @@ fn add(proposal: &mut Proposal, tree: &Tree<'_>, installed: &mut Installed, pack
             check.role = Role::Optional;
             check.purpose = Purpose::BrowserTest;
         }
-        browsers::add(proposal, tree, &Vec::from_iter(&effects.all), &origin);
+        browsers::add(proposal, tree, &Vec::from_iter(&effects.all), &origin, browsers::Download::Optional);
         check.script.dir.clone_from(&package.dir);
         check.covers = coverage(tree, &proposal.layout, &effects);
         check.covers.insert(package.clone());

@@ -14,7 +14,7 @@ pub struct Omission {
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Reason {
-    #[error("publishes or deploys")]
+    #[error("publishes, pushes or deploys")]
     Publishes,
     #[error("needs a secret")]
     Secret,
@@ -42,6 +42,8 @@ pub enum Reason {
     NoCheck,
     #[error("other checks cover the same code")]
     Redundant,
+    #[error("only one environment of a matrix is used")]
+    OtherEnvironment,
     #[error("would overwrite what another job has set up")]
     Conflict,
     #[error("is not a shell script")]

@@ -1,6 +1,7 @@
 //! Chooses rows of a matrix one axis at a time, so that its size does not matter.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 
@@ -8,7 +9,7 @@ use super::Job;
 use crate::pattern::mentions;
 use crate::tree::{Tree, entries, items, text_of};
 use crate::versions::Pins;
-use crate::{CHECKS_MAX, services};
+use crate::{CHECKS_MAX, Omission, Reason, services};
 
 /// GitHub's own limit.
 const ROWS_MAX: usize = 256;
@@ -137,7 +138,7 @@ pub(super) fn rows(
     let part = |row: &Value| {
         Vec::from_iter(entries(row).filter(|(key, _)| divides(key)).map(|(_, value)| value.to_string()))
     };
-    let mut seen = std::collections::BTreeSet::new();
+    let mut seen = BTreeSet::new();
     candidates.retain(|row| seen.insert(part(row)));
     if candidates.len() > CHECKS_MAX {
         tree.note(format!("{}: only {CHECKS_MAX} rows of its matrix are used", job.label()));
@@ -147,14 +148,27 @@ pub(super) fn rows(
         // A matrix that another job computes stays a text, which makes its values unknown.
         candidates.push(if matrix.is_string() { matrix.clone() } else { Value::Null });
     }
+    omit_other_databases(tree, job, matrix, &candidates);
     candidates
+}
+
+fn engines_in(value: &Value) -> BTreeSet<&'static str> {
+    value.to_string().split('"').filter_map(services::engine).collect()
+}
+
+fn omit_other_databases(tree: &Tree<'_>, job: &Job, matrix: &Value, rows: &[Value]) {
+    let used = BTreeSet::from_iter(rows.iter().flat_map(engines_in));
+    let others = Vec::from_iter(&engines_in(matrix) - &used);
+    if !others.is_empty() {
+        let what = format!("the runs of {} with {}", job.label(), others.join(", "));
+        tree.omit(Omission { what, reason: Reason::OtherEnvironment });
+    }
 }
 
 /// Drops the databases that only other rows use.
 pub(super) fn drop_unused_services(job: &mut Job, matrix: &Value, row: &Value) {
-    let named_in = |value: &Value| Vec::from_iter(value.to_string().split('"').filter_map(services::engine));
-    let all = named_in(matrix);
-    let used = named_in(row);
+    let all = engines_in(matrix);
+    let used = engines_in(row);
     job.services.retain(|service| {
         services::engine(&service.image).is_none_or(|engine| used.contains(&engine) || !all.contains(&engine))
     });

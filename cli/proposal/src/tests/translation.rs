@@ -48,7 +48,7 @@ checks:
       run: npm test
   unchecked: [mobile]
 # Left out:
-# - deploy.yml, job ship: publishes or deploys
+# - deploy.yml, job ship: publishes, pushes or deploys
 "#;
     assert_eq!(of(&files).render(""), expected);
     let earlier = Proposal { form: Form::Release040, ..of(&files) };
@@ -103,7 +103,8 @@ fn commands_are_adapted_or_left_out() {
         (&["poetry add --group dev left==1", "pytest"], "- poetry run pip install left==1"),
         (&["pipenv graph", "gulp coverage"], "checks: - gulp coverage"),
         (&["cargo test --test '*'"], "- cargo test --test '*'"),
-        (&["npx playwright install --with-deps firefox", "npx playwright test"], "install firefox || true"),
+        (&["npx playwright install --with-deps firefox", "npx playwright test"], "install firefox checks:"),
+        (&["npx playwright install firefox", "pytest", "npx playwright test"], "install firefox || true"),
         (
             &["docker compose run app npm test"],
             "- npm test not_run: - suite: ci.yml, job test reason: needs Docker",
@@ -165,6 +166,21 @@ fn a_matrix_gives_one_environment_and_all_of_the_work() {
             .replace("AXES", matrix)
             .replace("KEY", key));
         assert_eq!(of(&[(WORKFLOW, &ci), (".nvmrc", "20.1.0")]).check_commands().join("; "), expected);
+    }
+}
+
+#[test]
+fn the_databases_of_other_rows_are_named_as_left_out() {
+    for (matrix, expected) in [
+        ("db: [mysql, postgres, sqlite]", Some("mysql, postgres")),
+        ("include: [{db: postgres}, {db: mysql}]", Some("mysql")),
+        ("db: ['postgres:15', 'postgres:16']", None),
+        ("suite: [postgres, mysql]", None),
+    ] {
+        let ci = job(&"strategy: {matrix: {AXES}}, steps: [{run: pytest}]".replace("AXES", matrix));
+        let omitted = of(&[(WORKFLOW, &ci)]).omitted;
+        let other = omitted.iter().find(|omission| omission.reason == crate::Reason::OtherEnvironment);
+        assert_eq!(other.and_then(|other| Some(other.what.split_once(" with ")?.1)), expected, "{matrix}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Provides the browsers of Playwright and Cypress without letting a failed download stop the setup.
+//! Provides the browsers of Playwright and Cypress. A failed download does not stop the setup of other checks.
 
 use crate::effects::{Effect, Kind};
 use crate::pattern::{is_command, is_in, mentions};
@@ -14,7 +14,36 @@ const LIBRARIES: [(&str, &str); 4] = [
 ];
 const IGNORE_FAILURE: &str = " || true";
 
-pub(crate) fn add(proposal: &mut Proposal, tree: &Tree<'_>, effects: &[&Effect], origin: &Origin) {
+const PLAYWRIGHT_HOSTS: [&str; 3] = [
+    "cdn.playwright.dev",
+    "playwright.download.prss.microsoft.com",
+    // Older releases download from here.
+    "playwright.azureedge.net",
+];
+
+/// Whether a failed download of Playwright's browsers fails the setup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Download {
+    /// `init` then leaves out the job at once. Without a browser, Playwright would take minutes to fail each test in turn.
+    Required,
+    Optional,
+}
+
+impl Download {
+    /// Leaving out a job must cost no check but its browser tests.
+    pub(super) fn of_job(effects: &[&Effect]) -> Self {
+        let has_other_checks = effects.iter().any(|effect| matches!(effect.kind, Kind::Test | Kind::Lint));
+        if has_other_checks { Self::Optional } else { Self::Required }
+    }
+}
+
+pub(crate) fn add(
+    proposal: &mut Proposal,
+    tree: &Tree<'_>,
+    effects: &[&Effect],
+    origin: &Origin,
+    download: Download,
+) {
     for step in &mut proposal.setup {
         let manifest = tree.dir(&step.script.dir).data("package.json");
         let uses_cypress =
@@ -53,27 +82,20 @@ pub(crate) fn add(proposal: &mut Proposal, tree: &Tree<'_>, effects: &[&Effect],
             _ if find("poetry install").is_some() => "poetry run ",
             _ => "",
         };
-        let script = Script::new(
-            &effect.dir,
-            format!("{runner}playwright install {}{IGNORE_FAILURE}", names.join(" ")),
-        );
-        provide(
-            proposal,
-            script,
-            &names,
-            ["cdn.playwright.dev", "playwright.download.prss.microsoft.com"],
-            origin,
-        );
+        let suffix = if download == Download::Optional { IGNORE_FAILURE } else { "" };
+        let script =
+            Script::new(&effect.dir, format!("{runner}playwright install {}{suffix}", names.join(" ")));
+        provide(proposal, script, &names, &PLAYWRIGHT_HOSTS, origin);
     }
     if let Some(effect) = find("cypress run") {
         let script = Script::new(&effect.dir, format!("npx cypress install{IGNORE_FAILURE}"));
-        provide(proposal, script, &["electron"], ["download.cypress.io", "cdn.cypress.io"], origin);
+        provide(proposal, script, &["electron"], &["download.cypress.io", "cdn.cypress.io"], origin);
     }
 }
 
-fn provide(proposal: &mut Proposal, download: Script, names: &[&str], hosts: [&str; 2], origin: &Origin) {
+fn provide(proposal: &mut Proposal, download: Script, names: &[&str], hosts: &[&str], origin: &Origin) {
     add_step(&mut proposal.setup, download, origin);
-    proposal.destinations.extend(hosts.map(|host| (host.into(), origin.name.clone())));
+    proposal.destinations.extend(hosts.iter().map(|host| ((*host).into(), origin.name.clone())));
     for (name, libraries) in LIBRARIES.iter().filter(|(name, _)| names.contains(name)) {
         proposal.browsers.insert((*name).into());
         proposal.packages.extend(libraries.split(' ').map(String::from));

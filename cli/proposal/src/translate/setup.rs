@@ -143,7 +143,8 @@ impl Installed {
                 _ => {}
             }
         }
-        browsers::add(proposal, tree, &Vec::from_iter(plan.effects()), &origin);
+        let effects = Vec::from_iter(plan.effects());
+        browsers::add(proposal, tree, &effects, &origin, browsers::Download::of_job(&effects));
         for (language, dir) in
             BTreeSet::from_iter(plan.effects().filter_map(|effect| Some((effect.language?, &effect.dir))))
         {
