@@ -32,8 +32,10 @@ impl Binaries {
         Self { directory: directory.to_path_buf() }
     }
 
-    /// Uses the programs that were built with the running test, whatever [`DIRECTORY_VARIABLE`] says.
-    pub(crate) fn of_this_build() -> Self {
+    /// Uses the programs that were built with the running test, whatever [`DIRECTORY_VARIABLE`] says. Only
+    /// debug builds have crash points and timers that a test can shorten.
+    #[must_use]
+    pub fn of_this_build() -> Self {
         Self { directory: beside_this_program() }
     }
 

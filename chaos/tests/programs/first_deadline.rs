@@ -15,6 +15,10 @@ fn p10_a_keep_runner_whose_start_was_never_acknowledged_runs_again_after_the_out
         lines.lines().map(|line| line.parse().expect("a process id")).collect()
     };
 
+    // A host that has just connected may have no lease yet, and would then start nothing.
+    let earlier = text(&farm.launch("demo", &["--host", "host-1"], &["true"]), "id");
+    farm.await_runner(&earlier, "terminated");
+
     // The order waits in the socket of the frozen agent, so that the node is gone before the first report.
     farm.freeze_agent(1);
     let script = format!("echo $$ >>{}; exec sleep 100000", starts.display());

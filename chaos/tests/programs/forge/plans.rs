@@ -40,8 +40,8 @@ fn a_linked_developer_raises_the_cost_limit_with_a_comment() {
     let farm = farm(Kind::GitHub);
     farm.line("forge set web --link owner=admin");
     farm.repo.commit("writer", "main", "Limit", &[(".stratavore.yaml", "quotas: {max_cost_per_task: 5}")]);
-    // Each request costs $3.
-    let cached = "\"cache_read_input_tokens\":10000000,\"input_tokens\":";
+    // Each request costs $3, and stays far below the forge's budget of tokens.
+    let cached = "\"cache_creation_input_tokens\":800000,\"input_tokens\":";
     let script = "run: echo a >>made ;; run: echo b >>made ;; say: It is made.";
     farm.cli(&[
         "run",

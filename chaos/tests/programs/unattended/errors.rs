@@ -1,6 +1,7 @@
 //! Real shapes of providers' errors, replayed through the real coding agents. A task waits for those that pass by themselves. For any
 //! other, the command that the cluster suggests has to finish it.
 
+use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::text;
 use stratavore_chaos::sessions::{KEY, SessionFarm};
 use stratavore_stub::Fault;
@@ -95,7 +96,11 @@ fn replay(night: &Night, flags: &str, shapes: Vec<Shape>) {
 
 fn night() -> Night {
     let probe = stratavore_settings::timer::Timer::UsageProbe.variable();
-    Night::start(SessionFarm::with_real_agents(plan(), 0), 1, &[(probe, "3000")])
+    Night::start(
+        SessionFarm::with_real_agents(plan().programs(&Binaries::of_this_build()), 0),
+        1,
+        &[(probe, "3000")],
+    )
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
+use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::text;
 use stratavore_chaos::processes;
@@ -120,7 +121,7 @@ fn a_task_without_a_limit_says_so_and_a_limit_that_cannot_hold_is_refused() {
 
 #[test]
 fn a_hanging_request_or_tool_appears_in_the_inbox_until_it_returns() {
-    let mut farm = SessionFarm::start(plan(), 0);
+    let mut farm = SessionFarm::start(plan().programs(&Binaries::of_this_build()), 0);
     // A long test run would otherwise wait for a quarter of an hour.
     farm.environment
         .push((Timer::NoProgress.variable().into(), Duration::from_secs(5).as_millis().to_string().into()));
