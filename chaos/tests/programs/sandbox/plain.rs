@@ -68,6 +68,8 @@ fn x4_on_a_full_disk_a_refusal_says_that_nobody_is_asked_and_an_old_list_ends() 
     let mut farm = SessionFarm::around(Plan::default().agents(0).start());
     // On a much smaller disk, even a new session has a share for which the host stops it.
     let disk = stratavore_chaos::tmpfs::Tmpfs::mount(&farm.path("disk"), 256).unwrap();
+    // Nobody is asked about a private address that the host does not allow.
+    farm.environment.push(("STRATAVORE_AGENT__EGRESS_PRIVATE".into(), "127.0.0.2:1".into()));
     farm.join_agent("host", &disk.path().join("host"));
     farm.start_agent(0);
     farm.project("web");
