@@ -170,6 +170,18 @@ fn a_matrix_gives_one_environment_and_all_of_the_work() {
 }
 
 #[test]
+fn a_job_of_browser_tests_is_left_out_when_its_download_fails() {
+    let package = ("package.json", r#"{"scripts": {"test": "vitest", "test:e2e": "playwright test"}}"#);
+    let browser = workflow(&["npm i", "npx playwright install", "npm run test:e2e --shard=1/3"]);
+    let unit = workflow(&["npm i", "npm test"]);
+    let proposal = of(&[package, (WORKFLOW, &unit), (".github/workflows/e2e.yml", &browser)]);
+    assert_shows(&proposal, &["playwright install chromium", "!|| true", "test:e2e"]);
+    let smaller = proposal.without_setup_step(proposal.setup.len()).unwrap();
+    assert_eq!(smaller.check_commands(), ["npm test"]);
+    assert_shows(&smaller, &["not_run: - suite: e2e.yml, job test", "!playwright install"]);
+}
+
+#[test]
 fn the_databases_of_other_rows_are_named_as_left_out() {
     for (matrix, expected) in [
         ("db: [mysql, postgres, sqlite]", Some("mysql, postgres")),

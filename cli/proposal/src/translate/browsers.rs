@@ -1,5 +1,6 @@
 //! Provides the browsers of Playwright and Cypress. A failed download does not stop the setup of other checks.
 
+use super::plan::Plan;
 use crate::effects::{Effect, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::tree::Tree;
@@ -13,7 +14,6 @@ const LIBRARIES: [(&str, &str); 4] = [
     ("webkit", "libwoff1 libgstreamer1.0-0"),
 ];
 const IGNORE_FAILURE: &str = " || true";
-
 const PLAYWRIGHT_HOSTS: [&str; 3] = [
     "cdn.playwright.dev",
     "playwright.download.prss.microsoft.com",
@@ -31,9 +31,8 @@ pub(crate) enum Download {
 
 impl Download {
     /// Leaving out a job must cost no check but its browser tests.
-    pub(super) fn of_job(effects: &[&Effect]) -> Self {
-        let has_other_checks = effects.iter().any(|effect| matches!(effect.kind, Kind::Test | Kind::Lint));
-        if has_other_checks { Self::Optional } else { Self::Required }
+    pub(super) fn of_job(plan: &Plan<'_>) -> Self {
+        if plan.has(Kind::Test) || plan.has(Kind::Lint) { Self::Optional } else { Self::Required }
     }
 }
 

@@ -144,7 +144,7 @@ impl Installed {
             }
         }
         let effects = Vec::from_iter(plan.effects());
-        browsers::add(proposal, tree, &effects, &origin, browsers::Download::of_job(&effects));
+        browsers::add(proposal, tree, &effects, &origin, browsers::Download::of_job(plan));
         for (language, dir) in
             BTreeSet::from_iter(plan.effects().filter_map(|effect| Some((effect.language?, &effect.dir))))
         {
