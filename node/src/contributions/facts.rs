@@ -119,12 +119,13 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
 
 fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion> {
     let owner = session.owning_runner(state)?;
+    let about_cost = state.concern_of(owner.id).filter(|row| row.concern == Some(Concern::CostLimit));
     // The oldest, so that none gives way to another before it has ended.
     let row = state
         .pending_questions_of(owner.id)
-        .filter(|row| {
-            row.is_open() && (Some(row.epoch) == owner.epoch || row.concern == Some(Concern::CostLimit))
-        })
+        .filter(|row| Some(row.epoch) == owner.epoch)
+        .chain(about_cost)
+        .filter(|row| row.is_open())
         .min_by_key(|row| row.asked_at.0)?;
     let secrets = Secrets::of(state, session);
     let asked = Question {
