@@ -100,7 +100,7 @@ impl Tariff {
         let factors = service
             .tiers
             .iter()
-            .filter_map(|tier| tiers.get(tier).or((tier == FAST).then_some(&USUAL_FAST_FACTOR)));
+            .filter_map(|tier| tiers.get(tier).or_else(|| (tier == FAST).then_some(&USUAL_FAST_FACTOR)));
         let sum = sum.into_iter().fold(0, u128::saturating_add);
         // Prices are in millionths of a dollar for a million tokens.
         let sum = factors.fold(sum, |sum, factor| sum.saturating_mul((*factor).into()) / ONE);

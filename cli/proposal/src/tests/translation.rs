@@ -191,7 +191,7 @@ fn the_databases_of_other_rows_are_named_as_left_out() {
     ] {
         let ci = job(&"strategy: {matrix: {AXES}}, steps: [{run: pytest}]".replace("AXES", matrix));
         let omitted = of(&[(WORKFLOW, &ci)]).omitted;
-        let other = omitted.iter().find(|omission| omission.reason == crate::Reason::OtherEnvironment);
+        let other = omitted.iter().find(|omission| omission.reason == Reason::OtherEnvironment);
         assert_eq!(other.and_then(|other| Some(other.what.split_once(" with ")?.1)), expected, "{matrix}");
     }
 }
