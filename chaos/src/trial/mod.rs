@@ -102,7 +102,9 @@ type Refusal = (String, &'static str);
 /// all that it has made, however it ends.
 fn enclosed() -> Result<ExitCode, Refusal> {
     let unshare = || {
-        let mut command = Command::new("unshare");
+        // `unshare` ignores SIGTERM and SIGINT, and would outlive this process.
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", "unshare"]);
         command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]);
         command.args(["sh", "-c", ENCLOSURE, "trial"]);
@@ -117,13 +119,13 @@ fn enclosed() -> Result<ExitCode, Refusal> {
     let tools =
         "for tool in nsenter flock git bwrap cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
     let probe =
-        unshare().args(["sh", "-c", tools]).output().map_err(|error| refusal(format!("unshare: {error}")))?;
+        unshare().args(["sh", "-c", tools]).output().map_err(|error| refusal(format!("setpriv: {error}")))?;
     if !probe.status.success() {
         return Err(refusal(String::from_utf8_lossy(&probe.stderr).trim().into()));
     }
     let own = std::env::current_exe().expect("the path of the running program");
     let status = unshare().arg(own).args(std::env::args_os().skip(1)).arg("--inside").status();
-    let code = status.map_err(|error| refusal(format!("unshare: {error}")))?.code();
+    let code = status.map_err(|error| refusal(format!("setpriv: {error}")))?.code();
     Ok(ExitCode::from(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(NOT_HELD)))
 }
 

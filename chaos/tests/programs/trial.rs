@@ -2,7 +2,11 @@
 
 use std::process::Command;
 
+use rustix::process::Signal;
+use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::network::Network;
+use stratavore_chaos::processes;
+use stratavore_chaos::spawned::Spawned;
 use stratavore_needs as needs;
 
 /// In two minutes this seed plays nineteen kinds of faults.
@@ -44,4 +48,28 @@ fn a_planted_loss_on_an_unharmed_host_fails_the_trial() {
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(page.contains("chat-1: f1 disappeared") && page.contains("no fault reached its host"), "{page}");
     assert!(page.matches("BROKEN").count() == 1 && page.contains("\nnone "), "{page}");
+}
+
+#[test]
+fn a_stopped_trial_leaves_no_process_behind() {
+    if !Network::is_possible() {
+        return eprintln!("not tested: cutting networks needs root");
+    }
+    needs::require_programs(&["bwrap", "gitea"]);
+    for signal in [Signal::TERM, Signal::KILL] {
+        let logs = tempfile::tempdir().unwrap();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_stratavore-chaos"));
+        command.args(["trial", "--sessions", "2"]).env("TMPDIR", logs.path());
+        let mut trial = Spawned::start("trial", &mut command, &logs.path().join("output"));
+        let family = || processes::family_of(&logs.path().to_string_lossy());
+        eventually("a node to run", SOON, || {
+            family().iter().any(|one| one.is_program("stratavored")).then_some(()).ok_or_else(|| trial.log())
+        });
+        trial.signal(signal);
+        trial.wait();
+        eventually("the trial's processes to end", SOON, || match family().len() {
+            0 => Ok(()),
+            left => Err(format!("{left} are left after {signal:?}")),
+        });
+    }
 }
