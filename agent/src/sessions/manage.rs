@@ -30,6 +30,7 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
         let rank = ParkingRank { priority: plan.priority, created_ms: Reverse(plan.created_ms) };
         sessions.parking_ranks.lock().insert(runner.clone(), rank);
     }
+    await_earlier_runners(&sessions, &session_dir, &plan).await;
     let _guard = loop {
         let guard = lock.lock().await;
         // Wait for any earlier run of the session to end, since it still has to read its last lines from the transcripts.
@@ -47,6 +48,23 @@ pub(super) async fn manage(sessions: Arc<Sessions>, session_dir: SessionDir, pla
     }
     sessions.parking_ranks.lock().remove(&runner);
     sessions.ports.lock().remove(&runner); // Frees the run's reserved network ports.
+}
+
+/// Tells the user why the run does not begin, if an earlier one is still alive. That happens only after a restore or a fence.
+async fn await_earlier_runners(sessions: &Sessions, session_dir: &SessionDir, plan: &RunPlan) {
+    let status = StatusWriter::for_epoch(&session_dir.for_plan(plan), plan.epoch);
+    for earlier in
+        session_dir.read_plans().iter().filter(|other| other.epoch < plan.epoch && other.ended_ms == 0)
+    {
+        let Ok(key) = earlier.runner.parse::<RunnerKey>() else { continue };
+        let id = key.runner_id();
+        while runner_state(sessions, earlier).is_some() {
+            status.report_wait(&format!(
+                "runner {id} is still running the session; wait for the end of its turn, or run `stratavore kill {id}`"
+            ));
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 async fn prepare_and_run(

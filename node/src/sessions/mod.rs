@@ -7,6 +7,7 @@
 pub(crate) mod calls;
 mod copy;
 mod diffs;
+mod displaced;
 mod forge_calls;
 mod found;
 mod handover;

@@ -11,7 +11,8 @@ use stratavore_journal::{Begin, Point, Record, conversation, names, remote};
 use stratavore_model::command::JoinSession;
 use stratavore_model::session::unsaved::Handover;
 use stratavore_model::session::{self, ResumePoint, SessionState};
-use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
+use stratavore_model::{Actor, Code, Command, Rejected, RunnerRecord, SessionRecord, State};
+use stratavore_settings::clock::unix_ms;
 use stratavore_store::Error;
 
 use super::calls::SessionRun;
@@ -19,6 +20,9 @@ use super::{Sessions, store_key_from_proto};
 use crate::convert::{id, wait};
 use crate::error::ApiError;
 use crate::persons;
+
+/// How long the previous host has to store the end of its journal (rule S2).
+const UPLOAD_TIME_MS: u64 = 120_000;
 
 impl Sessions {
     /// Commits the run's resume point and starts the run's journal. Returns the journal's first record, and the names of the hosts that
@@ -150,14 +154,12 @@ impl Sessions {
         // if it was launched after the backup from which the cluster was restored. Its host's report then adds it to the Raft
         // state (rule P14), but not as the session's owner. Only one runner at a time is allowed to run a session (rule S1).
         let last_runner = conversation::read_begin_record(self, &scope, last_end).await?.runner.parse().ok();
-        let might_be_running = |id: &_| {
-            self.raft
-                .read(|state| state.runner(*id).is_some_and(|runner| runner.is_live() || !runner.settled))
-        };
-        if let Some(other) = last_runner.filter(|id| Some(*id) != session.runner).filter(might_be_running) {
-            return retry_later(format!(
-                "runner {other} is still running the session; run `stratavore kill {other}` to end that runner"
-            ));
+        let other = last_runner.filter(|id| Some(*id) != session.runner);
+        if let Some(reason) = self
+            .raft
+            .read(|state| reason_to_wait_for_runner(state, session, session_run, state.runner(other?)?))
+        {
+            return retry_later(reason);
         }
         // Copies the longest version of the journal to a majority of the nodes, and returns its length.
         let offset = self
@@ -186,6 +188,26 @@ fn reason_to_wait(
         ),
         _ => format!("host {last_host} has not finished uploading the previous run of the session"),
     })
+}
+
+/// Why the run must wait for the runner that wrote the last journal, if it must.
+fn reason_to_wait_for_runner(
+    state: &State,
+    session: &SessionRecord,
+    run: SessionRun,
+    other: &RunnerRecord,
+) -> Option<String> {
+    if other.is_live() || !other.settled {
+        let id = other.id;
+        return Some(format!(
+            "runner {id} is still running the session; wait for the end of its turn, or run `stratavore kill {id}`"
+        ));
+    }
+    // The run may have used up its patience while that runner was alive, so the time for the upload counts from the runner's end.
+    let launched_at = session.owning_runner(state)?.created_at;
+    let ended_at = other.ended_at.filter(|ended_at| *ended_at > launched_at)?;
+    let is_impatient = unix_ms().saturating_sub(ended_at.0) > UPLOAD_TIME_MS;
+    reason_to_wait(state, session, run, is_impatient)
 }
 
 /// Builds the journal's first record. Two nodes might both write this record, and their copies must be identical. So the record

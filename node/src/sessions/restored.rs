@@ -12,6 +12,7 @@ use futures::future::join_all;
 use parking_lot::{Mutex, MutexGuard};
 use stratavore_journal::trees::Trees;
 use stratavore_model::command::AdoptSession;
+use stratavore_model::session::SessionState;
 use stratavore_model::{Actor, Command, Epoch, SessionRecord, State, VERSION_7};
 use stratavore_proto::v1::HostCall;
 use stratavore_proto::v1::host_call::Call;
@@ -19,6 +20,7 @@ use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
+use super::displaced::is_superseded;
 use crate::convert::id;
 use crate::error::ApiError;
 
@@ -40,6 +42,8 @@ pub(super) struct EarlierRuns(Mutex<BTreeMap<Uuid, Mention>>);
 struct Mention {
     run: SessionRun,
     at: Instant,
+    /// What the run was doing, according to the host's last note.
+    activity: Option<SessionState>,
     /// The host reports about the run, so only the host says when it is closed.
     is_reported: bool,
     /// A report has waited for the journal in vain, so later ones do not wait.
@@ -53,10 +57,11 @@ impl EarlierRuns {
         self.0.lock()
     }
 
-    fn mention(&self, run: SessionRun, is_report: bool) -> Mention {
+    fn mention(&self, run: SessionRun, activity: Option<SessionState>, is_report: bool) -> Mention {
         let new = Mention {
             run,
             at: Instant::now(),
+            activity,
             is_reported: is_report,
             has_timed_out: false,
             read_with_owner: None,
@@ -65,6 +70,7 @@ impl EarlierRuns {
         let known = all.entry(run.session).or_insert(new);
         if known.run.epoch == run.epoch {
             *known = Mention {
+                activity: activity.or(known.activity),
                 is_reported: known.is_reported || is_report,
                 has_timed_out: known.has_timed_out,
                 ..new
@@ -113,19 +119,25 @@ impl Sessions {
             Some(Call::Notes(notes)) => {
                 let runs = notes.notes.iter().filter_map(|note| {
                     let (session, epoch) = (note.session.parse().ok()?, id::epoch_from_proto(note.epoch?));
-                    Some(SessionRun { session, epoch, ..run })
+                    let reported = note.summary.as_ref().map(|summary| summary.activity.as_str());
+                    let activity =
+                        SessionState::ALL.into_iter().find(|state| Some(state.as_str()) == reported);
+                    Some((SessionRun { session, epoch, ..run }, activity))
                 });
                 (runs.collect(), true)
             }
-            Some(Call::Question(_)) => (vec![run], true),
-            Some(Call::Store(_)) => (vec![run], false),
+            Some(Call::Question(_)) => (vec![(run, None)], true),
+            Some(Call::Store(_)) => (vec![(run, None)], false),
             _ => return,
         };
-        runs.retain(|run| {
-            Some(run.epoch.incarnation) < incarnation && self.raft.read(|state| may_be_behind(state, *run))
+        runs.retain(|(run, _)| {
+            Some(run.epoch.incarnation) < incarnation
+                && self.raft.read(|state| may_be_behind(state, *run) || is_superseded(state, *run))
         });
-        let mut mentions: Vec<_> =
-            runs.into_iter().map(|run| self.earlier_runs.mention(run, is_report)).collect();
+        let mut mentions: Vec<_> = runs
+            .into_iter()
+            .map(|(run, activity)| self.earlier_runs.mention(run, activity, is_report))
+            .collect();
         mentions.retain(|mention| is_report && !mention.has_timed_out);
         join_all(mentions.into_iter().map(|mention| self.await_known(mention.run))).await;
     }
@@ -159,14 +171,16 @@ impl Sessions {
 
     async fn follow(
         &self,
-        Mention { run, at, is_reported, read_with_owner, .. }: Mention,
+        Mention { run, at, activity, is_reported, read_with_owner, .. }: Mention,
     ) -> Result<(), ApiError> {
+        let stopped = self.stop_if_displaced(run, activity).await;
         let (may_be_behind, is_unknown, has_owner) = self.raft.read(|state| {
             let has_owner = state.session(run.session).is_some_and(|row| row.owning_runner(state).is_some());
             (may_be_behind(state, run), is_unknown(state, run), has_owner)
         });
         let is_same = |mention: &Mention| (mention.run.epoch, mention.at) == (run.epoch, at);
         if !may_be_behind {
+            stopped?;
             self.earlier_runs.lock().retain(|session, mention| *session != run.session || !is_same(mention));
         } else if at.elapsed() >= QUIET && read_with_owner != Some(has_owner) && (is_unknown || !is_reported)
         {

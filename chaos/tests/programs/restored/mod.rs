@@ -1,5 +1,6 @@
 //! What a restored cluster has, and what it may do beside its original.
 
+mod displaced;
 mod gate;
 mod sessions;
 
