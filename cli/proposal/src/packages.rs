@@ -124,7 +124,7 @@ pub(crate) fn find(tree: &Tree<'_>) -> Vec<Package> {
         if is_part
             || dir.len() > 100
             || dir.trim() != dir
-            || dir.starts_with('/')
+            || (!dir.is_empty() && dir.split('/').any(|part| matches!(part, "" | "." | "..")))
             || dir.contains(|c| c == '\\' || crate::render::is_unprintable(c))
             || dir.split('/').any(|part| is_in(part, AUXILIARY))
         {

@@ -44,6 +44,14 @@ fn bad_configuration_gets_a_note_and_keeps_the_tests() {
 }
 
 #[test]
+fn a_directory_that_a_host_would_spell_differently_is_no_package() {
+    for dir in ["a/", "/a", "a//b", ".", "./a", "a/.", "..", "a/../b"] {
+        let proposal = of(&[(&format!("{dir}/Cargo.toml"), ""), PACKAGE]);
+        assert_eq!(proposal.check_commands(), ["npm test"], "{dir}");
+    }
+}
+
+#[test]
 fn no_text_of_the_repository_breaks_the_file() {
     let long = "a".repeat(70_000);
     for text in [
