@@ -34,6 +34,15 @@ fn maintenance(farm: &LocalFarm) -> Option<Value> {
     (ran.code == Some(0)).then(|| ran.json()["cluster"]["maintenance_until"].clone())
 }
 
+fn assert_outlives_its_hold(pid: i32) {
+    let stopped = Instant::now();
+    let beyond_hold = Duration::from_millis(LEASE.hold_ms + LEASE.ttl_ms / 2);
+    while stopped.elapsed() < beyond_hold {
+        assert!(is_alive(pid), "the runner ended {:?} after the nodes stopped", stopped.elapsed());
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
 #[test]
 fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the_restart() {
     let mut farm = Plan::default().nodes(3).agents(2).lease(LEASE).start();
@@ -48,12 +57,7 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the
         logs(&farm, &[0, 1, 2]).contains("this stop leaves no quorum"),
         "no node noticed the loss of quorum"
     );
-    let stopped = Instant::now();
-    let beyond_hold = Duration::from_millis(LEASE.hold_ms + LEASE.ttl_ms / 2);
-    while stopped.elapsed() < beyond_hold {
-        assert!(is_alive(pid), "the runner ended {:?} after the nodes stopped", stopped.elapsed());
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    assert_outlives_its_hold(pid);
     (0..3).for_each(|at| farm.spawn_node(at));
     (0..3).for_each(|at| farm.await_node_at(at));
     eventually("maintenance to end", SOON, || match maintenance(&farm) {
@@ -68,6 +72,31 @@ fn p13_a_planned_stop_of_all_nodes_ends_no_runner_and_maintenance_ends_after_the
         reasons.len() >= 2 && reasons.last().is_some_and(|last| last.starts_with("for 0 ms")),
         "{reasons:?}"
     );
+}
+
+/// The leader waits a second for the frozen node's status. The others have then said that they stay, and are stopped before it asks
+/// them to lead.
+#[test]
+fn p13_a_leader_keeps_renewing_leases_if_the_others_begin_to_stop_just_after_it() {
+    let mut farm = Plan::default().nodes(5).agents(2).lease(LEASE).start();
+    farm.project("demo");
+    farm.await_deadlines();
+    let flags = ["--host", "host-0", "--on-disconnect", "stop"];
+    let runner = farm.running("demo", &flags, &["sleep", "100000"]);
+    let pid = farm.pid_of(&runner);
+    let leader = farm.leader();
+    let gateway = farm.gateway("host-0");
+    let frozen = (0..5).find(|at| ![leader, gateway].contains(at)).expect("a third node");
+    let others = Vec::from_iter((0..5).filter(|at| ![leader, frozen].contains(at)));
+
+    farm.freeze_node(frozen);
+    farm.nodes[leader].process.as_ref().expect("a started node").signal(Signal::TERM);
+    std::thread::sleep(Duration::from_millis(300));
+    stop(&mut farm, &others);
+    assert!(farm.nodes[leader].process.as_mut().expect("a started node").wait().success());
+
+    assert!(logs(&farm, &[leader]).contains("this stop leaves no quorum"), "the leader did not wait");
+    assert_outlives_its_hold(pid);
 }
 
 #[test]

@@ -31,7 +31,6 @@ use crate::identity::removal::removal_failure;
 use crate::identity::removed_keys;
 use crate::link::endpoint::EndpointCloser;
 use crate::peer::dial::Dialer;
-use crate::server::hand_over::hand_over_leadership;
 use crate::storage;
 use crate::tasks::{TaskKind, Tasks};
 use crate::web::listener::WebPort;
@@ -225,8 +224,7 @@ impl Server {
     /// API streams, the leader's tasks, the host agents' connections, background loops, calls in flight, and Raft.
     pub async fn shut_down_gracefully(self) {
         let Self { raft, groups, endpoint_closer, root, registry, node, .. } = self;
-        planned_stop::enter_maintenance_if_needed(node, &raft).await;
-        hand_over_leadership(&raft).await;
+        planned_stop::prepare(node, &raft).await;
         for (name, group) in groups.in_order() {
             if !group.stop(SHUTDOWN_STEP_TIMEOUT).await {
                 tracing::debug!(group = name, "some tasks did not end in time and are left behind");

@@ -14,6 +14,7 @@ use stratavore_model::state::query;
 use stratavore_model::{Actor, Command, Entry, Millis, NodeId, State};
 use stratavore_raft::{Handle, Presence};
 
+use super::hand_over::hand_over_leadership;
 use crate::convert::id;
 
 /// How long maintenance lasts if a node turns it on: enough to upgrade or reboot every machine. It normally ends
@@ -31,18 +32,33 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause between two checks of the applied state.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Turns on maintenance if this stop requires it. Call this before stopping any part of the node.
-pub(crate) async fn enter_maintenance_if_needed(node: NodeId, raft: &Handle) {
+/// Turns on maintenance if this stop requires it, and transfers leadership. Call this before stopping any part of the node.
+pub(crate) async fn prepare(node: NodeId, raft: &Handle) {
     // Other nodes that are stopping at the same time must see that this one will be gone too.
     raft.set_shutting_down();
+    if let Some(presence) = endangering_presence(raft).await {
+        enter_maintenance(node, raft, presence).await;
+        hand_over_leadership(raft).await;
+        return;
+    }
+    hand_over_leadership(raft).await;
+    // The others may have begun to stop since they were asked, and then refused to lead. They are now waiting for the hosts' renewals,
+    // which only the leader can grant.
+    let is_leader = raft.leadership().borrow().is_leader;
+    if is_leader && let Some(presence) = endangering_presence(raft).await {
+        enter_maintenance(node, raft, presence).await;
+    }
+}
+
+/// How many voters respond and how many of those stay, if this stop would end a runner.
+async fn endangering_presence(raft: &Handle) -> Option<Presence> {
     if !raft.read(query::would_any_runner_stop) {
-        return;
+        return None;
     }
-    // `presence` says how many voters respond, and how many of those are not stopping.
-    let presence = raft.presence().await;
-    if !breaks_quorum(presence) {
-        return;
-    }
+    Some(raft.presence().await).filter(|presence| breaks_quorum(*presence))
+}
+
+async fn enter_maintenance(node: NodeId, raft: &Handle, presence: Presence) {
     tracing::info!(
         ?presence,
         "this stop leaves no quorum: entering maintenance first, so that no runner stops itself"
