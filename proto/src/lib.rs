@@ -22,6 +22,7 @@ mod host_answer;
 pub mod model_api;
 mod preview_state;
 pub mod price_list;
+pub mod release;
 mod session_state;
 #[cfg(feature = "quic")]
 pub mod stream_socket;
