@@ -4,6 +4,8 @@
 use std::ffi::OsString;
 use std::sync::OnceLock;
 
+use stratavore_adapter::shell;
+
 /// The program's name as it is written in messages.
 const NAME: &str = "stratavore";
 
@@ -30,18 +32,9 @@ pub(crate) fn record_invocation(command_line: &[OsString]) {
     let typed = words.iter().enumerate().filter_map(|(at, word)| {
         // An option is written as `--option=value` or as `--option value`.
         let (option, value) = word.split_once('=').or_else(|| Some((word, words.get(at + 1)?)))?;
-        CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", shell_quote(value)))
+        CLUSTER_OPTIONS.contains(&option).then(|| format!(" {option} {}", shell::quote(value)))
     });
     TYPED_CLUSTER_OPTIONS.get_or_init(|| typed.collect());
-}
-
-/// Quotes a word for a POSIX shell, if it needs quoting. `shlex` would also quote `--a=b`, and change the command lines that are shown.
-pub(crate) fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./=:,+@%^".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', "'\\''"))
 }
 
 /// Returns the name or path by which this program was called.
@@ -53,7 +46,7 @@ pub(crate) fn invoked_as() -> &'static str {
 pub(crate) fn adapt_suggestions(text: &str) -> String {
     adapt_suggestions_with(
         text,
-        &shell_quote(invoked_as()),
+        &shell::quote(invoked_as()),
         TYPED_CLUSTER_OPTIONS.get().map_or("", String::as_str),
     )
 }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 use stratavore_adapter::answer::is_feedback;
+use stratavore_adapter::shell;
 use stratavore_adapter::{Conversation, Kind};
 use stratavore_checkpoint::{BranchName, Checkpoint, Error, PullOptions, PulledBranch};
 use stratavore_journal::commit_message;
@@ -18,7 +19,6 @@ use crate::errors::{OK, Result};
 use crate::session::content::Content;
 use crate::session::tree::{self, TempVault};
 use crate::session::{self, content, env_variable, failed_to};
-use crate::suggested_commands::shell_quote;
 use crate::view::result::ResultJson;
 use crate::{complete, filter, view};
 
@@ -290,7 +290,7 @@ pub(crate) async fn pull_into_branch(
         Err(error @ Error::CannotSetBranch { .. }) => Err(failed_to(action)(error)
             .advise(format!("stratavore pull {} --branch ANOTHER_NAME", session.name))),
         Err(Error::BranchCheckedOut { branch, obstacle }) => {
-            let other = shell_quote(&format!("{branch}.new"));
+            let other = shell::quote(&format!("{branch}.new"));
             let next = format!(
                 "run `stratavore pull {} --branch {other}`, and then, on {branch} with your own work committed, `git merge --no-overwrite-ignore {other}`",
                 session.name

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use serde::Serialize;
+use stratavore_adapter::shell;
 use stratavore_proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, WithheldKey};
 
 use crate::app::App;
@@ -160,10 +161,7 @@ async fn offer_consent(app: &App, WithheldKey { url, note }: WithheldKey) -> Res
     if offer(app, &format!("Allow your model keys to go to {parsed}?"), Usually::No)? {
         return Box::pin(super::providers::allow(app, "", &parsed)).await;
     }
-    view::print_message(&format!(
-        "to allow it, run `stratavore providers allow {}`",
-        crate::suggested_commands::shell_quote(&url)
-    ));
+    view::print_message(&format!("to allow it, run `stratavore providers allow {}`", shell::quote(&url)));
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::error::Error as _;
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ErrorKind};
+use stratavore_adapter::shell;
 
 use super::help::{self, Length};
 use crate::errors::{Exit, Failure};
@@ -206,7 +207,7 @@ pub(crate) fn failure_from_clap(error: &clap::Error, line: &[OsString]) -> Optio
 }
 
 fn run_command(task: &str) -> String {
-    format!("stratavore run {}", crate::suggested_commands::shell_quote(task))
+    format!("stratavore run {}", shell::quote(task))
 }
 
 /// The first word that is neither an option nor an option's value: a command or a project.

@@ -5,6 +5,7 @@ mod detail;
 pub(crate) use detail::print_detail;
 
 use serde::Serialize;
+use stratavore_adapter::shell;
 use stratavore_proto::v1::{self, RunnerState};
 
 use super::event::epoch_text;
@@ -14,7 +15,6 @@ use super::table::{Cell, Table};
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
-use crate::suggested_commands::shell_quote;
 
 /// The JSON form of a runner; `null` means that a value is not known or does not apply.
 #[derive(Debug, Serialize)]
@@ -254,7 +254,7 @@ pub(crate) fn command_line(command: &[String]) -> String {
     if command.is_empty() {
         return "$SHELL".to_owned();
     }
-    command.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
+    command.iter().map(|word| shell::quote(word)).collect::<Vec<_>>().join(" ")
 }
 
 /// Like [`exit_text`], but if the command could not be started, it adds the explanation.

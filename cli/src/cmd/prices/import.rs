@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use stratavore_adapter::shell;
 use stratavore_outbound::{Proxied, client_for};
 use stratavore_proto::v1::SetPricesRequest;
 use url::Url;
@@ -12,7 +13,6 @@ use url::Url;
 use super::litellm::{self, BYTES_MAX, Unusable};
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
-use crate::suggested_commands::shell_quote;
 use crate::term::prompt::{Usually, offer};
 use crate::{cluster_reads, view};
 
@@ -68,7 +68,7 @@ pub(super) async fn run(app: &App, args: &ImportArgs) -> Result<ExitCode> {
             .cause("that needs your consent")
             .advise(format!(
                 "stratavore prices import {} --yes{}",
-                shell_quote(&args.source),
+                shell::quote(&args.source),
                 if args.overwrite { " --overwrite" } else { "" }
             )));
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use stratavore_adapter::shell;
 use stratavore_adapter::{ChatCommand, Kind, Mode};
 use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session};
 
@@ -14,7 +15,6 @@ use crate::cmd::shared::follow::{Followed, OnInterrupt};
 use crate::cmd::shared::preflight;
 use crate::cmd::{describe, resume};
 use crate::errors::{Exit, Failure, Result};
-use crate::suggested_commands::shell_quote;
 use crate::{client, cluster_reads, session, view};
 
 const PAUSE: Duration = Duration::from_millis(300);
@@ -29,7 +29,7 @@ pub(super) async fn begin(
     if name.trim().contains(' ') {
         return Err(Failure::usage("the session is missing")
             .cause("--continue needs a session name; `stratavore sessions` lists them")
-            .advise(format!("stratavore run --continue SESSION {}", shell_quote(name))));
+            .advise(format!("stratavore run --continue SESSION {}", shell::quote(name))));
     }
     preflight::offer_local_cluster(app).await?;
     let mut sessions = find(app, name).await?;

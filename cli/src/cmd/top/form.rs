@@ -9,6 +9,7 @@
 use std::rc::Rc;
 
 use stratavore_adapter::Kind;
+use stratavore_adapter::shell;
 use stratavore_launch::ProjectDefaults;
 use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
 
@@ -17,7 +18,6 @@ use super::keys::Key;
 use super::message::{Effect, LaunchFailure, LaunchValues};
 use crate::cmd::launch::session_args::Workspace;
 use crate::cmd::shared::chat::FIRST_MESSAGE_BYTES_MAX;
-use crate::suggested_commands::shell_quote;
 
 /// The choices for where the session's files come from. `Worktree` is a clone of the project, and `Scratch` is an empty
 /// directory. `None` lets the cluster choose: it uses the project's directory, or a clone if another session works in that
@@ -132,7 +132,7 @@ impl Form {
             return typed.clone();
         }
         let words = self.project_defaults().command_for(self.program());
-        words.iter().map(|word| shell_quote(word)).collect::<Vec<_>>().join(" ")
+        words.iter().map(|word| shell::quote(word)).collect::<Vec<_>>().join(" ")
     }
 
     pub(super) fn workspace(&self) -> Option<Workspace> {

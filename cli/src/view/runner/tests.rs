@@ -113,7 +113,7 @@ fn a_restart_policy_is_shown_with_the_next_restart() {
 fn commands_are_shown_as_typed() {
     let mut runner = running_runner();
     runner.spec.as_mut().unwrap().command = ["sh", "-c", "echo 'a b'", ""].map(str::to_owned).to_vec();
-    assert_eq!(command_text(&runner), r"sh -c 'echo '\''a b'\''' ''");
+    assert_eq!(command_text(&runner), r#"sh -c "echo 'a b'" ''"#);
 }
 
 #[test]
