@@ -49,11 +49,8 @@ pub(crate) fn quote(word: &str) -> String {
 }
 
 pub(crate) fn quote_lines(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@,+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.into();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    // A NUL byte is the only error. `Script::in_dir` replaces it, like other unprintable characters.
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
 }
 
 pub(crate) fn join(words: &[impl AsRef<str>]) -> String {

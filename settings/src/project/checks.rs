@@ -138,6 +138,7 @@ impl Check {
     pub fn command(&self) -> String {
         match &self.dir {
             None => self.run.clone(),
+            // This text identifies the check in stored results and between programs, so it must not change. `shlex` would quote differently.
             Some(dir) if dir.chars().all(|c| c.is_alphanumeric() || "/._-@".contains(c)) => {
                 format!("cd {dir} && {}", self.run)
             }

@@ -165,5 +165,5 @@ fn a_pinned_linter_is_installed_after_the_requirements() {
     let hooks = (".pre-commit-config.yaml", "repos: [{repo: a, rev: v0.4.1, hooks: [{id: ruff}]}]");
     let ci = workflow(&["pip install -r requirements.txt", "pre-commit run --all-files", "pytest"]);
     let proposal = of(&[PROJECT, PYTEST, hooks, ("requirements.txt", "ruff"), (WORKFLOW, &ci)]);
-    assert_eq!(proposal.setup.last().unwrap().script.run, "pip install ruff==0.4.1");
+    assert_eq!(proposal.setup.last().unwrap().script.run, "pip install 'ruff==0.4.1'");
 }
