@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use stratavore_settings::backoff::Backoff;
 use tonic::{Code, Status};
 
 use super::clock;
@@ -87,8 +88,7 @@ pub(crate) struct Retry {
     /// What the call does. It completes the error message "cannot …".
     operation: String,
     timeout: Duration,
-    /// The pause before the next attempt.
-    pause: Duration,
+    backoff: Backoff,
     /// Whether any attempt might have reached a node.
     might_have_reached_node: bool,
     /// Whether a node might still hold an attempt that it has not answered.
@@ -112,7 +112,7 @@ impl Retry {
             call,
             operation: operation.to_owned(),
             timeout: timeout.unwrap_or(default),
-            pause: PAUSE_MIN,
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
             might_have_reached_node: false,
             has_unanswered_attempt: false,
             last_error: String::new(),
@@ -187,8 +187,7 @@ impl Retry {
                 self.timeout
             }
         };
-        let pause = self.pause;
-        self.pause = (pause * 2).min(PAUSE_MAX);
+        let pause = self.backoff.next_pause();
         if elapsed + pause < time_limit {
             Decision::RetryAfter(pause)
         } else {

@@ -214,7 +214,7 @@ impl Supervisor {
         }
         let pause = state.backoff.next_pause(run_time);
         state.start_at = Some(TokioInstant::now() + pause);
-        view::print_message(&format!("{name} has ended; restarting it in {pause:?}"));
+        view::print_message(&format!("{name} has ended; restarting it in {pause:.1?}"));
     }
 
     fn save_record(&self) -> Result<()> {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::Mutex;
+use stratavore_settings::backoff::doubled;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::http::Answer;
@@ -15,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// These three are GitHub's rules for its secondary limits.
 const WRITE_GAP: Duration = Duration::from_secs(1);
 const CREATIONS_PER_HOUR: usize = 500;
-const DEFAULT_WAIT_SECONDS: i64 = 60;
+const DEFAULT_WAIT: Duration = Duration::from_mins(1);
 
 const CALM: Duration = Duration::from_mins(10);
 
@@ -123,11 +124,12 @@ impl Limits {
         if state.blocked_until.elapsed() > CALM {
             state.refusals = 0;
         }
-        let seconds = answer.number("retry-after").or(until_then).unwrap_or_else(|| {
+        let wait = if let Some(seconds) = answer.number("retry-after").or(until_then) {
+            Duration::from_secs(seconds.max(1).unsigned_abs()).min(HOUR)
+        } else {
             state.refusals += 1;
-            DEFAULT_WAIT_SECONDS << (state.refusals - 1).min(6)
-        });
-        let wait = Duration::from_secs(seconds.max(1).unsigned_abs()).min(HOUR);
+            doubled(DEFAULT_WAIT, state.refusals - 1, HOUR)
+        };
         state.blocked_until = state.blocked_until.max(Instant::now() + wait);
         Error::Limited { wait }
     }

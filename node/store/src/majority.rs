@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use backon::BackoffBuilder;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -85,15 +86,14 @@ impl Node {
     where
         F: Future<Output = Result<T>>,
     {
-        // The pause is measured in rounds. A round is the base interval of the store's background tasks.
-        let (deadline, mut pause_in_rounds) = (self.machine.now() + self.pace.max_wait, 0.02);
+        let deadline = self.machine.now() + self.pace.max_wait;
+        let mut pauses = self.backoff(0.02, 0.25).build();
         loop {
             match Box::pin(attempt()).await {
                 Err(Error::Unavailable(_)) if self.machine.now() < deadline => {}
                 other => return other,
             }
-            self.sleep_rounds(pause_in_rounds).await;
-            pause_in_rounds = f64::min(pause_in_rounds * 2.0, 0.25);
+            self.back_off(&mut pauses).await;
         }
     }
 

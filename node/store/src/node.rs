@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use backon::ExponentialBuilder;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Semaphore;
 
@@ -109,5 +110,16 @@ impl Node {
     /// Sleeps for `rounds` times the base interval of the store's background loops.
     pub(crate) async fn sleep_rounds(&self, rounds: f64) {
         self.machine.sleep_until(self.machine.now() + self.pace.round_interval.mul_f64(rounds)).await;
+    }
+
+    /// Describes endless pauses that double from `first` to `max` rounds.
+    pub(crate) fn backoff(&self, first: f64, max: f64) -> ExponentialBuilder {
+        let [first, max] = [first, max].map(|rounds| self.pace.round_interval.mul_f64(rounds));
+        ExponentialBuilder::new().with_min_delay(first).with_max_delay(max).without_max_times()
+    }
+
+    /// Sleeps for the next of `pauses`.
+    pub(crate) async fn back_off(&self, pauses: &mut impl Iterator<Item = Duration>) {
+        self.machine.sleep_until(self.machine.now() + pauses.next().unwrap_or_default()).await;
     }
 }

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use backon::BackoffBuilder;
 use futures::future::{BoxFuture, try_join_all};
 use futures::{FutureExt, StreamExt, stream};
 
@@ -48,11 +49,12 @@ impl Node {
         let (mut voter_sets, mut fetched_from) = (Vec::new(), BTreeMap::new());
         // The pause between polls, in *rounds*. A round is the normal interval of the store's background loops. A node that is
         // catching up uses this shorter, growing pause instead of a whole round.
-        let mut pause_rounds = 0.02;
+        let backoff = self.backoff(0.03, 0.5).with_factor(1.5);
+        let mut pauses = backoff.build();
         loop {
             let (current_sets, peers) = (self.cluster.voters(), self.peers());
             if current_sets != voter_sets {
-                (voter_sets, fetched_from, pause_rounds) = (current_sets, BTreeMap::new(), 0.02);
+                (voter_sets, fetched_from, pauses) = (current_sets, BTreeMap::new(), backoff.build());
             }
             let finished: Vec<_> =
                 tasks.iter_mut().filter_map(|(peer, task)| Some((*peer, task.try_finish()?))).collect();
@@ -89,8 +91,11 @@ impl Node {
                     Err(error) => tracing::warn!(%error, "the store has caught up but cannot record that"),
                 }
             }
-            pause_rounds = f64::min(pause_rounds * 1.5, 0.5);
-            self.sleep_rounds(if self.disk.is_caught_up() { 1.0 } else { pause_rounds }).await;
+            if self.disk.is_caught_up() {
+                self.sleep_rounds(1.0).await;
+            } else {
+                self.back_off(&mut pauses).await;
+            }
         }
     }
 

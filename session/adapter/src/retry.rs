@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use backon::{BackoffBuilder, ExponentialBuilder};
 use serde::{Deserialize, Serialize};
 
 use crate::failure::{Class, Symptom};
@@ -33,7 +34,12 @@ impl RetryPolicy {
     /// The delay after `failures` failures in a row, or `None` at the limit. `random` takes off up to half of it.
     fn delay(self, failures: u32, elapsed: Duration, random: u32) -> Option<Duration> {
         let left = self.limit.checked_sub(elapsed).filter(|left| !left.is_zero())?;
-        let full = self.first_delay * 2_u32.saturating_pow(failures.saturating_sub(1)).min(DELAY_FACTOR_MAX);
+        let full = ExponentialBuilder::new()
+            .with_min_delay(self.first_delay)
+            .with_max_delay(self.first_delay * DELAY_FACTOR_MAX)
+            .with_max_times(failures as usize)
+            .build()
+            .last()?;
         Some(full.mul_f64(1.0 - f64::from(random) / f64::from(u32::MAX) / 2.0).min(left))
     }
 }

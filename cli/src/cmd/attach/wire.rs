@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use stratavore_proto::v1::{AttachOpen, AttachRequest, AttachResponse, attach_request, attach_response};
+use stratavore_settings::backoff::Backoff;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
@@ -47,8 +48,8 @@ enum State<'a> {
 pub(crate) struct ReconnectingStream<'a> {
     client: &'a Client,
     state: State<'a>,
-    /// The pause before the next attempt to reopen the stream.
-    pause: Duration,
+    /// The pauses between attempts to reopen the stream.
+    backoff: Backoff,
     lost_at: Option<Instant>,
     /// Set when the stream ends without reporting the runner's exit. It is cleared when the reopened stream delivers a message
     /// other than `Ready`. If the stream ends again while this is set, [`Self::next`] returns [`Event::End`].
@@ -103,7 +104,8 @@ impl<'a> ReconnectingStream<'a> {
             return Err(Failure::from_status(&ended_at_start_error(), operation));
         };
         let state = State::Open { stream: Box::new(stream), requests, ready: true };
-        Ok((Self { client, state, pause: PAUSE_MIN, lost_at: None, ended_early: false }, message))
+        let backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+        Ok((Self { client, state, backoff, lost_at: None, ended_early: false }, message))
     }
 
     /// The time at which the stream was lost, or `None` while the stream is up.
@@ -143,7 +145,7 @@ impl<'a> ReconnectingStream<'a> {
                 State::Open { stream, ready, .. } => match stream.message().await {
                     Ok(Some(message)) => {
                         *ready = true;
-                        self.pause = PAUSE_MIN;
+                        self.backoff.reset();
                         self.lost_at = None;
                         // Every message except `Ready` clears `ended_early`. `Ready` shows no progress, since every reopened
                         // stream begins with it.
@@ -173,8 +175,7 @@ impl<'a> ReconnectingStream<'a> {
     fn schedule_reconnect(&mut self) -> Event {
         let now = Instant::now();
         self.lost_at.get_or_insert(now);
-        self.state = State::Waiting { until: now + self.pause };
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        self.state = State::Waiting { until: now + self.backoff.next_pause() };
         Event::Lost
     }
 }

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use backon::BackoffBuilder;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use tokio::time::Instant;
@@ -52,7 +53,8 @@ impl Node {
     }
 
     async fn sync_with_archive(self: &Arc<Self>, archive: &Archive) {
-        let (mut plan, mut pause_rounds) = (None::<UploadPlan>, 0.25);
+        let backoff = self.backoff(0.25, 5.0);
+        let (mut plan, mut pauses) = (None::<UploadPlan>, backoff.build());
         loop {
             // A node is caught up if it has all data that the nodes have acknowledged to writers.
             let is_ready_leader = self.cluster.is_leader() && self.disk.is_caught_up();
@@ -72,13 +74,15 @@ impl Node {
                 }
                 None => Ok(()),
             };
-            pause_rounds = if outcome.is_ok() { 0.25 } else { f64::min(pause_rounds * 2.0, 5.0) };
+            if outcome.is_ok() {
+                pauses = backoff.build();
+            }
             let job_error = plan.as_ref().and_then(|plan| plan.failed.values().next().cloned());
             record_outcome(
                 &mut archive.status.lock().upload_error,
                 &outcome.and_then(|()| job_error.map_or(Ok(()), Err)),
             );
-            self.sleep_rounds(pause_rounds).await;
+            self.back_off(&mut pauses).await;
         }
     }
 

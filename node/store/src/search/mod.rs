@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use backon::BackoffBuilder;
 use bytes::Buf;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -141,7 +142,7 @@ impl Node {
 
     /// Runs the background loop that keeps the index up to date.
     pub(crate) async fn maintain_search_index(self: &Arc<Self>) {
-        let mut pause_rounds = 1.0;
+        let mut pauses = self.backoff(1.0, 60.0).build();
         loop {
             let indexing = async {
                 self.run_disk_job(Self::load_index).await?;
@@ -150,8 +151,7 @@ impl Node {
             if let Err(error) = indexing.await {
                 tracing::warn!(%error, "rebuilding the search index");
             }
-            self.sleep_rounds(pause_rounds).await;
-            pause_rounds = f64::min(pause_rounds * 2.0, 60.0);
+            self.back_off(&mut pauses).await;
             let delete_index = |node: &Self| {
                 node.search.close();
                 Ok(ignore_not_found(std::fs::remove_dir_all(node.config.dir.join("index")))?)
