@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_16BE, UTF_16LE};
+
 /// Our files have a few KiB. The limit keeps a wrong path (a disk image, `/dev/zero`) from filling memory.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -23,8 +25,8 @@ pub fn read(path: &Path) -> io::Result<Option<String>> {
 /// [`io::ErrorKind::InvalidData`].
 pub fn decode(bytes: &[u8]) -> io::Result<String> {
     let text = match bytes {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, UTF_16LE),
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, UTF_16BE),
         // A guessed code page would silently produce a different password.
         _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
             let line = bytes[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
@@ -35,9 +37,33 @@ pub fn decode(bytes: &[u8]) -> io::Result<String> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks();
-    let text: Option<String> = char::decode_utf16(pairs.iter().copied().map(unit)).map(Result::ok).collect();
-    text.filter(|text| rest.is_empty() && !text.contains('\0'))
-        .ok_or_else(|| "it is neither UTF-8 nor UTF-16".into())
+fn utf16(bytes: &[u8], encoding: &'static Encoding) -> Result<String, String> {
+    match encoding.decode_without_bom_handling_and_without_replacement(bytes) {
+        Some(text) if !text.contains('\0') => Ok(text.into_owned()),
+        _ => Err("it is neither UTF-8 nor UTF-16".into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn utf_16_needs_no_mark_and_invalid_text_is_refused() {
+        let valid: [&[u8]; 5] = [
+            b"\xef\xbb\xbfa\xc3\xa4",
+            b"\xff\xfea\0\xe4\0",
+            b"\xfe\xff\0a\0\xe4",
+            b"a\0\xe4\0",
+            b"\0a\0\xe4",
+        ];
+        for bytes in valid {
+            assert_eq!(decode(bytes).unwrap(), "aä", "{bytes:?}");
+        }
+        // Latin-1, half a code unit, half a surrogate pair, and UTF-32.
+        let invalid: [&[u8]; 4] = [b"a\xe4", b"\xff\xfea\0b", b"\xff\xfe\0\xd8a\0", b"\xff\xfe\0\0a\0\0\0"];
+        for bytes in invalid {
+            assert_eq!(decode(bytes).unwrap_err().kind(), io::ErrorKind::InvalidData, "{bytes:?}");
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use encoding_rs::{UTF_16BE, UTF_16LE};
 use quick_xml::Reader;
 use quick_xml::escape::unescape;
 use quick_xml::events::{BytesStart, Event};
@@ -30,20 +31,16 @@ pub fn from_junit(xml: &[u8]) -> Report {
 }
 
 fn decode(bytes: &[u8]) -> Cow<'_, str> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks().0.iter().copied().map(unit);
-        char::decode_utf16(units).map(|c| c.unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
-    };
     match bytes {
-        [0xff, 0xfe, ..] | [b'<', 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, b'<', ..] => utf16(u16::from_be_bytes),
+        [0xff, 0xfe, ..] | [b'<', 0, ..] => UTF_16LE.decode_without_bom_handling(bytes).0,
+        [0xfe, 0xff, ..] | [0, b'<', ..] => UTF_16BE.decode_without_bom_handling(bytes).0,
         _ => str::from_utf8(bytes).map_or_else(
             |_| {
                 let start = String::from_utf8_lossy(&bytes[..bytes.len().min(80)]).to_lowercase();
                 if start.contains("utf-8") {
                     String::from_utf8_lossy(bytes)
                 } else {
-                    bytes.iter().copied().map(char::from).collect()
+                    encoding_rs::mem::decode_latin1(bytes)
                 }
             },
             Cow::Borrowed,
