@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use stratavore_contributions::Setting;
 use stratavore_forge::{Address, Error, Forge, Kind, Login, Result};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord};
-use stratavore_model::{ProjectName, State, VERSION_8, VERSION_9};
+use stratavore_model::{ProjectName, State};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 
@@ -40,8 +40,6 @@ pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
         leavers: forge.leavers(state),
         web_url: None,
         preview_links: None,
-        is_version_8: state.is_version_at_least(VERSION_8),
-        is_version_9: state.is_version_at_least(VERSION_9),
     })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use stratavore_certs::{PublicKey, Secret};
 use stratavore_model::command::{AdvanceOrder, Joiner};
-use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, Reply, State};
+use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, Reply};
 use stratavore_proto::v1::join_service_server::JoinService;
 use stratavore_proto::v1::{JoinRequest, JoinResponse};
 use stratavore_raft::{Handle, ReadError};
@@ -73,7 +73,6 @@ impl JoinHandler {
     ) -> Result<JoinResponse, ApiError> {
         self.quarantine.check_can_serve().map_err(ReadError::Unavailable)?;
         self.check_cluster(&request.cluster_id)?;
-        self.check_client_version(&request)?;
         let key = PublicKey::from_csr(&request.csr_der).map_err(|error| {
             Rejected::bad_argument(
                 "csr_der",
@@ -145,23 +144,6 @@ impl JoinHandler {
         .with_field("cluster_id"))
     }
 
-    /// Refuses an old client (one built from Stratavore's first release) if the cluster's original CA has been replaced.
-    ///
-    /// Newer clients say in each TLS handshake which CA they trust, and they set `names_ca` in the request. Old clients do not
-    /// name a CA, so a node always shows them its certificate from the original CA. The join response, however, gives the client
-    /// the current CA as the only one to trust. After joining, an old client would therefore reject every node's certificate.
-    ///
-    /// This check runs before the token is used up.
-    fn check_client_version(&self, request: &JoinRequest) -> Result<(), Rejected> {
-        if request.names_ca || !self.raft.read(has_changed_ca) {
-            return Ok(());
-        }
-        let message = "this program is too old to join: it can only use the cluster's first CA, which was replaced after \
-                       a node was removed";
-        let next_step = "install the version that the nodes run, and join with the same token";
-        Err(Rejected::new(Code::VersionTooOld, message, next_step))
-    }
-
     fn build_response(
         &self,
         identity: &Actor,
@@ -209,11 +191,6 @@ impl JoinHandler {
             .map(|(host, _)| host);
         host.map(|host| server_names(host.trim_matches(['[', ']']))).unwrap_or_default()
     }
-}
-
-/// Whether there was another CA before the current one.
-pub(crate) fn has_changed_ca(state: &State) -> bool {
-    state.cluster().is_some_and(|cluster| !cluster.former_cas.is_empty())
 }
 
 impl From<IssueError> for ApiError {

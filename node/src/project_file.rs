@@ -19,8 +19,6 @@ use crate::hub::Hub;
 use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 
-/// The feature that a host advertises if it can answer a request for the project file.
-const FEATURE: &str = "project-file";
 /// The most hosts that are considered for one launch.
 const HOSTS_MAX: usize = 32;
 /// How many hosts are asked at the same time, so that one unresponsive host does not delay the launch.
@@ -135,9 +133,7 @@ impl ProjectFiles {
 /// run commands of the project come first, followed by the other hosts that accept new commands. Hosts of both kinds must have
 /// the labels that the launch requires.
 fn hosts_to_ask(state: &State, project: &ProjectName, spec: &RunnerSpec) -> Vec<HostId> {
-    let can_answer = |host: &&HostRecord| {
-        host.state == HostState::Ready && host.features.iter().any(|feature| feature == FEATURE)
-    };
+    let can_answer = |host: &&HostRecord| host.state == HostState::Ready;
     if !spec.host.is_empty() {
         return query::resolve_host(state, &spec.host)
             .into_iter()

@@ -42,7 +42,7 @@ impl Transport {
         }
     }
 
-    /// The host feature with which a hello reports this transport. UDP has none, because that is what older agents report.
+    /// The host feature with which a hello reports this transport. UDP is the default, and has none.
     #[must_use]
     pub const fn feature(self) -> Option<&'static str> {
         match self {

@@ -32,7 +32,7 @@ impl PriceList {
             (own_line == line && !own_version.is_empty()).then_some((own_version, name.as_str()))
         });
         let (newest, name) = of_line.max()?;
-        (self.extrapolates && newest < version).then_some(name)
+        (newest < version).then_some(name)
     }
 }
 
@@ -82,7 +82,7 @@ mod tests {
             "own",
         ];
         let models = names.map(|name| (name.to_owned(), Default::default())).into();
-        let mut list = PriceList { models, extrapolates: true, ..PriceList::default() };
+        let list = PriceList { models, ..PriceList::default() };
         for (model, expected) in [
             ("claude-opus-5-7", Some("claude-opus-5-6")),
             ("claude-opus-5-10-20270301", Some("claude-opus-5-6")),
@@ -97,8 +97,6 @@ mod tests {
         ] {
             assert_eq!(list.predecessor(model), expected, "{model}");
         }
-        list.extrapolates = false;
-        assert_eq!(list.predecessor("gpt-7"), None);
         assert_eq!(margin_in(125), 25);
     }
 }

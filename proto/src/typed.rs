@@ -1,7 +1,7 @@
 //! Delivers what a user types to a runner's terminal exactly once, over connections that may break. The sender (the caller) numbers the
 //! bytes and keeps them in [`Typing`] until the host confirms them; the host records in [`AcceptedInput`] how many it has
-//! received. Input sent this way is "counted". Nodes and agents of the first release only forward bytes, so a route through one
-//! is "uncounted". An "input" is everything that one caller types under one random id. This module does no I/O and reads no clock.
+//! received. Input sent this way is "counted". A shim outlives upgrades, and an old one takes only plain bytes, so the route
+//! to it is "uncounted". An "input" is everything that one caller types under one random id. This module does no I/O and reads no clock.
 
 use std::collections::VecDeque;
 
@@ -44,7 +44,7 @@ enum Route {
     Unknown,
     /// The host confirms the bytes that it receives.
     Counted,
-    /// A hop on the route runs the first release, which only forwards bytes.
+    /// The runner's shim takes only plain bytes.
     Uncounted,
 }
 
@@ -393,8 +393,7 @@ mod tests {
             prop_assert_eq!(world.maybe_lost, 0);
         }
 
-        /// During an upgrade some connections pass an old node or agent. Late pieces from abandoned connections are not covered: the
-        /// host accepts input only from the newest one.
+        /// Late pieces from abandoned connections are not covered: the host accepts input only from the newest one.
         #[test]
         fn uncounted_routes_duplicate_nothing_and_possible_losses_are_reported(
             events in prop::collection::vec((event(), any::<bool>()), 0..60),

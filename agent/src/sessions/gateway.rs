@@ -103,6 +103,7 @@ impl GatewayClient {
             session: self.session.clone(),
             // The message carries the incarnation and the log index separately.
             epoch: Some(names::unpack_epoch(self.epoch)),
+            // Nodes of release 0.6.0 read this.
             reads_value: true,
             call: Some(call),
         };
@@ -112,9 +113,6 @@ impl GatewayClient {
             .await
             .ok_or(Error::RunnerEnded)?;
         let (mut answer, rest) = answer.ok_or_else(|| Error::Transient("no node answers".into()))?;
-        if let Some(call) = &call.call {
-            answer.move_old_fields_to_value(call);
-        }
         let Some(error) = answer.error.take() else { return Ok((answer, rest)) };
         Err(match error.code.as_str() {
             // On the wire, "passing" means transient.

@@ -39,7 +39,7 @@ impl World {
 
     /// The entry that the node proposes for a request that has already caused `times` resets.
     pub(super) fn reset_entry(&self, node: usize, request: Uuid, times: u8) -> Entry {
-        let (id, command) = build_reset_command(&self.nodes[node].state, self.stamp(node), request, times);
+        let (id, command) = build_reset_command(request, times);
         let id = if self.is(Mutant::ResetHasATime) { request } else { id };
         let at = self.wall_of_node(node);
         Entry { actor: admin(), request_id: Some(id), at, term: None, command }

@@ -360,7 +360,7 @@ impl Steady {
         self.ahead_ms = 0;
         self.lab.now = self.lab.now.minus(AHEAD_MS);
         let request = self.lab.request_id_with_age(0);
-        let (request, reset) = clock_reset::build_reset_command(&self.lab.state, self.lab.now, request, 0);
+        let (request, reset) = clock_reset::build_reset_command(request, 0);
         let outcome = self.lab.apply(admin(), Some(request), reset).reply.into_result();
         outcome.map_err(|rejected| format!("the reset of the clock is refused: {rejected}"))?;
         if self.lab.state.now() != self.lab.now {

@@ -66,7 +66,7 @@ impl Host {
             }),
             seen,
             runners,
-            version: "0.1.0".to_owned(),
+            version: stratavore_proto::release::CURRENT.to_owned(),
             ..Default::default()
         }
     }
@@ -157,7 +157,14 @@ impl Link {
     /// The link is gone.
     pub async fn next(&mut self) -> anyhow::Result<Down> {
         loop {
-            let Some(NodeMessage { message }) = self.reader.next().await? else {
+            let frame = tokio::select! {
+                frame = self.reader.next() => frame?,
+                Ok((send, receive)) = self.connection.accept_bi() => {
+                    tokio::spawn(answer_stream(send, receive));
+                    continue;
+                }
+            };
+            let Some(NodeMessage { message }) = frame else {
                 anyhow::bail!("the node ended the control stream")
             };
             if let Some(Down::Grant(v1::Grant { bounding: true, phase, .. })) = &message {
@@ -187,6 +194,18 @@ impl Link {
     pub fn close(self) {
         self.connection.close(0_u32.into(), b"bye");
     }
+}
+
+/// Answers the request for the project file that precedes each launch: the directory exists, and has no such file.
+async fn answer_stream(mut send: quinn::SendStream, receive: quinn::RecvStream) -> anyhow::Result<()> {
+    let mut reader = FrameReader::new(receive);
+    let header: Option<v1::StreamHeader> = reader.next().await?;
+    if matches!(header.and_then(|header| header.request), Some(v1::stream_header::Request::ProjectFile(_))) {
+        let reply = v1::ProjectFileReply { has_directory: true, ..Default::default() };
+        let reply = Some(v1::host_stream_reply::Reply::ProjectFile(reply));
+        frame::write(&mut send, &v1::HostStreamReply { reply }).await?;
+    }
+    Ok(())
 }
 
 fn boottime_ns() -> u64 {

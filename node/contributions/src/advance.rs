@@ -386,9 +386,8 @@ impl Contribution {
         use ContributionState::{Draft, Ready, Stuck, Working};
         let (notes, session) = (&self.notes, facts.session.as_ref());
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
-        let resting = if setting.is_version_8 { ContributionState::Resting } else { Draft };
         if let Some(Rest::StoppedBy(login)) = &notes.rest {
-            self.status.state = resting;
+            self.status.state = ContributionState::Resting;
             self.status.detail = format!("the work was stopped by {login}");
             return;
         }

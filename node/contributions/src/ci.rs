@@ -152,7 +152,7 @@ impl Ci {
         reading.with(CiState::Failed).filter(is_own).collect()
     }
 
-    /// Release 0.3.0 has acted on a failure, and has not noted on which.
+    /// Migrated notes say that a failure was acted on, but not which.
     fn is_migrated(&self) -> bool {
         self.has_failed() && self.reported.is_empty()
     }
@@ -262,13 +262,6 @@ impl Contribution {
             self.queue_notice(Cause::Ci, for_model::ci(&news));
         }
         self.alert(alert);
-    }
-
-    /// A node of release 0.4.0 cannot read a row whose CI is `skipped`.
-    pub(crate) fn fit_ci_to_version(&mut self, setting: &Setting) {
-        if self.status.ci == CiSummary::Skipped && !setting.is_version_9 {
-            self.status.ci = CiSummary::NoResult;
-        }
     }
 
     /// For CI that has ended without a failure. Returns whether the draft must be lifted first, or what it has skipped may yet begin.

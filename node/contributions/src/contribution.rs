@@ -83,7 +83,7 @@ pub struct Notes {
     /// That run is only for its checks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) only_checks: bool,
-    /// `None` without checks, and for what an earlier release has pushed.
+    /// `None` without checks, and for a push whose checks were not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) checked: Option<Checked>,
     /// How often in a row its files were not fit to be pushed.

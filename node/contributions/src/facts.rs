@@ -23,10 +23,6 @@ pub struct Setting {
     pub web_url: Option<String>,
     /// What the links to previews begin with, if the cluster has a preview domain.
     pub preview_links: Option<String>,
-    /// No node of release 0.3.0 reads the rows any more.
-    pub is_version_8: bool,
-    /// No node of release 0.4.0 reads the rows any more.
-    pub is_version_9: bool,
 }
 
 impl Setting {

@@ -34,5 +34,4 @@ pub use facts::{
     Setting, Turn,
 };
 pub use marker::{Memo, splice, webhook_secret};
-pub use migration::NotesFormat;
 pub use plan::PlanStep;

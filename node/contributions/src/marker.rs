@@ -159,7 +159,7 @@ pub(crate) fn is_edited(description: &str, begin: &str) -> bool {
     };
     match part.split_once(PROSE) {
         Some((prose, rest)) => !rest.starts_with(&prose_digest(prose)),
-        // Release 0.3.0 wrote no digest, and this footer.
+        // The first form of a description has no digest, and this footer.
         None => !part.contains("\nMade by session"),
     }
 }

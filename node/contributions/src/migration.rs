@@ -9,15 +9,8 @@ use crate::contribution::Notes;
 
 const VERSION: u64 = 2;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NotesFormat {
-    /// While a node of release 0.3.0 can still lead. It ignores the fields that it does not know.
-    First,
-    Newest,
-}
-
 /// Converts every id of a thread that version 1 has as a number.
-fn convert_threads(notes: &mut Value, convert: &dyn Fn(&str) -> Value) {
+fn convert_threads(notes: &mut Value, convert: impl Fn(&str) -> Value) {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), String::from);
     let count = |path| notes.pointer(path).and_then(Value::as_array).map_or(0, Vec::len);
     let waiting = (0..count("/waiting")).map(|at| format!("/waiting/{at}/cause/Person/thread"));
@@ -37,7 +30,7 @@ fn convert_threads(notes: &mut Value, convert: &dyn Fn(&str) -> Value) {
 
 fn from_first(mut json: Value, issue: u64) -> serde_json::Result<Notes> {
     let is_about_pull_request = json["is_about_pull"] == true;
-    convert_threads(&mut json, &|number| match number.parse() {
+    convert_threads(&mut json, |number| match number.parse() {
         Ok(0) | Err(_) => Value::Null,
         Ok(number) if number == issue && !is_about_pull_request => json!(ThreadId::issue(number)),
         Ok(number) => json!(ThreadId::pull_request(number)),
@@ -57,19 +50,9 @@ fn from_first(mut json: Value, issue: u64) -> serde_json::Result<Notes> {
 
 impl Notes {
     #[must_use]
-    pub fn to_json(&self, format: NotesFormat) -> String {
+    pub fn to_json(&self) -> String {
         let mut json = json!(self);
-        match format {
-            NotesFormat::Newest => json["version"] = json!(VERSION),
-            NotesFormat::First => {
-                convert_threads(&mut json, &|id| {
-                    json!(ThreadId::try_from(id.to_owned()).map_or(0, |id| id.number))
-                });
-                json["is_about_pull"] = json!(self.is_about_pull_request);
-                json["head"]["is_green"] = json!(self.head.ci.has_passed());
-                json["head"]["is_red"] = json!(self.head.ci.has_failed());
-            }
-        }
+        json["version"] = json!(VERSION);
         json.to_string()
     }
 

@@ -316,7 +316,7 @@ impl Contribution {
     }
 
     pub(crate) fn has_written_title(&self, title: &str) -> bool {
-        // Release 0.3.0 took the issue's, and changed its signs.
+        // Migrated notes have no title. It was the issue's, with other punctuation.
         let letters = |text: &str| String::from_iter(text.chars().filter(|c| c.is_alphanumeric()));
         self.notes
             .outbox

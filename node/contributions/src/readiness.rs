@@ -19,7 +19,7 @@ pub(crate) enum Checked {
     Failed,
     Running,
     NotRun,
-    /// No host can run them without calling the model.
+    /// No host with the session's isolation is ready to run them.
     NoHost,
 }
 
@@ -109,7 +109,7 @@ impl Contribution {
                 format!("its checks have not run on these files; `stratavore pr {name}` tries again")
             }
             Checked::NoHost => format!(
-                "its checks have not run on these files, and no host can run them; upgrade the cluster and a host to 0.6.0 or later, then run `stratavore pr {name}`"
+                "its checks have not run on these files, and no host can run them; check `stratavore hosts`, then run `stratavore pr {name}`"
             ),
         };
         Some((ContributionState::Draft, reason))

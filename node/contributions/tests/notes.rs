@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde_json::{Value, json};
-use stratavore_contributions::{Memo, Notes, NotesFormat};
+use stratavore_contributions::{Memo, Notes};
 
 /// New fields are allowed.
 fn assert_kept(then: &Value, now: &Value, place: &str) {
@@ -24,13 +24,41 @@ fn assert_kept(then: &Value, now: &Value, place: &str) {
     }
 }
 
-/// On the way to the newest format and back, which a cluster takes until it is finalized.
+/// Puts what the first format says into the terms of the newest one. It leaves out the threads of messages and comments.
+fn translate_first_format(notes: &mut Value) {
+    fn remove_threads(value: &mut Value) {
+        match value {
+            Value::Object(fields) => {
+                fields.remove("thread");
+                fields.values_mut().for_each(remove_threads);
+            }
+            Value::Array(items) => items.iter_mut().for_each(remove_threads),
+            _ => {}
+        }
+    }
+    remove_threads(notes);
+    let mut take = |path, name| notes.pointer_mut(path)?.as_object_mut()?.remove(name);
+    let is_about_pull = take("", "is_about_pull") == Some(json!(true));
+    let [is_red, is_green] = ["is_red", "is_green"].map(|name| take("/head", name) == Some(json!(true)));
+    let heard = take("", "heard").and_then(|heard| heard.as_object().cloned()).unwrap_or_default();
+    notes["is_about_pull_request"] = json!(is_about_pull);
+    for (number, events) in heard {
+        let sign = if number == "7" && !is_about_pull { '#' } else { '!' };
+        notes["heard"][format!("{sign}{number}")] = events;
+    }
+    if (is_red || is_green) && notes["head"]["ci"].is_null() {
+        notes["head"]["ci"]["outcome"] = json!(if is_red { "Failed" } else { "Passed" });
+    }
+}
+
 fn assert_notes_kept(json: &str) {
-    let newest = Notes::from_json(json, 7).unwrap().to_json(NotesFormat::Newest);
+    let newest = Notes::from_json(json, 7).unwrap().to_json();
     assert!(Notes::from_json(&newest.replace("\"version\":2", "\"version\":3"), 7).is_err());
-    let then: Value = json.parse().unwrap();
-    let format = if then["version"].is_null() { NotesFormat::First } else { NotesFormat::Newest };
-    let written = Notes::from_json(&newest, 7).unwrap().to_json(format);
+    let mut then: Value = json.parse().unwrap();
+    if then["version"].is_null() {
+        translate_first_format(&mut then);
+    }
+    let written = Notes::from_json(&newest, 7).unwrap().to_json();
     assert_kept(&then, &written.parse().unwrap(), "notes");
 }
 
@@ -99,9 +127,9 @@ fn every_field_of_the_third_releases_memos_is_kept() {
 #[test]
 fn a_number_becomes_the_thread_that_it_has_meant() {
     for (is_about_pull, expected) in [(false, ["!8", "#7"]), (true, ["!7", "!8"])] {
-        let then = json!({"is_about_pull": is_about_pull, "heard": {"7": {}, "8": {}}});
-        let now: Value =
-            Notes::from_json(&then.to_string(), 7).unwrap().to_json(NotesFormat::Newest).parse().unwrap();
+        let then = json!({"is_about_pull": is_about_pull, "heard": {"7": {}, "8": {}}, "outbox": {"comments": [{"thread": 8, "key": "end", "text": ""}]}});
+        let now: Value = Notes::from_json(&then.to_string(), 7).unwrap().to_json().parse().unwrap();
         assert!(BTreeSet::from_iter(now["heard"].as_object().unwrap().keys()).into_iter().eq(expected));
+        assert_eq!(now["outbox"]["comments"][0]["thread"], "!8");
     }
 }

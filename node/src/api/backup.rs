@@ -65,10 +65,9 @@ async fn send_backup(
     let to_api_error = |error: std::io::Error| ApiError::Backup(error.to_string());
     let metrics_port = path.parent().and_then(saved_ports).map(|ports| ports.metrics);
     let reserved = reserve_node(raft, actor, metrics_port).await?;
-    let key_propagation_timer =
-        tokio::time::sleep(if reserved.is_some() { KEY_PROPAGATION_TIME } else { Duration::ZERO });
+    let key_propagation_timer = tokio::time::sleep(KEY_PROPAGATION_TIME);
     let temporary_file = TemporaryFile(path);
-    let header = raft.snapshot_to_file(&temporary_file.0, reserved).await;
+    let header = raft.snapshot_to_file(&temporary_file.0, Some(reserved)).await;
     let header = header.map_err(|error| ApiError::Backup(error.to_string()))?;
     let mut file = File::open(&temporary_file.0).await.map_err(to_api_error)?;
     drop(temporary_file);

@@ -1,8 +1,6 @@
 //! Implements `BudgetService`: budgets, the bill, the prices of AI models, and the rate limits of model providers.
 //!
-//! Most handlers first call `prepare_read`, which waits until this node's replicated state is up to date. Handlers that change
-//! the state call `require_session_support`, which fails until the cluster has been upgraded to a version that supports
-//! sessions.
+//! Most handlers first call `prepare_read`, which waits until this node's replicated state is up to date.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +58,7 @@ impl Api {
             time_zone,
             window,
         };
-        let command = self.require_session_support(Command::SetBudget(set_budget));
+        let command = Ok(Command::SetBudget(set_budget));
         self.propose_and_respond(&caller, &request.request_id, command, |state, _| {
             Some(list_response(state, Some(scope)))
         })
@@ -74,7 +72,7 @@ impl Api {
     ) -> Result<ListBudgetsResponse, ApiError> {
         self.prepare_read(None).await?;
         let scope = self.raft.read(|state| parse_scope_chain(state, &request.scope))?.swap_remove(0);
-        let command = self.require_session_support(Command::ResetBudget(ResetBudget {
+        let command = Ok(Command::ResetBudget(ResetBudget {
             scope: scope.clone(),
             period: parse_choice("period", &request.period, Period::parse)?,
             unit: parse_choice("unit", &request.unit, Unit::parse)?,
@@ -139,18 +137,13 @@ impl Api {
             (false, true) => prices::Change::Add,
             (false, false) => prices::Change::Replace,
         };
-        let (text, list) = self.raft.read(prices::Current::of).change(&request.text, change)?;
+        let stored = self.raft.read(|state| spending::prices(state).map(String::from));
+        let (text, list) = change.apply(stored.as_deref(), &request.text)?;
         if request.dry_run {
             return Ok(list);
         }
         let command = Command::SetPrices(SetPrices { date: list.date.clone(), text });
-        self.propose_and_respond(
-            &caller,
-            &request.request_id,
-            self.require_session_support(command),
-            |_, _| Some(list),
-        )
-        .await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| Some(list)).await
     }
 
     pub(crate) async fn get_prices(

@@ -1,7 +1,7 @@
 //! Prepares a launch that checks or updates a session's change.
 
 use stratavore_journal::names;
-use stratavore_model::{Rejected, SessionRecord, State, VERSION_10, session};
+use stratavore_model::{Rejected, SessionRecord, State, session};
 use stratavore_proto::v1::{self, change_action::Action};
 
 use super::Api;
@@ -16,7 +16,6 @@ impl Api {
         request: &mut v1::LaunchRunnersRequest,
     ) -> Result<(), ApiError> {
         let Some(asked) = &mut request.action else { return Ok(()) };
-        self.check_cluster_version(VERSION_10, "checking or updating a session").await?;
         let spec =
             request.spec.as_mut().and_then(|spec| spec.session.as_mut()).filter(|spec| !spec.id.is_empty());
         let (Some(action), Some(spec)) = (&mut asked.action, spec) else {

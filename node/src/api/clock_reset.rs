@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::ResetClock;
-use stratavore_model::{Command, Millis, State, VERSION_6};
+use stratavore_model::{Command, Millis, State};
 use uuid::Uuid;
 
 use crate::health::clock::SKEW_TOLERANCE_MS;
@@ -28,24 +28,14 @@ fn id_without_timestamp(request_id: Uuid, attempt: u8) -> Uuid {
     uuid::Builder::from_custom_bytes(bytes).into_uuid()
 }
 
-/// Returns the request id and the command for one attempt to reset the clock. `node_time` is the time of this node's clock.
+/// Returns the request id and the command for one attempt to reset the clock.
 #[must_use]
-pub fn build_reset_command(
-    state: &State,
-    node_time: Millis,
-    request_id: Uuid,
-    attempt: u8,
-) -> (Uuid, Command) {
-    let command = |to| Command::ResetClock(ResetClock { to });
-    // `LEADER_TIME` needs cluster version 6 or later.
-    if state.is_version_at_least(VERSION_6) {
-        // `LEADER_TIME` is a placeholder that the leader replaces with its own time, so every retry has the same command.
-        return (id_without_timestamp(request_id, attempt), command(ResetClock::LEADER_TIME));
-    }
-    // Before version 6 the command contains this node's time, so a retry has a different command. The cluster refuses a request
-    // id that is reused for a different command, so the id must depend on the time too.
-    let id_for_time = Uuid::from_u128(request_id.as_u128() ^ u128::from(node_time.0));
-    (id_without_timestamp(id_for_time, attempt), command(node_time))
+pub fn build_reset_command(request_id: Uuid, attempt: u8) -> (Uuid, Command) {
+    // `LEADER_TIME` is a placeholder that the leader replaces with its own time, so every retry has the same command.
+    (
+        id_without_timestamp(request_id, attempt),
+        Command::ResetClock(ResetClock { to: ResetClock::LEADER_TIME }),
+    )
 }
 
 /// Whether the cluster's time is ahead of `node_time`, this node's clock, by more than the tolerated clock error.
@@ -57,15 +47,6 @@ pub fn is_cluster_time_ahead(state: &State, node_time: Millis) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn p25_before_version_6_a_retry_at_a_later_time_has_a_different_request_id() {
-        let (state, id) = (State::new(), Uuid::now_v7());
-        let [first, same_time, later] =
-            [5000, 5000, 5001].map(|node_time| build_reset_command(&state, Millis(node_time), id, 0));
-        assert_eq!(first, same_time);
-        assert!(first.0 != later.0 && first.1 != later.1);
-    }
 
     #[test]
     fn p25_a_retry_has_the_same_id_and_a_further_attempt_has_a_new_one() {

@@ -61,7 +61,6 @@ impl Api {
     ) -> Result<ResponseStream<PruneStoreResponse>, ApiError> {
         self.check_not_quarantined()?;
         self.confirm_state_is_current().await?;
-        self.raft.read(crate::sessions::check_may_free)?;
         let (sender, receiver) = mpsc::channel(1);
         let (sessions, stop) = (self.sessions.clone(), self.tasks.cancellation_token().clone());
         self.tasks.spawn_infallible(TaskKind::Subscription, async move {
@@ -270,9 +269,7 @@ impl Api {
         attempt: u8,
     ) -> Result<ResetClockResponse, ApiError> {
         let parsed_id = id::parse_request_id(request_id)?;
-        let (request_id, reset) = self
-            .raft
-            .read(|state| clock_reset::build_reset_command(state, self.clock.now(), parsed_id, attempt));
+        let (request_id, reset) = clock_reset::build_reset_command(parsed_id, attempt);
         let respond = |state: &State, reply: &Reply| {
             (*reply == Reply::Done)
                 .then(|| ResetClockResponse { now_unix_ms: id::millis_to_proto(state.now()) })

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use stratavore_model::command::RecordAction;
 use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::state::query;
-use stratavore_model::{Actor, Code, Command, HostId, Isolation, ProjectName, Rejected, State, VERSION_7};
+use stratavore_model::{Actor, Code, Command, HostId, Isolation, ProjectName, Rejected, State};
 use stratavore_proto::v1::{self, EnvironmentsReply, EnvironmentsStream, stream_header};
 
 use crate::api::Api;
@@ -110,10 +110,7 @@ fn hosts_to_ask(state: &State, named: &str) -> Result<Vec<Host>, Rejected> {
     }
     let host = query::resolve_host(state, named)?;
     if !keeps_environments(host) {
-        let message = format!(
-            "host {} keeps no environments: it offers no sandbox, or its agent is too old",
-            host.name
-        );
+        let message = format!("host {} keeps no environments, because it has not connected", host.name);
         return Err(Rejected::new(
             Code::NoSuitableHost,
             message,
@@ -185,7 +182,6 @@ impl Api {
         let name: Option<ProjectName> = id::parse_optional("project", project)?;
         self.prepare_read(None).await?;
         self.check_project_permission(caller, project)?;
-        self.check_cluster_version(VERSION_7, "a request about environments").await?;
         let (roles, hosts) = self.raft.read(|state| (caller.roles(state).clone(), hosts_to_ask(state, host)));
         let request = EnvironmentsStream { project: project.into(), id: prefix.into(), ..Default::default() };
         let requests = hosts?.into_iter().map(|host| (host, request.clone())).collect();

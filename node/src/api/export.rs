@@ -22,8 +22,7 @@ const CHUNK_BYTES: usize = 256 * 1024;
 /// under `left_out`.
 const LEFT_OUT_FIELDS: [&str; 3] = ["ca_key_der", "secret_sha256", "env"];
 
-/// Further secret fields, whose values are replaced with the text "left out". They are listed under `masked`, so that
-/// `left_out` is the same as in the exports of Stratavore's first release.
+/// Further secret fields, whose values are replaced with the text "left out". They are listed under `masked`.
 const MASKED_FIELDS: [&str; 4] = ["secret_value", "secret_url", "secret_token", "secret_key"];
 
 /// Fields that hold binary data, which is exported in hexadecimal. `spki` is the hash of a public key, and `payload` is the hash

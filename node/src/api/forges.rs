@@ -9,10 +9,7 @@ use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, R
 use stratavore_model::forge::Wording;
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
 use stratavore_model::state::query::require_project;
-use stratavore_model::{
-    Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State, VERSION_7, VERSION_8,
-    VERSION_10,
-};
+use stratavore_model::{Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State};
 use stratavore_proto::v1::{
     ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
     GetOutcomesRequest, GetOutcomesResponse, ListForgesRequest, ListForgesResponse, ListPullsRequest,
@@ -262,7 +259,6 @@ impl Api {
                 require_forge(state, &project).cloned(),
             ))
         })?;
-        self.check_cluster_version(VERSION_7, "a forge").await?;
         let permit = self.gate.permit()?;
         let repository = repository.ok_or_else(|| {
             Rejected::bad_argument(
@@ -274,14 +270,8 @@ impl Api {
         let rules =
             changed_rules(former.as_ref().map(|forge| forge.rules.clone()).unwrap_or_default(), &request)?;
         let is_first = former.is_err();
-        if rules.needs_version_8() {
-            self.check_cluster_version(VERSION_8, "this setting of a forge").await?;
-        }
         let mut login =
             Box::pin(login_for(permit, &request, &repository.url, former.map(|forge| forge.login))).await?;
-        if login.kind == Kind::GitLab.name() {
-            self.check_cluster_version(VERSION_8, "GitLab").await?;
-        }
         let (since, is_label_new) = Box::pin(try_login(permit, &mut login, &rules.label)).await?;
         let label_note = match is_label_new {
             true => Some(format!("the label {:?} has been created", rules.label)),
@@ -366,9 +356,6 @@ impl Api {
         let session = parse_session_id(&request.session_id)?;
         let wording = Some(Wording { title: request.title, description: request.description });
         let wording = wording.filter(|wording| *wording != Wording::default());
-        if wording.is_some() {
-            self.check_cluster_version(VERSION_10, "choosing a title or description").await?;
-        }
         let respond = |state: &State, _: &_| {
             Some(PublishSessionResponse {
                 pull: Some(forge::pull_to_proto(state.contribution_of(state.session(session)?)?, state)),
@@ -414,7 +401,6 @@ impl Api {
     ) -> Result<GetOutcomesResponse, ApiError> {
         self.prepare_read(None).await?;
         self.check_project_permission(&caller, &request.project)?;
-        self.check_cluster_version(VERSION_8, "counting outcomes").await?;
         let wanted: Option<ProjectName> = id::parse_optional("project", &request.project)?;
         let by = outcomes::Dimension::parse_all(&request.by)?;
         let projects = self.raft.read(|state| {

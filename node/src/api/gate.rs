@@ -1,7 +1,7 @@
 //! Implements `stratavore cluster open-gate`.
 
+use stratavore_model::Command;
 use stratavore_model::command::RecordAction;
-use stratavore_model::{Command, VERSION_7};
 use stratavore_proto::v1::{OpenGateRequest, OpenGateResponse};
 
 use crate::api::Api;
@@ -21,7 +21,6 @@ impl Api {
             Err(Shut::Restored(original)) => original.life.to_string(),
         };
         // The record comes first, so that the gate never opens without one.
-        self.check_cluster_version(VERSION_7, "opening the gate").await?;
         let record = Command::RecordAction(RecordAction {
             action: "open_gate".into(),
             details: format!("although {reason}"),

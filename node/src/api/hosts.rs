@@ -173,10 +173,7 @@ impl Api {
                 self.raft.read(|state| unsaved::sessions_on(state, &host).map(|row| row.id).collect());
             self.checkpoint_before_leaving(caller.actor(), sessions).await;
         }
-        let command = Command::DrainHost(DrainHost {
-            host: host.clone(),
-            accept_loss: self.can_accept_loss(accept_loss),
-        });
+        let command = Command::DrainHost(DrainHost { host: host.clone(), accept_loss });
         let respond = |state: &State, reply: &Reply| {
             let unsaved =
                 unsaved::sessions_on(state, &host).filter_map(|row| row.unsaved_work(state, None)).collect();

@@ -1,6 +1,6 @@
 //! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/internals/protocol.md).
 
-use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State, VERSION_7};
+use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
@@ -12,10 +12,7 @@ use crate::error::ApiError;
 impl Api {
     /// Fills in the level of a launch that names none. Refuses one that asks for less than its project requires, because apply
     /// would override that choice without a word.
-    pub(super) async fn choose_isolation(
-        &self,
-        request: &mut v1::LaunchRunnersRequest,
-    ) -> Result<(), ApiError> {
+    pub(super) fn choose_isolation(&self, request: &mut v1::LaunchRunnersRequest) -> Result<(), ApiError> {
         let (project, Some(spec)) = (&request.project, &mut request.spec) else { return Ok(()) };
         let named = isolation::from_proto("spec.isolation", spec.isolation)?;
         let required = self.raft.read(|state| Some(state.project(&project.parse().ok()?)?.isolation));
@@ -40,17 +37,11 @@ impl Api {
         if named.is_none() {
             spec.isolation = isolation::to_proto(level);
         }
-        // A client of an earlier release sends a session's spec back without its image.
+        // A client may send a session's spec back without its image.
         if let Some((_, image)) = source.filter(|_| level == Isolation::Container && spec.image.is_empty()) {
             spec.image = image;
         }
-        if level.is_sandboxed() || spec.unattended || !spec.image.is_empty() {
-            self.check_cluster_version(VERSION_7, "a launch in a sandbox or container").await
-        } else if level == Isolation::User {
-            self.check_finalized("--isolation user").await
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 }
 
@@ -75,7 +66,7 @@ pub(super) fn secrets_note(state: &State, runner: &RunnerRecord) -> Option<Strin
     (!names.is_empty()).then(|| format!("these secrets can be read inside the sandbox: {names}"))
 }
 
-/// Refuses a tunnel to a sandboxed session on a host that would serve it outside, such as one that was downgraded.
+/// Refuses a tunnel to a sandboxed session on a host that would serve it outside, because it has lost its sandbox.
 pub(super) fn check_host_confines(state: &State, session: Uuid, host: HostId) -> Result<(), Rejected> {
     match state.session(session).zip(state.host(host)) {
         Some((row, host)) if row.spec.isolation.is_sandboxed() && !Isolation::Sandbox.is_offered_by(host) => {

@@ -1,71 +1,50 @@
 //! Turns the choices of a launch request into a complete spec, and lists the coding agents that it can name.
 
-use stratavore_adapter::{AgentChoice, CODING_AGENTS, CodingAgent, Kind, Mode};
+use stratavore_adapter::{AgentChoice, CODING_AGENTS, CodingAgent};
 use stratavore_launch::{ProjectDefaults, Refusal};
 use stratavore_model::state::query;
-use stratavore_model::{ProjectName, Rejected, VERSION_8, VERSION_9};
+use stratavore_model::{ProjectName, Rejected};
 use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
-use crate::convert::{id, profile, project, runner, session};
+use crate::convert::{id, profile, project, runner};
 use crate::error::ApiError;
 
 pub(crate) fn rejected(refusal: Refusal) -> Rejected {
     Rejected::bad_argument(refusal.field, format!("{}: {}", refusal.what, refusal.why), refusal.next)
 }
 
+/// Puts the model and the cost limit that a resume has chosen into its spec.
+pub(super) fn prepare_resume(request: &mut v1::LaunchRunnersRequest) -> Result<(), Rejected> {
+    let Some(choices) = &request.resume else { return Ok(()) };
+    let resumes =
+        |spec: &&mut v1::RunnerSpec| spec.session.as_ref().is_some_and(|session| !session.id.is_empty());
+    let Some(spec) = request.spec.as_mut().filter(resumes) else {
+        let message = "these choices are only for a session that is resumed";
+        return Err(Rejected::bad_argument("resume", message, "use `choices` for a new one"));
+    };
+    if let Some(model) = &choices.model {
+        stratavore_launch::change_model(spec, model)
+            .map_err(|refusal| rejected(Refusal { field: "resume.model", ..refusal }))?;
+    }
+    if let Some((session, micro_usd)) = spec.session.as_mut().zip(choices.cost_limit_micro_usd) {
+        session.cost_limit = Some(v1::CostLimit { micro_usd, from_file: false, only_lowers: false });
+    }
+    Ok(())
+}
+
 impl Api {
     /// Gives a session that is resumed or forked the mode and the prompt that it had, whatever the client knows of those.
-    pub(super) async fn complete_mode(&self, request: &mut v1::LaunchRunnersRequest) -> Result<(), ApiError> {
-        let Some(spec) = &mut request.spec else { return Ok(()) };
-        let Some(session) = &spec.session else { return Ok(()) };
-        if session.agent == Kind::Acp.name() && session.mode == Mode::Task.name() {
-            self.check_cluster_version(VERSION_8, "a task for a coding agent that uses ACP").await?;
-        }
-        if session.plan || session.approves_plan.is_some() {
-            self.check_cluster_version(VERSION_9, "a task that plans first").await?;
-        }
+    pub(super) fn complete_mode(&self, request: &mut v1::LaunchRunnersRequest) {
+        let Some(spec) = &mut request.spec else { return };
+        let Some(session) = &spec.session else { return };
         let source = session.id.parse().ok().or_else(|| session.origin.as_ref()?.scope.parse().ok());
         self.raft.read(|state| {
             if let Some(source) = source.and_then(|id| state.session(id)) {
                 stratavore_launch::continue_from(spec, &runner::spec_to_proto(&source.spec));
             }
-            session::fit_mode_to_version(state, spec);
         });
-        Ok(())
-    }
-
-    /// Puts the model and the cost limit that a resume has chosen into its spec.
-    pub(super) async fn prepare_resume(
-        &self,
-        request: &mut v1::LaunchRunnersRequest,
-    ) -> Result<(), ApiError> {
-        let Some(choices) = &request.resume else { return Ok(()) };
-        self.check_cluster_version(
-            stratavore_model::VERSION_10,
-            "changing the model, the cost limit or the conversation",
-        )
-        .await?;
-        let resumes =
-            |spec: &&mut v1::RunnerSpec| spec.session.as_ref().is_some_and(|session| !session.id.is_empty());
-        let Some(spec) = request.spec.as_mut().filter(resumes) else {
-            let message = "these choices are only for a session that is resumed";
-            return Err(Rejected::bad_argument("resume", message, "use `choices` for a new one").into());
-        };
-        if let Some(model) = &choices.model {
-            stratavore_launch::change_model(spec, model).map_err(|refusal| {
-                Rejected::bad_argument(
-                    "resume.model",
-                    format!("{}: {}", refusal.what, refusal.why),
-                    refusal.next,
-                )
-            })?;
-        }
-        if let Some((session, micro_usd)) = spec.session.as_mut().zip(choices.cost_limit_micro_usd) {
-            session.cost_limit = Some(v1::CostLimit { micro_usd, from_file: false, only_lowers: false });
-        }
-        Ok(())
     }
 
     /// Replaces the choices of `request`, if it has any, by what they mean in the project as it is now, or as one of `creates`
@@ -102,7 +81,7 @@ impl Api {
     ) -> Result<v1::ListCodingAgentsResponse, ApiError> {
         let to_proto = |agent: &'static CodingAgent| {
             let choice = AgentChoice::from(agent);
-            // The default program of an adapter keeps the adapter's name, which earlier releases listed.
+            // The default program of an adapter keeps the adapter's name, which clients may have stored.
             let is_default = agent.kind.coding_agent() == Some(agent);
             v1::CodingAgent {
                 agent: if is_default { agent.kind.name() } else { choice.name() }.into(),

@@ -8,9 +8,7 @@ use stratavore_join::login::{Certificate, Poll, Progress};
 use stratavore_model::command::{DecideLogin, RecordCommandLine};
 use stratavore_model::identity::sign_on::{CommandLine, LoginDecision, PendingLogin, pending_login};
 use stratavore_model::state::canonical;
-use stratavore_model::{
-    Actor, Code, Command, ID_ALPHABET, NAME_BYTES_MAX, Rejected, SpkiHash, UserName, VERSION_8,
-};
+use stratavore_model::{Actor, Code, Command, ID_ALPHABET, NAME_BYTES_MAX, Rejected, SpkiHash, UserName};
 use uuid::Uuid;
 
 use crate::api::Api;
@@ -68,7 +66,6 @@ impl Api {
             let next = "ask an admin for a token: `stratavore token create --role user`";
             return Err(Rejected::new(Code::WebOff, "this cluster has no single sign-on", next).into());
         };
-        self.check_cluster_version(VERSION_8, "single sign-on").await?;
         let key = PublicKey::from_csr(&poll.csr_der).map_err(|error| {
             Rejected::bad_argument("csr_der", error.to_string(), "use `stratavore login`")
         })?;

@@ -9,7 +9,7 @@ use stratavore_journal::{names, remote};
 use stratavore_model::command::{SendMessages, WithdrawMessage};
 use stratavore_model::session::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
 use stratavore_model::session::{SessionState, resolve, session_of_runner};
-use stratavore_model::{Code, Command, Rejected, RunnerId, State, VERSION_7};
+use stratavore_model::{Code, Command, Rejected, RunnerId, State};
 use stratavore_proto::v1::{
     ListMessagesRequest, ListMessagesResponse, SendInputRequest, SendInputResponse, WaitingMessage,
     WithdrawMessageRequest, WithdrawMessageResponse,
@@ -87,8 +87,7 @@ fn readable(line: &str) -> String {
 
 fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Result<Destination, ApiError> {
     let runner = caller.resolve_runner(state, runner)?;
-    let Some(session) = session_of_runner(state, runner).filter(|_| state.is_version_at_least(VERSION_7))
-    else {
+    let Some(session) = session_of_runner(state, runner) else {
         return Ok(Destination::Terminal);
     };
     if !mailbox::takes_messages(state, session) {
@@ -332,17 +331,8 @@ impl Api {
         request: WithdrawMessageRequest,
     ) -> Result<WithdrawMessageResponse, ApiError> {
         let session = parse_session_id(&request.session_id)?;
-        let command = if self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
-            Ok(Command::WithdrawMessage(WithdrawMessage { session, id: request.message_id }))
-        } else {
-            let advice = "update every node, then run `stratavore cluster finalize`";
-            Err(Rejected::new(
-                Code::NotFinalized,
-                "this cluster's version does not store messages yet",
-                advice,
-            ))
-        };
-        self.propose_and_respond(&caller, &request.request_id, command, |_, _| {
+        let command = Command::WithdrawMessage(WithdrawMessage { session, id: request.message_id });
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
             Some(WithdrawMessageResponse {})
         })
         .await

@@ -56,7 +56,6 @@ mod workflows;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use stratavore_model::command::{FIRST_RELEASE, VERSION_6};
 use stratavore_model::{Code, Command, Entry, Millis, NodeId, Rejected, Reply, State};
 use stratavore_proto::v1;
 use stratavore_raft::{Handle, ReadError};
@@ -171,8 +170,7 @@ impl Api {
         let request_id = Some(id::parse_request_id(request_id)?);
         let entry =
             Entry { actor: caller.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        // Apply would refuse it too, but a node of an older release stops at a command that it cannot read.
-        self.check_cluster_version(entry.command.min_cluster_version(), "this request").await?;
+        self.check_version_allows(&entry.command).await?;
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
         self.raft.read(|state| respond(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!(
@@ -181,7 +179,7 @@ impl Api {
         })
     }
 
-    /// Puts into the audit log what `caller` has done outside the replicated state. Before cluster version 7 only this node's log has it.
+    /// Puts into the audit log what `caller` has done outside the replicated state.
     async fn record_action(&self, caller: &Authorized<caller::Administer>, action: &str, details: String) {
         let command =
             Command::RecordAction(stratavore_model::command::RecordAction { action: action.into(), details });
@@ -197,21 +195,16 @@ impl Api {
         self.quarantine.check_can_serve().map_err(|reason| ReadError::Unavailable(reason).into())
     }
 
-    /// [`Self::check_cluster_version`] for a feature of cluster version 6.
-    async fn check_finalized(&self, feature: &str) -> Result<(), ApiError> {
-        self.check_cluster_version(VERSION_6, feature).await
-    }
-
-    /// Refuses `feature` with `not_finalized` unless the cluster has `version`. Until then some nodes might run an older release,
-    /// which cannot read the new commands and would ignore new fields of existing commands (rule P22).
-    async fn check_cluster_version(&self, version: u32, feature: &str) -> Result<(), ApiError> {
-        let is_finalized =
-            || version <= FIRST_RELEASE || self.raft.read(|state| state.is_version_at_least(version));
+    /// Refuses a command that is newer than the cluster's version. Apply would refuse it too, but a node of the previous release stops
+    /// at a command that it cannot read (rule P22).
+    async fn check_version_allows(&self, command: &Command) -> Result<(), ApiError> {
+        let version = command.min_cluster_version();
+        let is_finalized = || self.raft.read(|state| state.is_version_at_least(version));
         // The local state might be out of date, so let it catch up and check again before refusing.
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {
             return Ok(());
         }
-        let message = format!("{feature} needs cluster version {version}");
+        let message = format!("this request needs cluster version {version}");
         let next_step = "update every node, then run `stratavore cluster finalize`";
         Err(Rejected::new(Code::NotFinalized, message, next_step).into())
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use stratavore_model::command::Launch;
 
-use stratavore_model::session::preview::{SERVERS_FEATURE, Status, runner_name};
-use stratavore_model::{Code, Command, Rejected, RunnerId, SessionRecord, State, VERSION_9, VERSION_10};
+use stratavore_model::session::preview::{Status, runner_name};
+use stratavore_model::{Code, Command, Rejected, RunnerId, SessionRecord, State};
 use stratavore_proto::{PreviewState, v1};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -185,7 +185,6 @@ impl Api {
         let source =
             Box::new(self.raft.read(|state| resolve_task(state, &caller, &request.session).cloned())?);
         self.check_preview_access(&caller, source.id)?;
-        self.check_cluster_version(VERSION_9, "a preview").await?;
         self.raft.read(|state| check_is_configured(state, &source))?;
         let look = || self.raft.read(|state| observe(state, &source, request.base));
         let deadline = Instant::now() + WAIT;
@@ -278,9 +277,6 @@ impl Api {
     ) -> Result<(), ApiError> {
         let source = self.raft.read(|state| state.session(source).cloned()).ok_or_else(deleted_session)?;
         let (preview, origin, feature) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
-        if feature == SERVERS_FEATURE {
-            self.check_cluster_version(VERSION_10, "a preview with `servers`, `prepare` or `note`").await?;
-        }
         let mut spec = source.spec_for_preview(preview, origin, feature);
         // A colleague's fork would get the same variables.
         spec.env =

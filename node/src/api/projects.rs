@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
-use stratavore_model::{Command, ProjectName, Reply, State, VERSION_7};
+use stratavore_model::{Command, ProjectName, Reply, State};
 use stratavore_proto::v1::{
     CreateProjectRequest, CreateProjectResponse, ListProjectsRequest, ListProjectsResponse, Project,
     RemoveProjectRequest, RemoveProjectResponse, SetQuotaRequest, SetQuotaResponse, UpdateProjectRequest,
@@ -42,15 +42,6 @@ impl Api {
     ) -> Result<CreateProjectResponse, ApiError> {
         let request_id = std::mem::take(&mut request.request_id);
         request.time_zone = time_zone::canonical_name(&request.time_zone)?;
-        if request.max_memory_bytes > 0 || !request.time_zone.is_empty() {
-            // Nodes that still run release 0.1.0 would ignore these fields. The fields are therefore refused until all nodes are
-            // upgraded and an admin has run `stratavore cluster finalize`, which raises the cluster version.
-            // The string below begins the error message, which ends with "needs cluster version N".
-            self.check_finalized("each of --memory-limit and --time-zone").await?;
-        }
-        if request.repository.is_some() {
-            self.check_cluster_version(VERSION_7, "a project with a repository").await?;
-        }
         let respond = |state: &State, reply: &Reply| {
             project_from_reply(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
@@ -79,8 +70,7 @@ impl Api {
         })?;
         // The quotas that apply to the cluster as a whole.
         let global_quotas = self.raft.read(project::global_quotas);
-        let completes_launches = self.raft.read(|state| state.is_version_at_least(VERSION_7));
-        Ok(ListProjectsResponse { projects, info: Some(read_info), global_quotas, completes_launches })
+        Ok(ListProjectsResponse { projects, info: Some(read_info), global_quotas, completes_launches: true })
     }
 
     pub(crate) async fn update_project(
@@ -121,12 +111,6 @@ impl Api {
             gathers_evidence,
             reviewer,
         };
-        if tells_overlaps.is_some() {
-            self.check_cluster_version(VERSION_7, "--tell-overlaps").await?;
-        }
-        if gathers_evidence.is_some() || update.reviewer.is_some() {
-            self.check_cluster_version(stratavore_model::VERSION_8, "evidence or a second opinion").await?;
-        }
         if let Some(name) = update.reviewer.as_ref().filter(|name| !name.is_empty()) {
             self.confirm_state_is_current().await?;
             // Apply cannot read a profile's options. It refuses, and records, a caller who may not change the project.
@@ -136,13 +120,6 @@ impl Api {
                     .filter(|project| caller.is_allowed(state, Some(&project.name)));
                 project.map(|project| crate::convert::assessment::reviewer(state, project, name)).transpose()
             })?;
-        }
-        if update.repository.is_some() {
-            self.check_cluster_version(VERSION_7, "a project with a repository").await?;
-        }
-        if update.sandbox.is_some() || update.isolation.is_some_and(stratavore_model::Isolation::is_sandboxed)
-        {
-            self.check_cluster_version(VERSION_7, "a setting for sandboxes").await?;
         }
         let respond = |state: &State, reply: &Reply| {
             Some(UpdateProjectResponse { project: project_from_reply(state, reply) })

@@ -5,9 +5,7 @@ use std::time::Duration;
 use stratavore_model::command::SetProvider;
 use stratavore_model::identity::secret::holder_key;
 use stratavore_model::state::query;
-use stratavore_model::{
-    Actor, Command, HostId, HostRecord, HostState, ProjectName, Rejected, SecretBytes, VERSION_9, VERSION_10,
-};
+use stratavore_model::{Actor, Command, HostId, HostRecord, HostState, ProjectName, Rejected, SecretBytes};
 use stratavore_proto::v1::{self, host_stream_reply, stream_header};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -39,7 +37,6 @@ impl Api {
         request: v1::SetProviderRequest,
     ) -> Result<v1::SetProviderResponse, ApiError> {
         self.check_project_permission(&caller, &request.project)?;
-        self.check_cluster_version(VERSION_9, "a model provider").await?;
         let project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
         let api = provider::parse_api(&request.api)?;
         let mut settings = provider::settings_from_proto(api, &request)?;
@@ -66,10 +63,7 @@ impl Api {
             if reply.url.trim_end_matches("/v1") == settings.url.trim_end_matches("/v1") {
                 settings.url = reply.url;
             }
-            // Nodes of earlier releases would not store it.
-            settings.context_window = reply
-                .context_window
-                .filter(|_| self.raft.read(|state| state.is_version_at_least(VERSION_10)));
+            settings.context_window = reply.context_window;
             response.context_window = settings.context_window;
             response.tested_on = Some(host);
             response.warnings = reply.warnings;
@@ -119,9 +113,7 @@ impl Api {
         self.raft.read(|state| {
             let wanted = wanted.map(|name| query::resolve_host(state, name)).transpose()?;
             let can_test = |host: &&HostRecord| {
-                host.state == HostState::Ready
-                    && provider::is_supported_by(host)
-                    && wanted.map_or(!host.cordoned, |wanted| wanted.id == host.id)
+                host.state == HostState::Ready && wanted.map_or(!host.cordoned, |wanted| wanted.id == host.id)
             };
             let testers = || {
                 state.hosts().filter(can_test).map(|host| Tester {
@@ -153,7 +145,7 @@ impl Api {
         let last_try = Instant::now() + RECONNECT_WAIT;
         let (name, (_requests, mut replies)) = loop {
             let Some(Tester { id, name, route }) = self.choose_tester(host)? else {
-                return Err(untested("no host of this release is ready to make the test request".into()));
+                return Err(untested("no host is ready to make the test request".into()));
             };
             let request = stream_header::Request::ProviderTest(test.clone());
             if let Some(route) = route

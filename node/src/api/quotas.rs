@@ -3,7 +3,7 @@
 
 use stratavore_model::quota::{self, Resource, Usage};
 use stratavore_model::runner::QUOTA_REACHED;
-use stratavore_model::{ProjectName, RunnerId, RunnerRecord, RunnerState, State, VERSION_6};
+use stratavore_model::{ProjectName, RunnerId, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1;
 use stratavore_settings::project::NAME as PROJECT_FILE_NAME;
 
@@ -22,10 +22,6 @@ impl Api {
         request: &mut v1::LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
         let requested_spec = request.spec.get_or_insert_default();
-        if requested_spec.token_limit > 0 {
-            // `--token-limit` needs cluster version 6, so it is refused until the upgrade is finalized.
-            self.check_finalized("--token-limit").await?;
-        }
         // If the project is invalid or the caller lacks permission, do nothing here. A later step of the launch reports the
         // error.
         let Ok(project) = request.project.parse::<ProjectName>() else { return Ok(Vec::new()) };
@@ -35,9 +31,7 @@ impl Api {
             // The project might have been created through another node a moment ago, so let this node's state catch up.
             self.confirm_state_is_current().await.ok();
         }
-        // Leave the file out if the launch is not allowed, or if the upgrade is not finalized. Until it is finalized, some nodes
-        // might still run an older release, which would drop the spec's `file` (rule P22 in docs/internals/protocol.md).
-        if !self.raft.read(|state| is_launch_allowed(state) && state.is_version_at_least(VERSION_6)) {
+        if !self.raft.read(is_launch_allowed) {
             requested_spec.file = None;
             return Ok(Vec::new());
         }

@@ -1,5 +1,5 @@
 //! Decides the defaults of `stratavore run` and of the page's form: the project's coding agent, in a sandbox, without prompts.
-//! `LaunchRunners` keeps the defaults of earlier releases, so its callers send what they were told here.
+//! `LaunchRunners` has other defaults, so its callers send what they were told here.
 
 use stratavore_adapter::{AgentChoice, CodingAgent, Kind, recognise_kind};
 use stratavore_launch::{ANY_AGENT, ProjectDefaults};
@@ -83,7 +83,7 @@ fn resolve(
         obstacles: needs.obstacles(state),
         agent,
         endpoint: credentials.endpoint(),
-        has_providers: state.is_version_at_least(stratavore_model::VERSION_9),
+        has_providers: true,
         sees_host_login: needs.sees_host_login(state),
         command: spec.command.clone(),
         isolation: isolation::to_proto(level).max(v1::Isolation::Process.into()),

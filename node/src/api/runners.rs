@@ -5,14 +5,13 @@
 //! - `propose_and_respond` proposes a command to Raft, and converts the reply with one of the `*_response` functions below.
 //! - `prepare_read` waits until this node's state is current, unless the request accepts a stale result.
 //! - `confirm_state_is_current` waits in the same way, for calls that never accept a stale result.
-//! - `check_finalized` refuses a new feature until an operator has declared the cluster's upgrade complete.
 //!
 //! `Authorized::redact` clears a runner's sensitive fields, such as its environment, if the caller is only a viewer in the
 //! runner's project.
 
 use stratavore_model::command::{DeclareRunnerDead, PauseRunner};
 use stratavore_model::state::query::RunnerFilter;
-use stratavore_model::{Command, Rejected, Reply, RunnerId, State, VERSION_7};
+use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
     self, AdoptRunnerRequest, AdoptRunnerResponse, DeclareRunnerDeadRequest, DeclareRunnerDeadResponse,
     ExplainRunnerRequest, ExplainRunnerResponse, GetRunnerRequest, GetRunnerResponse, KillRunnersRequest,
@@ -124,7 +123,7 @@ impl Api {
         let has_predecessors = request.choices.as_ref().is_some_and(|choices| !choices.after.is_empty());
         self.complete_launch(caller, request, creates).await?;
         Box::pin(self.prepare_action(caller, request)).await?;
-        Box::pin(self.prepare_resume(request)).await?;
+        super::launch::prepare_resume(request)?;
         // A hold of 0 asks for the default. For sessions, the default comes from this node's configuration, and is clamped to the
         // cluster's limits.
         if let Some(spec) = request.spec.as_mut() {
@@ -151,43 +150,14 @@ impl Api {
             notes = self.raft.read(|state| persons::inherit(state, caller.actor(), &request.project, spec));
         }
 
-        // The argument of `check_finalized` completes the error message "... needs cluster version N".
-        if let Some((spec, project)) = request.spec.as_mut().zip(request.project.parse().ok()) {
+        if let Some((spec, project)) = request.spec.as_ref().zip(request.project.parse().ok()) {
             notes
                 .extend(self.raft.read(|state| {
                     crate::convert::cost_limit::check(state, caller.actor(), &project, spec)
                 })?);
         }
-        if request.spec.as_ref().is_some_and(|spec| spec.constraints.is_some()) {
-            self.check_finalized("a launch with resources, groups, conditions or tolerations").await?;
-        }
-        if request.spec.as_ref().is_some_and(|spec| {
-            spec.no_stdin
-                || spec.priority != 0
-                || spec.together
-                || spec.max_runtime_ms > 0
-                || !spec.god.is_empty()
-        }) {
-            self.check_finalized("a launch with --stdin, --priority, --together, --max-runtime or --god")
-                .await?;
-        }
-        self.choose_isolation(request).await?;
-        Box::pin(self.complete_mode(request)).await?;
-        if let Some(session) = request.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-            if session.repository.is_some() {
-                self.check_cluster_version(VERSION_7, "--branch").await?;
-            }
-            if session.checks.is_some() || session.publishing.is_some() || session.guarded {
-                self.check_cluster_version(VERSION_7, "a launch with --check or --pr").await?;
-            }
-            if !session.profile.is_empty() || !session.instructions.is_empty() {
-                self.check_cluster_version(VERSION_7, "a launch with instructions").await?;
-            }
-            // Older nodes would drop the field, and have no sandboxes whose placement it could improve.
-            if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
-                session.inputs.clear();
-            }
-        }
+        self.choose_isolation(request)?;
+        self.complete_mode(request);
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request. A successor gets its predecessor's.
         if !has_predecessors {
             notes.extend(Box::pin(self.read_project_file(caller, request)).await?);

@@ -3,7 +3,7 @@
 
 use stratavore_model::command::SetSecret;
 use stratavore_model::identity::secret;
-use stratavore_model::{Command, ProjectName, Rejected, SecretBytes, VERSION_8};
+use stratavore_model::{Command, ProjectName, Rejected, SecretBytes};
 use stratavore_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, SetSecretResponse,
 };
@@ -20,12 +20,9 @@ impl Api {
         caller: Authorized<Operate>,
         request: SetSecretRequest,
     ) -> Result<SetSecretResponse, ApiError> {
-        if request.plain {
-            self.check_cluster_version(VERSION_8, "a plain variable").await?;
-            if stratavore_proto::is_placeholder_in_sandbox(&request.name) {
-                let message = "that variable is a login, which is always a secret";
-                return Err(Rejected::bad_argument("plain", message, "set it without --plain").into());
-            }
+        if request.plain && stratavore_proto::is_placeholder_in_sandbox(&request.name) {
+            let message = "that variable is a login, which is always a secret";
+            return Err(Rejected::bad_argument("plain", message, "set it without --plain").into());
         }
         // A request without a value removes the secret.
         let command = Command::SetSecret(SetSecret {
@@ -34,9 +31,6 @@ impl Api {
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
             is_plain: request.plain,
         });
-        // Refuse if the cluster version is too old for secrets. Secrets need the same version as coding-agent sessions, so the
-        // check for sessions is reused.
-        let command = self.require_session_support(command);
         let respond = |state: &stratavore_model::State, _: &_| {
             let projects = state.projects().filter(|project| caller.is_allowed(state, Some(&project.name)));
             let of_project = |project: &stratavore_model::ProjectRecord| {
@@ -47,7 +41,7 @@ impl Api {
             withheld.dedup_by(|one, other| one.url == other.url);
             Some(SetSecretResponse { withheld })
         };
-        self.propose_and_respond(&caller, &request.request_id, command, respond).await
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), respond).await
     }
 
     /// Lists the secrets of the requested project. If the request names no project, lists the caller's personal secrets and

@@ -262,17 +262,10 @@ impl Api {
         if !accept_loss && self.raft.read(may_move) {
             self.checkpoint_before_leaving(caller.actor(), vec![session]).await;
         }
-        let command = Command::MoveSession(MoveSession {
-            session,
-            host,
-            accept_loss: self.can_accept_loss(accept_loss),
-        });
-        self.propose_and_respond(
-            &caller,
-            &request.request_id,
-            self.require_session_support(command),
-            |_, _| Some(MoveSessionResponse {}),
-        )
+        let command = Command::MoveSession(MoveSession { session, host, accept_loss });
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(MoveSessionResponse {})
+        })
         .await
     }
 
@@ -283,12 +276,9 @@ impl Api {
     ) -> Result<DeleteSessionResponse, ApiError> {
         let command =
             Command::DeleteSession(DeleteSession { session: parse_session_id(&request.session_id)? });
-        self.propose_and_respond(
-            &caller,
-            &request.request_id,
-            self.require_session_support(command),
-            |_, _| Some(DeleteSessionResponse {}),
-        )
+        self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
+            Some(DeleteSessionResponse {})
+        })
         .await
     }
 
@@ -392,10 +382,5 @@ impl Api {
             }
         }
         Ok(self.raft.read(|state| caller.require_permission(state, project.as_ref()))?)
-    }
-
-    /// Returns the command, or an error if the cluster has not been upgraded to a version that supports sessions.
-    pub(super) fn require_session_support(&self, command: Command) -> Result<Command, Rejected> {
-        self.raft.read(crate::sessions::check_version).map(|()| command)
     }
 }

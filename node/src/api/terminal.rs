@@ -138,7 +138,7 @@ impl Api {
             let row = state.session(id).filter(|row| !row.deleted)?;
             let host = row.resume_point?.host;
             let spec = crate::persons::spec_for_exec(caller.actor(), row, state);
-            let given = runner::environment(state, caller.actor(), &row.project, &spec, Some(host));
+            let given = runner::environment(state, caller.actor(), &row.project, &spec);
             Some((host, row.runner, if runs_command { given.env } else { Vec::new() }, given.secrets))
         });
         // `secrets` holds only the names of the secret variables.

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stratavore_model::command::{UseTerminal, VERSION_6};
+use stratavore_model::command::UseTerminal;
 use stratavore_model::{Actor, Command, Entry, RunnerId};
 use stratavore_proto::v1::AttachResponse;
 use stratavore_proto::v1::attach_response::Message;
@@ -18,9 +18,7 @@ pub(super) struct TerminalAudit {
     proposer: SpeculativePlacer,
     tasks: Tasks,
     actor: Actor,
-    /// The runner whose terminal is used, or `None` to record nothing. It is always `None` until an operator has raised the
-    /// cluster's version to `VERSION_6`. Until then, some nodes might be too old to read `UseTerminal`, the Raft command that
-    /// records a use (rule P22 in docs/internals/protocol.md).
+    /// The runner whose terminal is used, or `None` to record nothing.
     runner: Option<RunnerId>,
     /// Whether the client is the driver, according to the messages seen so far.
     is_driver: AtomicBool,
@@ -28,7 +26,6 @@ pub(super) struct TerminalAudit {
 
 impl TerminalAudit {
     pub(super) fn new(api: &Api, actor: &Actor, runner: Option<RunnerId>) -> Self {
-        let runner = runner.filter(|_| api.raft.read(|state| state.is_version_at_least(VERSION_6)));
         Self {
             proposer: api.placer.clone(),
             tasks: api.tasks.clone(),

@@ -20,7 +20,6 @@ use crate::api::caller::{Administer, Authorized};
 use crate::api::{Api, bearers};
 use crate::convert::{command, id, token, user};
 use crate::error::ApiError;
-use crate::join::has_changed_ca;
 
 fn token_from_reply(state: &State, reply: &Reply) -> Option<TokenInfo> {
     let Reply::Token(id) = reply else { return None };
@@ -58,15 +57,6 @@ fn ca_is_changing(state: &State, now: Millis) -> bool {
     })
 }
 
-/// The error for an old client. Such a client puts the fingerprint of the cluster's original CA into every token. Once that CA
-/// has been replaced, only a removed node would still present it. A joining machine would therefore trust only a removed node,
-/// and would reveal the token's secret to that node.
-fn client_too_old() -> Rejected {
-    let message = "this client would put the cluster's original CA into the token, but that CA was replaced when a node \
-                   was removed";
-    Rejected::new(Code::VersionTooOld, message, "install the version that the nodes run")
-}
-
 impl Api {
     /// Waits until a pending replacement of the CA is complete, so that the replacement does not invalidate the new token.
     async fn await_stable_ca(&self) {
@@ -87,12 +77,9 @@ impl Api {
         mut request: CreateTokenRequest,
     ) -> Result<CreateTokenResponse, ApiError> {
         request.uses = request.uses.filter(|uses| *uses != 1);
-        if request.uses.is_some() {
-            if request.role() == Role::Api {
-                let message = "an API token works until it expires or is revoked";
-                return Err(Rejected::bad_argument("uses", message, "leave it out").into());
-            }
-            self.check_cluster_version(stratavore_model::VERSION_7, "a token for several hosts").await?;
+        if request.uses.is_some() && request.role() == Role::Api {
+            let message = "an API token works until it expires or is revoked";
+            return Err(Rejected::bad_argument("uses", message, "leave it out").into());
         }
         // `role` is the kind of token: node, host, user or API. `roles` holds the access rights that the token gives.
         if request.role() == Role::Api {
@@ -109,20 +96,13 @@ impl Api {
         }
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
-        if request.roles.is_some() {
-            // Nodes that run the first release of Stratavore do not support `roles`. So the cluster must be finalized. The
-            // argument names the feature in the error message.
-            self.check_finalized("a role").await?;
-        } else if request.role() == Role::User
+        if request.roles.is_none()
+            && request.role() == Role::User
             && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
         {
             // The request names no `roles`, so default to the rights of a developer. A cluster that was created before `roles`
             // existed skips this branch. In such a cluster `roles` stays unset, which gives the rights of an admin.
             request.roles = Some(user::roles_to_proto(&Roles::cluster_wide(UserRole::Developer)));
-        }
-        // `pins_answer` means that the client will put the CA's fingerprint from the response into the token. Old clients do not.
-        if !request.pins_answer && self.raft.read(has_changed_ca) {
-            return Err(client_too_old().into());
         }
         self.propose_and_respond(&caller, &request_id, command::create_token(request), create_response).await
     }

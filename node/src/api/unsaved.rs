@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use stratavore_model::state::query;
-use stratavore_model::{Actor, SessionRecord, State, VERSION_7};
+use stratavore_model::{Actor, SessionRecord, State};
 use stratavore_proto::v1::{self, stream_header, tunnel_open};
 use uuid::Uuid;
 
@@ -25,16 +25,8 @@ pub(super) fn sessions_on<'a>(
 }
 
 impl Api {
-    /// The flag as it is proposed. Nodes of the previous release would drop it, and nothing is refused before version 7.
-    pub(super) fn can_accept_loss(&self, accept_loss: bool) -> bool {
-        accept_loss && self.raft.read(|state| state.is_version_at_least(VERSION_7))
-    }
-
     /// Asks the sessions' hosts for a checkpoint. A host reports the outcome in the session's summary before it answers.
     pub(super) async fn checkpoint_before_leaving(&self, person: &Actor, sessions: Vec<Uuid>) {
-        if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
-            return;
-        }
         let all =
             futures::stream::iter(sessions).for_each_concurrent(CHECKPOINTS_AT_ONCE, |session| async move {
                 self.ask_for_checkpoint(person, session).await;

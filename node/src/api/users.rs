@@ -5,7 +5,7 @@
 use stratavore_model::command::{RemoveUser, SetRoles};
 use stratavore_model::identity::role::UserRole;
 use stratavore_model::identity::sign_on;
-use stratavore_model::{Actor, Command, State, UserName, VERSION_8};
+use stratavore_model::{Actor, Command, State, UserName};
 use stratavore_proto::v1::{
     ListUsersRequest, ListUsersResponse, RemoveUserRequest, RemoveUserResponse, SetRolesRequest,
     SetRolesResponse,
@@ -23,7 +23,6 @@ fn removal_notes(state: &State, person: &Actor) -> Vec<String> {
         let fate = if policy.outlives_author(state) { "stays in force" } else { "is removed" };
         format!("their policy {} {fate}: {choice} {} {}", policy.id, policy.tool, policy.pattern)
     });
-    let fate = if state.is_version_at_least(VERSION_8) { "is removed" } else { "launches nothing any more" };
     let schedules = state.schedules().filter(|schedule| schedule.created_by == *person);
     let account = sign_on::people(state).find(|(user, _)| Actor::User(user.name.clone()) == *person);
     policies
@@ -34,7 +33,7 @@ fn removal_notes(state: &State, person: &Actor) -> Vec<String> {
         )
         .chain(
             schedules
-                .map(|schedule| format!("their schedule {} in {} {fate}", schedule.id, schedule.project)),
+                .map(|schedule| format!("their schedule {} in {} is removed", schedule.id, schedule.project)),
         )
         .collect()
 }

@@ -2,9 +2,7 @@
 
 use stratavore_model::command::{AcceptTask, ArchiveSession, ChooseAttempt, LaunchTasks};
 use stratavore_model::workflow::{self, ChoiceRule, Task, attempts};
-use stratavore_model::{
-    Code, Command, Rejected, SessionRecord, State, VERSION_7, VERSION_8, limits, session, spending,
-};
+use stratavore_model::{Code, Command, Rejected, SessionRecord, State, limits, session, spending};
 use stratavore_proto::v1;
 
 use crate::api::Api;
@@ -142,7 +140,6 @@ impl Api {
         launches: Vec<v1::LaunchRunnersRequest>,
         creates: &[v1::CreateProjectRequest],
     ) -> Result<(Vec<Task>, Vec<String>), ApiError> {
-        self.check_cluster_version(VERSION_7, "--after, --attempts and a schedule of several tasks").await?;
         let sessions_of = |launch: &v1::LaunchRunnersRequest| {
             launch.choices.as_ref().map_or(1, |choices| choices.attempts.len().max(1))
         };
@@ -264,10 +261,6 @@ impl Api {
         request: v1::AcceptTaskRequest,
     ) -> Result<v1::AcceptTaskResponse, ApiError> {
         self.prepare_read(None).await?;
-        self.check_cluster_version(VERSION_8, "accepting a task").await?;
-        if !request.warnings.is_empty() {
-            self.check_cluster_version(stratavore_model::VERSION_10, "dismissing warnings").await?;
-        }
         let session =
             self.raft.read(|state| resolve_task(state, &caller, &request.session).map(|found| found.id))?;
         let reason = Some(request.reason).filter(|reason| !reason.is_empty());
@@ -284,7 +277,6 @@ impl Api {
         request: v1::ArchiveSessionRequest,
     ) -> Result<v1::ArchiveSessionResponse, ApiError> {
         self.prepare_read(None).await?;
-        self.check_cluster_version(stratavore_model::VERSION_10, "archiving a task").await?;
         let session =
             self.raft.read(|state| resolve_task(state, &caller, &request.session).map(|found| found.id))?;
         let command = Command::ArchiveSession(ArchiveSession { session, is_archived: !request.undo });

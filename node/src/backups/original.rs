@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use stratavore_certs::Credentials;
 use stratavore_model::command::NodeNote;
-use stratavore_model::{HostState, Millis, NodeId, VERSION_7};
+use stratavore_model::{HostState, Millis, NodeId};
 use stratavore_raft::Handle;
 use tokio::time::timeout;
 
@@ -107,7 +107,7 @@ impl Probe {
                 tracing::error!(%error, "the gate's file cannot be changed");
             }
         }
-        if gate.permit().is_ok() && raft.read(|state| state.is_version_at_least(VERSION_7)) {
+        if gate.permit().is_ok() {
             let mut notes = NodeNotes::new(own, raft);
             notes.add(
                 NodeNote::Alert,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use stratavore_certs::KeyPair;
 use stratavore_model::command::ReserveNode;
-use stratavore_model::{Actor, Code, Command, Entry, Reply, SecretBytes};
+use stratavore_model::{Actor, Command, Entry, Reply, SecretBytes};
 use stratavore_raft::{Handle, ReservedNode};
 
 use crate::convert::id;
@@ -16,24 +16,19 @@ pub(crate) const KEY_PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
 /// Restoring this backup will create a new node. This function prepares that node's identity: it generates a key pair and
 /// registers the public key now, so that host agents will already trust the new node (rule P18 in docs/internals/protocol.md).
-///
-/// Returns `None` if the cluster has not enabled this feature yet, because its upgrade from an older release is not finalized
-/// (rule P22). A backup without such a key can still be restored, but an operator must then configure each host for the new node
-/// by hand.
 pub(crate) async fn reserve_node(
     raft: &Handle,
     actor: Actor,
     metrics_port: Option<u16>,
-) -> Result<Option<ReservedNode>, ApiError> {
+) -> Result<ReservedNode, ApiError> {
     let key = KeyPair::generate().map_err(|error| ApiError::Backup(error.to_string()))?;
     // `spki` is the hash of the public key (its SubjectPublicKeyInfo).
     let command = Command::ReserveNode(ReserveNode { spki: key.public().hash().0 });
     let entry = Entry { actor, request_id: None, at: id::now(), term: None, command };
     match raft.propose(entry).await?.reply {
         Reply::Node(node) => {
-            Ok(Some(ReservedNode { node, key: SecretBytes::new(key.pkcs8_der().to_vec()), metrics_port }))
+            Ok(ReservedNode { node, key: SecretBytes::new(key.pkcs8_der().to_vec()), metrics_port })
         }
-        Reply::Rejected(rejected) if rejected.code == Code::NotFinalized => Ok(None),
         Reply::Rejected(rejected) => Err(rejected.into()),
         other => Err(ApiError::Backup(format!("unexpected reply {other:?}"))),
     }

@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use stratavore_model::Actor;
 use stratavore_model::command::NodeNote;
-use stratavore_model::{Actor, VERSION_7};
 use stratavore_raft::{Handle, ReservedNode, Role};
 use stratavore_settings::format_error_chain;
 use stratavore_store::backup::{Export, Segments};
@@ -140,8 +140,8 @@ impl Schedule {
             match self.status.alarm(self.clock.now()) {
                 Some(alarm) if logged_at.is_none_or(|at| at.elapsed() >= REMINDER_PERIOD) => {
                     tracing::error!(reason = %alarm, "scheduled backups need attention");
-                    // One message for each alarm. An older node could not read this note.
-                    if logged_at.is_none() && self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
+                    // One message for each alarm.
+                    if logged_at.is_none() {
                         notes.add(NodeNote::Alert, format!("scheduled backups need attention: {alarm}"));
                     }
                     logged_at = Some(Instant::now());
@@ -219,7 +219,7 @@ impl Schedule {
         };
         if !progress.unused.as_ref().is_some_and(is_valid) {
             let metrics_port = saved_ports(&self.data_dir).map(|ports| ports.metrics);
-            progress.unused = reserve_node(&self.raft, Actor::System, metrics_port).await?;
+            progress.unused = Some(reserve_node(&self.raft, Actor::System, metrics_port).await?);
             tokio::time::sleep(KEY_PROPAGATION_TIME).await;
         }
         let name = BackupName { series, at_ms: self.clock.now().0 };
@@ -270,11 +270,9 @@ impl Schedule {
             .await?;
         if let (Some(gap), Some(leader)) = (super::describe_unreadable(&export), self.raft.metrics().leader) {
             tracing::error!(backup = %name, "{gap}");
-            if self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
-                let mut notes = NodeNotes::new(leader, self.raft.clone());
-                notes.add(NodeNote::Alert, gap);
-                notes.flush().await;
-            }
+            let mut notes = NodeNotes::new(leader, self.raft.clone());
+            notes.add(NodeNote::Alert, gap);
+            notes.flush().await;
         }
         Ok((tail, export.unreadable.is_empty()))
     }

@@ -67,7 +67,7 @@ impl Rabbitmq {
     }
 
     /// The ports to try, in order. If TLS is on and `port` has its default value (5672), the standard TLS port (5671) is tried
-    /// first. Port 5672 is tried next for compatibility with Stratavore's first release, which used that port for TLS too.
+    /// first. Port 5672 is tried next, because a broker may offer TLS there.
     pub(crate) fn ports(&self) -> Vec<u16> {
         if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::{State, VERSION_10};
+use stratavore_model::State;
 use stratavore_proto::v1;
 use stratavore_store::ArchiveConfig;
 
@@ -32,7 +32,7 @@ pub(crate) enum TaskHold {
 impl TaskHold {
     /// The hold that the leader offers to tasks now (rule P9).
     pub(crate) fn offer(self, state: &State, voters: usize) -> Option<u64> {
-        let cluster = state.cluster().filter(|cluster| cluster.version >= VERSION_10)?;
+        let cluster = state.cluster()?;
         match self {
             Self::Auto => {
                 (cluster.began_with_task_hold && voters >= AUTO_VOTERS_MIN).then_some(AUTO_TASK_HOLD_MS)
@@ -98,8 +98,7 @@ impl Sessions {
     /// Gives a session whose launch names no hold the default one.
     pub(crate) fn fill_in_hold(&self, state: &State, spec: &mut v1::RunnerSpec) {
         let Some(session) = &mut spec.session else { return };
-        session.has_default_hold =
-            spec.hold_ms == 0 && state.cluster().is_some_and(|cluster| cluster.version >= VERSION_10);
+        session.has_default_hold = spec.hold_ms == 0;
         if spec.hold_ms == 0 {
             spec.hold_ms = self.hold_within(state);
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stratavore_checkpoint::{Examination, Push, Remote, Signer, Target};
 use stratavore_contributions::loops::{Cluster, Failure, Result};
-use stratavore_contributions::{Act, Contribution, Facts, NotesFormat, Orders, Question, Turn};
+use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Turn};
 use stratavore_forge::{Account, SigningKey};
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::{
@@ -16,7 +16,7 @@ use stratavore_model::command::{
 use stratavore_model::forge::{ContributionRecord, ForgeRules, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
 use stratavore_model::spending::{Action, Period, Unit, Window};
-use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord, VERSION_8};
+use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord};
 
 use super::secrets::Secrets;
 use super::{facts, launch};
@@ -204,20 +204,15 @@ impl Cluster for ProjectCluster {
                 .raft
                 .read(|state| launch::build(state, &self.sessions.config, &self.project, contribution, run))
         };
-        let is_version_8 = self.term.raft.read(|state| state.is_version_at_least(VERSION_8));
         let step = Box::new(AdvancePull {
             id: contribution.id.clone(),
             project: self.project.clone(),
             revision: contribution.revision,
             runner: facts.session.as_ref().and_then(|session| session.runner),
             status: contribution.status.clone(),
-            notes: contribution.notes.to_json(if is_version_8 {
-                NotesFormat::Newest
-            } else {
-                NotesFormat::First
-            }),
+            notes: contribution.notes.to_json(),
             adopts: contribution.session,
-            measures: contribution.measures().filter(|_| is_version_8),
+            measures: contribution.measures(),
             launch: run.map(build).transpose().map_err(refused)?,
             asks: asks.map(|Question { text, choices }| QuestionContent {
                 kind: OPTIONS.into(),

@@ -82,7 +82,6 @@ fn first(
     let spec = stratavore_launch::complete(spec, choices, project::defaults(project));
     let mut spec =
         spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
-    crate::convert::session::fit_mode_to_version(state, &mut spec);
     config.fill_in_hold(state, &mut spec);
     let spec = runner::spec_from_proto(spec)?;
     let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };

@@ -23,7 +23,7 @@ pub(crate) fn from_proto(change: v1::SessionChange) -> Change {
     }
 }
 
-/// Also describes a session of an earlier release, as far as anything is known.
+/// Also describes a session without a recorded change, as far as anything is known.
 pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionChange {
     let unrecorded =
         Change { has_gap: session.summary.turns > 0 || session.summary.closed, ..Change::default() };

@@ -2,15 +2,15 @@
 
 use stratavore_adapter::{AgentChoice, Kind};
 use stratavore_model::spending::{Action, cost_limit};
-use stratavore_model::{Actor, ProjectName, Rejected, SessionRecord, State, VERSION_9};
+use stratavore_model::{Actor, ProjectName, Rejected, SessionRecord, State};
 use stratavore_proto::v1;
 
 use super::credentials::Run;
 
+const ADVICE: &str = "limit its time with --max-runtime instead";
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 enum Unenforceable {
-    #[error("the cluster is not at version 9 yet")]
-    OldCluster,
     #[error("the requests of this program may bypass the model proxy")]
     Unmetered,
     #[error("without an API key it may use a subscription, whose usage has no price")]
@@ -28,7 +28,6 @@ impl Unenforceable {
         // A sandbox gets a host's API key, but not its login.
         let is_sandboxed = matches!(spec.isolation(), v1::Isolation::Sandbox | v1::Isolation::Container);
         let is_paid = match stratavore_launch::kind_of(spec) {
-            _ if !state.is_version_at_least(VERSION_9) => return Some(Self::OldCluster),
             Kind::Acp if credentials.uses_provider() => true,
             Kind::Acp | Kind::Command => return Some(Self::Unmetered),
             Kind::Claude => {
@@ -50,14 +49,7 @@ impl Unenforceable {
     }
 
     fn warning(self) -> String {
-        format!("the cost limit may not hold, because {self}; {}", self.advice())
-    }
-
-    const fn advice(self) -> &'static str {
-        match self {
-            Self::OldCluster => "update every node, then run `stratavore cluster finalize`",
-            Self::Unmetered | Self::Subscription => "limit its time with --max-runtime instead",
-        }
+        format!("the cost limit may not hold, because {self}; {ADVICE}")
     }
 }
 
@@ -66,7 +58,7 @@ pub(crate) fn check(
     state: &State,
     person: &Actor,
     project: &ProjectName,
-    spec: &mut v1::RunnerSpec,
+    spec: &v1::RunnerSpec,
 ) -> Result<Option<String>, Rejected> {
     let Some(limit) = spec.session.as_ref().and_then(|session| session.cost_limit) else { return Ok(None) };
     let Some(why) = Unenforceable::find(state, person, project, spec) else { return Ok(None) };
@@ -74,11 +66,8 @@ pub(crate) fn check(
         return Err(Rejected::bad_argument(
             "cost_limit",
             format!("the cost limit cannot be enforced: {why}"),
-            why.advice(),
+            ADVICE,
         ));
-    }
-    if why == Unenforceable::OldCluster {
-        spec.session.iter_mut().for_each(|session| session.cost_limit = None);
     }
     Ok(Some(format!("warning: {}", why.warning())))
 }

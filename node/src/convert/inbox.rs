@@ -37,7 +37,7 @@ pub(crate) fn question_to_proto(record: &QuestionRecord, state: &State) -> v1::Q
         started_by: record.started_by.to_string(),
         // True if the question does not appear on the coding agent's own screen.
         hidden: asked.hidden,
-        passed_on: record.has_late_answer() && state.is_version_at_least(stratavore_model::VERSION_7),
+        passed_on: record.has_late_answer(),
     }
 }
 

@@ -2,8 +2,8 @@
 
 use stratavore_adapter::providers::CONTEXT_WINDOWS_VARIABLE;
 use stratavore_model::identity::secret::{ProviderSettings, SecretRecord};
-use stratavore_model::{HostRecord, Rejected, State};
-use stratavore_proto::model_api::{ModelApi, PROVIDERS_FEATURE};
+use stratavore_model::{Rejected, State};
+use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
 use url::Url;
 
@@ -15,10 +15,6 @@ const TEXT_BYTES_MAX: usize = 1024;
 const KEY_BYTES_MAX: usize = 8192;
 /// Coding agents do not start without a key, even if the server needs none.
 const UNUSED_KEY: &str = "stratavore-no-key-needed";
-
-pub(crate) fn is_supported_by(host: &HostRecord) -> bool {
-    host.features.iter().any(|feature| feature == PROVIDERS_FEATURE)
-}
 
 pub(crate) fn to_proto(row: &SecretRecord, project: &str) -> Option<v1::ModelProvider> {
     let (api, settings) = row.as_provider()?;

@@ -268,12 +268,8 @@ pub(crate) fn environment(
     person: &Actor,
     project: &ProjectName,
     spec: &RunnerSpec,
-    host: Option<HostId>,
 ) -> Environment {
-    let mut credentials = Run::of(person, project, spec).credentials(state);
-    if !host.and_then(|id| state.host(id)).is_some_and(super::provider::is_supported_by) {
-        credentials = credentials.without_provider_keys();
-    }
+    let credentials = Run::of(person, project, spec).credentials(state);
     let is_claude = spec.session.as_ref().is_some_and(|session| session.agent == Kind::Claude.name());
     let claude_settings =
         spec.file.as_deref().filter(|_| is_claude).into_iter().flat_map(project::claude_env_vars);
@@ -370,7 +366,7 @@ pub(crate) fn start_request(
     kill_grace_ms: u64,
 ) -> v1::RunnerStart {
     let Environment { env, secrets, refusal } =
-        environment(state, &record.created_by, &record.project, &record.spec, record.host);
+        environment(state, &record.created_by, &record.project, &record.spec);
     let mut start = v1::RunnerStart {
         command: record.spec.command.clone(),
         env,

@@ -4,10 +4,6 @@ use stratavore_model::runner::sandbox::{HOST_LOGIN, Network, SandboxChange, Sand
 use stratavore_model::{Isolation, Rejected, RunnerRecord, SessionRecord, State};
 use stratavore_proto::v1;
 
-/// What a host agent runs that knows no sandboxes, for example after a downgrade.
-const REFUSAL_SCRIPT: &str =
-    "echo 'error: this host agent is too old for sandboxes; next: update it' >&2; exit 125";
-
 pub(crate) fn rules_to_proto(rules: SandboxRules) -> v1::SandboxRules {
     v1::SandboxRules { network: rules.network.as_str().into(), allowed: rules.allowed, image: rules.image }
 }
@@ -47,7 +43,7 @@ pub(super) fn egress_rules_of(rules: &SandboxRules, further_hosts: &[String]) ->
     }
 }
 
-/// Moves all that a sandboxed runner needs to where only a host agent with sandboxes finds it (rule X2).
+/// Moves all that a sandboxed runner needs into `start.sandbox`. Only a command that fails is left outside (rule X2).
 pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state: &State) {
     let spec = &runner.spec;
     let Some(session) = spec.session.as_deref().filter(|_| spec.isolation.is_sandboxed()) else { return };
@@ -70,10 +66,7 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
 
 fn move_into(sandbox: v1::SandboxStart, start: &mut v1::RunnerStart) {
     start.sandbox = Some(v1::SandboxStart {
-        command: std::mem::replace(
-            &mut start.command,
-            ["/bin/sh", "-c", REFUSAL_SCRIPT].map(Into::into).into(),
-        ),
+        command: std::mem::replace(&mut start.command, vec!["false".into()]),
         env: std::mem::take(&mut start.env),
         session: start.session.take(),
         workdir: std::mem::replace(&mut start.workdir, "/".into()),
@@ -86,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn x2_an_earlier_host_agent_finds_only_a_command_that_fails() {
+    fn x2_only_a_command_that_fails_is_left_outside_the_sandbox() {
         let mut start = v1::RunnerStart {
             command: vec!["true".into()],
             env: vec![v1::EnvVar { name: "GIT_TOKEN".into(), value: "made-up".into() }],
@@ -96,7 +89,6 @@ mod tests {
         move_into(v1::SandboxStart::default(), &mut start);
         assert_eq!(start.sandbox.take().unwrap().command, ["true"]);
         assert!(start.env.is_empty() && start.session.is_none());
-        let ran = std::process::Command::new(&start.command[0]).args(&start.command[1..]).output().unwrap();
-        assert_eq!(ran.status.code(), Some(125));
+        assert_eq!(start.command, ["false"]);
     }
 }

@@ -300,26 +300,6 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
     Ok(converted)
 }
 
-/// Nodes of earlier releases would drop these fields. Hosts then tell the mode by the command.
-pub(crate) fn fit_mode_to_version(state: &State, spec: &mut v1::RunnerSpec) {
-    if let Some(session) = &mut spec.session {
-        session.needs_test_reports &= state.is_version_at_least(stratavore_model::VERSION_9);
-        session.needs_check_port &= state.is_version_at_least(stratavore_model::VERSION_10);
-        if let Some(limit) = &mut session.cost_limit {
-            limit.only_lowers &= state.is_version_at_least(stratavore_model::VERSION_10);
-        }
-        session.needs_services &= state.is_version_at_least(stratavore_model::VERSION_10);
-        session.waits_for_busy_host &= state.is_version_at_least(stratavore_model::VERSION_9);
-    }
-    if let Some(session) =
-        spec.session.as_mut().filter(|_| !state.is_version_at_least(stratavore_model::VERSION_8))
-    {
-        session.mode.clear();
-        session.prompt.clear();
-        session.task_if_checked = false;
-    }
-}
-
 /// The earlier starts of a session's runner that are known to have exited by themselves.
 pub(crate) fn known_exits(runner: &RunnerRecord) -> Option<v1::KnownExits> {
     let exited = runner.earlier.iter().filter(|start| start.exit.reason == "exited");

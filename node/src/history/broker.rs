@@ -172,7 +172,7 @@ impl Broker {
         ];
         for (name, value) in attributes {
             // Each header is sent in two spellings. The CloudEvents specification for AMQP prefers the underscore, because the
-            // message filters of Java clients (JMS selectors) need it. Consumers written for Stratavore's first release expect the colon.
+            // message filters of Java clients (JMS selectors) need it. Existing consumers expect the colon.
             for separator in ['_', ':'] {
                 headers.insert(
                     format!("cloudEvents{separator}{name}").into(),

@@ -88,9 +88,7 @@ impl History {
         let check = Box::pin(async {
             let mut database = Database::connect(self.permit()?, settings).await?;
             let mut description = match schema::read_version(&mut database, settings).await? {
-                // The schema of Stratavore's first release is enough for history queries, so they work even if later migrations
-                // are pending. A lower version means that the database is not fully set up yet (0 if it is empty).
-                version @ schema::FIRST_RELEASE_VERSION.. => {
+                version @ NEWEST_VERSION.. => {
                     format!("connected, answers history queries, schema version {version}")
                 }
                 version => format!(

@@ -13,7 +13,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use stratavore_model::command::VERSION_6;
 use stratavore_model::{EventId, Link, Millis};
 use stratavore_raft::{EventError, Handle};
 use tokio::time::Instant;
@@ -134,14 +133,11 @@ impl Projector {
     /// Connects, creates the tables, and reads the cursor.
     pub(crate) async fn connect(&self) -> Result<Attempt, OperationError> {
         let mut database = Database::connect(self.history.permit()?, &self.settings).await?;
-        let (cluster_id, incarnation, row_hmac, is_version_6) = self.raft.read(|state| {
+        let (cluster_id, incarnation, row_hmac) = self.raft.read(|state| {
             let id = state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default();
-            (id, state.incarnation(), RowHmac::from_state(state), state.is_version_at_least(VERSION_6))
+            (id, state.incarnation(), RowHmac::from_state(state))
         });
-        // Below cluster version 6, some nodes might still run the first release of Stratavore, which knows only its own schema.
-        let schema_version =
-            if is_version_6 { schema::NEWEST_VERSION } else { schema::FIRST_RELEASE_VERSION };
-        Box::pin(schema::migrate(&mut database, &self.settings, schema_version)).await?;
+        Box::pin(schema::migrate(&mut database, &self.settings)).await?;
         let incarnation_start = EventId { incarnation, index: 0, ordinal: 0 };
         let first_event =
             self.raft.events_after(Some(incarnation_start), 1).ok().and_then(|mut events| events.pop());
@@ -244,10 +240,6 @@ impl Projector {
         fork: Fork,
         facts: &LogFacts,
     ) -> Result<(), OperationError> {
-        // Displacing the other copy's rows requires the newest schema.
-        if fork.must_displace_rows {
-            Box::pin(schema::migrate(&mut attempt.database, &self.settings, schema::NEWEST_VERSION)).await?;
-        }
         // Continue from the last event that both histories share.
         (attempt.cursor_event, attempt.cursor_link) = fork.shared;
         self.backfill_outbox(attempt).await?;

@@ -2,7 +2,7 @@
 //! access to the database cannot forge a row.
 //!
 //! Each HMAC covers an event and its *link*. The link chains the events together: it is a hash of two things, the event and the
-//! previous event's link. Events that an older release of Stratavore recorded have no link, and therefore no HMAC.
+//! previous event's link. Events that are older than the chain have no link, and therefore no HMAC.
 
 use hmac::{Hmac, Mac};
 use sha2::{Digest, Sha256};

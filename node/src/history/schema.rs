@@ -25,13 +25,8 @@ const MIGRATIONS: [(i64, &str, &str); 4] = [
 /// The newest schema version that this program knows.
 pub(crate) const NEWEST_VERSION: i64 = MIGRATIONS[MIGRATIONS.len() - 1].0;
 
-/// The schema version of Stratavore's first release, which refuses any newer schema. During an upgrade, a node that still runs
-/// the first release might become the leader, and the leader writes the history. The schema therefore stays at this version until
-/// an operator completes the upgrade by running `stratavore cluster finalize`.
-pub(crate) const FIRST_RELEASE_VERSION: i64 = 3;
-
-/// Creates the table in which sqlx's migrator records migrations. The first release used that migrator. This module maintains the
-/// table by hand, because the migrator needs a dedicated Postgres session and so fails behind a connection pooler.
+/// Creates the table in which sqlx's migrator records migrations. This module maintains the table by hand, because
+/// the migrator needs a dedicated Postgres session and so fails behind a connection pooler.
 const CREATE_MIGRATIONS_TABLE: &str = "CREATE TABLE IF NOT EXISTS _sqlx_migrations (version bigint PRIMARY KEY, \
     description text NOT NULL, installed_on timestamptz NOT NULL DEFAULT now(), success boolean NOT NULL, \
     checksum bytea NOT NULL, execution_time bigint NOT NULL)";
@@ -129,13 +124,9 @@ pub(crate) async fn check_ddl_rights(
     }
 }
 
-/// Migrates the schema to version `wanted`, in one transaction. Takes no lock if the schema has that version or a newer one.
-pub(crate) async fn migrate(
-    database: &mut Database,
-    settings: &Postgresql,
-    wanted: i64,
-) -> Result<(), OperationError> {
-    if read_version(database, settings).await? >= wanted {
+/// Migrates the schema to the newest version, in one transaction. Takes no lock if the schema has that version.
+pub(crate) async fn migrate(database: &mut Database, settings: &Postgresql) -> Result<(), OperationError> {
+    if read_version(database, settings).await? >= NEWEST_VERSION {
         return Ok(());
     }
     check_ddl_rights(database, settings).await?;
@@ -145,19 +136,19 @@ pub(crate) async fn migrate(
     // pid of the Postgres server process (the "backend") that now holds it.
     let backend_pid = with_timeout(statement(sql::LOCK_SCHEMA).fetch_one(&mut *tx)).await?.try_get(0)?;
     tokio::select! {
-        result = apply_migrations(&mut tx, wanted) => result?,
+        result = apply_migrations(&mut tx) => result?,
         () = wait_until_backend_is_gone(permit,settings, backend_pid) => return Err(database::timeout_error(settings).into()),
     }
     Ok(with_timeout(tx.commit()).await?)
 }
 
-/// Runs and records the missing migrations up to version `wanted`. The caller holds the migration lock.
-async fn apply_migrations(tx: &mut PgConnection, wanted: i64) -> Result<(), OperationError> {
+/// Runs and records the missing migrations. The caller holds the migration lock.
+async fn apply_migrations(tx: &mut PgConnection) -> Result<(), OperationError> {
     tx.execute(CREATE_MIGRATIONS_TABLE).await?;
     // Read the version again: another node might have migrated while this one waited for the lock.
     let current = applied_version(&statement(sql::APPLIED_MIGRATIONS).fetch_all(&mut *tx).await?)?;
     for (version, name, text) in MIGRATIONS {
-        if version <= current || version > wanted {
+        if version <= current {
             continue;
         }
         tracing::info!(version, "migrating the tables in Postgres");

@@ -18,7 +18,7 @@ use rustls_pki_types::CertificateDer;
 use stratavore_certs::tls::{Admission, KeyStatus};
 use stratavore_certs::{Identity, SpkiHash};
 use stratavore_model::state::query;
-use stratavore_model::{Actor, NodeId, State, VERSION_6};
+use stratavore_model::{Actor, NodeId, State};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
@@ -133,26 +133,15 @@ impl Registry {
     pub(crate) fn node_key_status(&self, actor: &Actor, spki: &[u8; 32]) -> KeyStatus {
         let Actor::Node(node) = actor else { return KeyStatus::Unknown };
         let Some(raft) = self.raft() else { return self.node_status_without_state(*node, spki) };
-        let (admission, next_node_id, all_nodes_report_keys) = raft.read(|state| {
-            let next_node_id = state.cluster().map(|cluster| cluster.next_node);
-            (query::check_admission(state, spki, actor), next_node_id, state.is_version_at_least(VERSION_6))
-        });
+        let (admission, has_cluster) =
+            raft.read(|state| (query::check_admission(state, spki, actor), state.cluster().is_some()));
         match admission {
             // The applied state is still empty.
-            _ if next_node_id.is_none() => self.node_status_without_state(*node, spki),
+            _ if !has_cluster => self.node_status_without_state(*node, spki),
             query::Admission::Admitted => KeyStatus::Admit,
             query::Admission::Removed if is_member(&raft, *node) => KeyStatus::Admit,
             query::Admission::Removed => KeyStatus::Revoked,
             query::Admission::Unknown if self.is_known_from_other_nodes(*node, spki) => KeyStatus::Admit,
-            // Until the cluster is upgraded to `VERSION_6`, some nodes might run Stratavore's first release, which does not
-            // report the keys of other nodes. So admit any node id that the applied state has not assigned yet. Such a peer has
-            // usually joined in a log entry that this node has not applied yet. The risk is that the peer could also be anyone
-            // who has the private key of the cluster's certificate authority, such as a removed node.
-            query::Admission::Unknown
-                if !all_nodes_report_keys && next_node_id.is_some_and(|next| *node >= next) =>
-            {
-                KeyStatus::Admit
-            }
             query::Admission::Unknown => KeyStatus::Unknown,
         }
     }

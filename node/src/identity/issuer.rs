@@ -93,8 +93,7 @@ impl Issuer {
         self.issue_with_ca(actor, key, alt_names, ClusterRecord::current_ca)
     }
 
-    /// Issues another certificate to a host or user that has already joined. The cluster's first CA signs it, because clients and
-    /// host agents from Stratavore's first release know no other CA.
+    /// Issues another certificate to a host or user that has already joined. The cluster's first CA signs it.
     ///
     /// # Errors
     /// As [`Issuer::issue_first`].

@@ -152,8 +152,8 @@ impl CertificateRenewer {
         // the Raft voters' clocks if the wall clock is far off (see `health::clock`). Early in startup, it returns its argument,
         // the plain wall clock time.
         let now_s = self.raft.leader_time_or(id::now()).0 / 1000;
-        // A certificate that was issued while the clock was ahead might not be valid yet. Renew it too, because peers that still
-        // run Stratavore's first release refuse it. Later releases accept it.
+        // A certificate that was issued while the clock was ahead might not be valid yet. Renew it too, because browsers and
+        // other TLS clients refuse it.
         let is_due = |validity: Validity| validity.renewal_due(now_s) || now_s < validity.not_before_unix_s;
         if self.raft.read(|state| has_same_cas(state, &current)) && !current.validity().is_ok_and(is_due) {
             return;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stratavore_model::command::RecordNodePresence;
-use stratavore_model::{Command, NodeId, State, VERSION_7};
+use stratavore_model::{Command, NodeId, State};
 use tokio_util::sync::CancellationToken;
 
 use crate::term::Term;
@@ -20,8 +20,7 @@ pub(crate) async fn run(term: Term, leader: NodeId, stop: CancellationToken) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let members = |state: &State| -> Vec<_> {
-                let nodes =
-                    state.nodes().filter(|node| !node.removed && state.is_version_at_least(VERSION_7));
+                let nodes = state.nodes().filter(|node| !node.removed);
                 nodes.map(|node| (node.id, node.is_unreachable)).collect()
             };
             for (node, is_announced) in term.raft.read(members) {

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::convert::repository::warm_request;
 use crate::forges::Forges;
-use crate::peer::environments::{EnvironmentCalls, keeps_environments};
+use crate::peer::environments::EnvironmentCalls;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
@@ -104,7 +104,6 @@ fn is_candidate(host: &HostRecord, level: Level) -> bool {
     host.state == HostState::Ready
         && !host.cordoned
         && host.taints.is_empty()
-        && keeps_environments(host)
         && level.isolation.is_offered_by(host)
         && (!level.needs_docker || level.isolation.has_docker_on(host))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use stratavore_model::command::{ResetBudget, SetBudget};
 use stratavore_model::spending::{self, GLOBAL, Period, Unit};
-use stratavore_model::{Command, Millis, Reply, State, VERSION_6};
+use stratavore_model::{Command, Millis, Reply, State};
 use stratavore_settings::quotas::Quota;
 use tokio_util::sync::CancellationToken;
 
@@ -36,14 +36,12 @@ async fn propose_if_changed(term: &Term, quotas: &Quotas) -> bool {
     }
     let (set_quotas, now) = (quotas.to_command(), term.now());
     let (last_copied_section, budget_command) = term.raft.read(|state| {
-        let cluster = state.cluster().filter(|_| state.is_version_at_least(VERSION_6));
         // The daily limit on language-model tokens is stored as a spending budget, so it needs a separate command.
         let budget_command =
             quotas.amount(Quota::TokensPerDay).and_then(|tokens| daily_budget_command(state, tokens, now));
-        (cluster.map(|cluster| cluster.configured_quotas.clone()), budget_command)
+        (state.cluster().map(|cluster| cluster.configured_quotas.clone()), budget_command)
     });
-    // These quotas need an initialized cluster whose version (the set of enabled features) is at least 6. Until then,
-    // `last_copied_section` is `None` and the caller retries.
+    // The cluster is not initialized yet.
     if last_copied_section.is_none() {
         return false;
     }

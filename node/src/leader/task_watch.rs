@@ -10,8 +10,7 @@ use stratavore_model::session::SessionState;
 use stratavore_model::session::checks::CheckState;
 use stratavore_model::spending::{cost_limit, format_dollars};
 use stratavore_model::{
-    Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, VERSION_9,
-    VERSION_10, Want,
+    Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, Want,
 };
 use stratavore_settings::timer::Timer;
 use tokio_util::sync::CancellationToken;
@@ -64,9 +63,6 @@ struct TaskWatch {
 
 impl TaskWatch {
     fn due_commands(&mut self, state: &State, now: Millis, clock: Instant) -> Vec<Command> {
-        if !state.is_version_at_least(VERSION_9) {
-            return Vec::new();
-        }
         let earlier = std::mem::take(&mut self.tasks);
         let mut commands = Vec::new();
         let mut concerns = BTreeMap::new();
@@ -138,11 +134,7 @@ impl TaskWatch {
             Duration::from_millis(Millis(summary.until_ms).since(session.active_at)) > PATIENCE;
         let factor = match session.shown_state(state) {
             _ if !runner.spec.is_agent_task() && !summary.task => return None,
-            SessionState::Throttled
-                if is_long_wait
-                    && wait::is_at_usage_limit(session)
-                    && state.is_version_at_least(VERSION_10) =>
-            {
+            SessionState::Throttled if is_long_wait && wait::is_at_usage_limit(session) => {
                 return Some(progress(Concern::UsageLimit, Duration::ZERO));
             }
             SessionState::Waiting | SessionState::Paused => return None,

@@ -164,7 +164,7 @@ impl Streams {
     }
 }
 
-/// Binds the TCP port. Earlier releases did not use it, so another process might have it, and the node must work without it.
+/// Binds the TCP port. Another process might have it, and the node must work without it.
 async fn bind_when_free(address: SocketAddr) -> TcpListener {
     let mut has_warned = false;
     loop {

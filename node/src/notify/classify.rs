@@ -71,8 +71,7 @@ pub(super) fn describe_failure(state: &State, event: &RecordedEvent) -> Option<S
             && !result.outcome.is_success()
             && (result.outcome != Outcome::Stopped || event.reason != "killed")
     };
-    describe_failed_exit(state, event)
-        .or_else(|| ended_task(state, event)?.result(state).filter(is_news)?.reason)
+    describe_failed_exit(event).or_else(|| ended_task(state, event)?.result(state).filter(is_news)?.reason)
 }
 
 /// Whether a task's result has become known only after its end was reported.
@@ -82,24 +81,13 @@ fn is_late_result(state: &State, event: &RecordedEvent) -> bool {
         && ended_at.is_some_and(|ended_at| event.at.since(ended_at) + REPORT_DELAY_MS >= RESULT_DELAY_MS)
 }
 
-fn describe_failed_exit(state: &State, event: &RecordedEvent) -> Option<String> {
+fn describe_failed_exit(event: &RecordedEvent) -> Option<String> {
     match event.reason.as_str() {
         _ if event.kind != EventKind::RunnerStopped => None,
         "signaled" => Some("it was ended by a signal".into()),
         "oom" => Some("it ran out of memory".into()),
         "disk_limit" | "disk_full" => Some("it took too much disk space".into()),
-        "exited" if event.exit_code.is_some() => {
-            event.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}"))
-        }
-        "exited" => {
-            let runner = state.runner(event.runner?)?;
-            // An event from before cluster version 7 has no exit code, so look it up in the runner. The event's epoch can be the runner's latest or an earlier
-            // one.
-            let earlier_start = runner.earlier.iter().find(|start| Some(start.epoch) == event.epoch);
-            let latest_exit = runner.exit.as_ref().filter(|_| runner.epoch == event.epoch);
-            let code = latest_exit.or_else(|| earlier_start.map(|start| &start.exit))?.code?;
-            (code != 0).then(|| format!("exit code {code}"))
-        }
+        "exited" => event.exit_code.filter(|code| *code != 0).map(|code| format!("exit code {code}")),
         _ => None,
     }
 }

@@ -1,6 +1,5 @@
 //! Sends a host a request about its environments, through the node that it is connected to.
 
-use stratavore_model::session::start::ENVIRONMENTS_FEATURE;
 use stratavore_model::{Actor, HostId, HostRecord, HostState, NodeId};
 use stratavore_proto::v1::{EnvironmentsReply, host_stream_reply, stream_header};
 use stratavore_raft::Handle;
@@ -11,7 +10,7 @@ use crate::peer::channels::Channels;
 use crate::peer::terminal::HostRoute;
 
 pub(crate) fn keeps_environments(host: &HostRecord) -> bool {
-    host.state != HostState::Removed && host.features.iter().any(|feature| feature == ENVIRONMENTS_FEATURE)
+    matches!(host.state, HostState::Ready | HostState::Unreachable)
 }
 
 #[derive(Clone)]

@@ -1,14 +1,12 @@
 //! Decides what is stored when an admin sets, extends or imports a price list.
 
-use stratavore_model::{Rejected, State, VERSION_7, VERSION_10, spending};
+use stratavore_model::Rejected;
 use stratavore_proto::v1::PriceList;
 
 use super::file::{BUILT_IN_LIST, Imported, PriceFile, Record, Records, Unusable};
 
 /// A notice names this many models.
 const NAMES_MAX: usize = 5;
-/// Nodes below cluster version 10 refuse a longer list.
-const EARLIER_BYTES_MAX: usize = 64 * 1024;
 /// The median ratio of a public list's prices to the current ones. Outside this range, it has other units.
 const PLAUSIBLE_RATIOS: std::ops::RangeInclusive<f64> = 0.125..=8.0;
 
@@ -21,28 +19,15 @@ pub(crate) enum Change {
     Overwrite,
 }
 
-/// What a change needs to know of the cluster.
-#[derive(Debug)]
-pub(crate) struct Current {
-    pub(super) text: Option<String>,
-    /// The highest cluster version that matters here, and that the cluster has reached.
-    pub(super) version: u32,
-}
-
-impl Current {
-    pub(crate) fn of(state: &State) -> Self {
-        let version = [VERSION_10, VERSION_7].into_iter().find(|version| state.is_version_at_least(*version));
-        Self { text: spending::prices(state).map(Into::into), version: version.unwrap_or_default() }
-    }
-
-    /// The text to store, and the list that results.
-    pub(crate) fn change(&self, text: &str, change: Change) -> Result<(String, PriceList), Rejected> {
+impl Change {
+    /// Returns the text to store in place of `stored`, and the list that results.
+    pub(crate) fn apply(self, stored: Option<&str>, text: &str) -> Result<(String, PriceList), Rejected> {
         let given = PriceFile::read(text)?;
         if given.models.is_empty() {
             return Err(Unusable::Empty.into());
         }
         let names = Vec::from_iter(given.models.keys().cloned());
-        let stored = match &self.text {
+        let stored = match stored {
             Some(text) => PriceFile::read(text)?,
             None => PriceFile {
                 extends_built_in: true,
@@ -51,58 +36,27 @@ impl Current {
             },
         };
         let before = stored.resolve().unwrap_or_default().list;
-        let file = match change {
-            Change::Replace => given,
-            Change::Add => add(stored, given)?,
-            Change::Import => import(stored, given)?,
-            Change::Overwrite => import(without_own_prices(stored, &names), given)?,
+        let file = match self {
+            Self::Replace => given,
+            Self::Add => add(stored, given)?,
+            Self::Import => import(stored, given)?,
+            Self::Overwrite => import(without_own_prices(stored, &names), given)?,
         };
         let wanted = file.resolve()?.list;
         check_aliases(&wanted, &names)?;
-        let notices = notices(&file, &before, &wanted, &names, change);
-        let stored_text = self.storable(file)?;
-        let list = super::parse(&stored_text, self.version >= VERSION_10)?.list;
-        if list.surcharges != wanted.surcharges {
-            return Err(needs_version("a list's own `tiers`, `long` and `web_search`", VERSION_7));
-        } else if list.context_windows != wanted.context_windows {
-            return Err(needs_version("a list's own context windows", VERSION_10));
-        }
+        let notices = notices(&file, &before, &wanted, &names, self);
+        let stored_text =
+            serde_json::to_string(&file).map_err(|error| Unusable::Syntax(error.to_string()))?;
+        let list = super::parse(&stored_text)?.list;
         Ok((stored_text, PriceList { notices, ..list }))
     }
-
-    /// Nodes of earlier releases refuse a list with keys that they do not know.
-    fn storable(&self, mut file: PriceFile) -> Result<String, Rejected> {
-        if self.version < VERSION_10 {
-            let is_new = |record: &Record| record.same_as.is_some() || record.input.is_none();
-            if file.imported.is_some() || file.models.values().any(is_new) {
-                return Err(needs_version("imported lists, aliases and records without prices", VERSION_10));
-            }
-            if self.version < VERSION_7 {
-                file = PriceFile { models: file.records()?, extends_built_in: false, ..file };
-                let without_surcharges =
-                    |record: &mut Record| (record.web_search, record.tiers, record.long) = (None, None, None);
-                file.models.values_mut().for_each(without_surcharges);
-            }
-            file.models.values_mut().for_each(|record| record.context_window = None);
-        }
-        let text = serde_json::to_string(&file).map_err(|error| Unusable::Syntax(error.to_string()))?;
-        if self.version < VERSION_10 && text.len() > EARLIER_BYTES_MAX {
-            return Err(Unusable::TooLarge(EARLIER_BYTES_MAX).into());
-        }
-        Ok(text)
-    }
-}
-
-fn needs_version(what: &str, version: u32) -> Rejected {
-    let problem = format!("{what} need cluster version {version}");
-    Rejected::bad_argument("text", problem, "run `stratavore cluster finalize` first")
 }
 
 /// A record keeps the cache prices and the context window that are known, unless it names others.
 fn add(mut stored: PriceFile, given: PriceFile) -> Result<PriceFile, Unusable> {
     let current = stored.records()?;
     let public = stored.public_records()?;
-    let list = PriceList { extrapolates: true, ..stored.resolve()?.list };
+    let list = stored.resolve()?.list;
     for (name, mut record) in given.models {
         let own = stored.models.remove(&name).unwrap_or_default();
         let context_window = record.context_window.or(own.context_window);
@@ -115,7 +69,7 @@ fn add(mut stored: PriceFile, given: PriceFile) -> Result<PriceFile, Unusable> {
         } else if record.same_as.is_none() {
             record.same_as = own.same_as;
             let related = list.listed_name(&name).or_else(|| list.predecessor(&name)).unwrap_or(&name);
-            // Earlier releases stored the input price where the cache price was missing.
+            // A stored list can have the input price in place of a missing cache price.
             let known = [current.get(related), public.get(related)];
             if let Some(known) = known.into_iter().flatten().find(|known| known.has_cache_discount()) {
                 record.take_cache_prices(known);

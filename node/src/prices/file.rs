@@ -237,7 +237,7 @@ impl PriceFile {
             Some((name.clone(), target.map_or_else(|| own.clone(), |target| own.clone().over(target))))
         }));
         known.extend(aliases);
-        // An earlier release has accepted empty lists, under which no dollar budget would bind.
+        // A stored list can be empty, and no dollar budget would bind under it.
         let is_whole = self.extends_built_in || self.models.is_empty();
         let is_imported = |name: &String| self.imported.iter().any(|list| list.models.contains_key(name));
         known.retain(|name, _| is_whole || self.models.contains_key(name) || is_imported(name));

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use stratavore_model::state::canonical;
-use stratavore_model::{Rejected, State, VERSION_10, spending};
+use stratavore_model::{Rejected, State, spending};
 use stratavore_proto::v1::PriceList;
 
-pub(crate) use self::change::{Change, Current};
+pub(crate) use self::change::Change;
 use self::file::{BUILT_IN_LIST, PriceFile};
 
 #[derive(Debug, Default)]
@@ -29,20 +29,17 @@ pub(crate) fn current(state: &State) -> Result<Arc<Prices>, Rejected> {
     /// Every start of a runner and every usage report needs the list.
     static PARSED: Mutex<Option<(String, Arc<Prices>)>> = Mutex::new(None);
     let text = spending::prices(state).unwrap_or(BUILT_IN_LIST);
-    // Nodes of earlier releases could not tell an estimate from the highest prices.
-    let extrapolates = state.is_version_at_least(VERSION_10);
     let mut parsed = PARSED.lock();
     match &*parsed {
-        Some((known, prices)) if known == text && prices.list.extrapolates == extrapolates => {
-            Ok(Arc::clone(prices))
-        }
-        _ => Ok(Arc::clone(&parsed.insert((text.into(), Arc::new(parse(text, extrapolates)?))).1)),
+        Some((known, prices)) if known == text => Ok(Arc::clone(prices)),
+        _ => Ok(Arc::clone(&parsed.insert((text.into(), Arc::new(parse(text)?))).1)),
     }
 }
 
-fn parse(text: &str, extrapolates: bool) -> Result<Prices, Rejected> {
+fn parse(text: &str) -> Result<Prices, Rejected> {
     let mut prices = PriceFile::read(text).and_then(|file| file.resolve())?;
-    prices.list.extrapolates = extrapolates;
-    prices.list.version = Bytes::copy_from_slice(&canonical::hash(&(text, BUILT_IN_LIST, extrapolates)));
+    // Hosts of release 0.6.0 read this.
+    prices.list.extrapolates = true;
+    prices.list.version = Bytes::copy_from_slice(&canonical::hash(&(text, BUILT_IN_LIST)));
     Ok(prices)
 }

@@ -1,5 +1,3 @@
-use stratavore_model::{VERSION_7, VERSION_10};
-
 use super::Change::{Add, Import, Replace};
 use super::*;
 
@@ -9,8 +7,7 @@ fn list_of(models: &str) -> String {
 
 fn after(changes: &[(Change, &str)]) -> Result<(String, PriceList), Rejected> {
     changes.iter().try_fold((String::new(), PriceList::default()), |(text, _), (change, models)| {
-        let current = Current { text: Some(text).filter(|text| !text.is_empty()), version: VERSION_10 };
-        current.change(&list_of(models), *change)
+        change.apply(Some(text.as_str()).filter(|text| !text.is_empty()), &list_of(models))
     })
 }
 
@@ -77,13 +74,13 @@ fn a_record_keeps_what_is_known_about_its_model() {
         assert_eq!([input, read, write, window], expected, "{changes:?}");
     }
     let (text, _) = after(&[public, alias, two_prices, (Add, "local: {context_window: 9000}")]).unwrap();
-    assert_eq!(Vec::from_iter(parse(&text, true).unwrap().own_windows.into_keys()), ["local", "team"]);
+    assert_eq!(Vec::from_iter(parse(&text).unwrap().own_windows.into_keys()), ["local", "team"]);
 }
 
 #[test]
 fn an_import_gives_way_to_a_newer_built_in_list() {
     let old = list_of("gpt-4o: {input: 5, output: 15}").replace("2027", "2025");
-    let (_, list) = Current { text: None, version: VERSION_10 }.change(&old, Import).unwrap();
+    let (_, list) = Import.apply(None, &old).unwrap();
     assert_eq!(list.models["gpt-4o"].input, 2_500_000);
 }
 
@@ -103,28 +100,4 @@ fn a_wrong_list_is_refused_with_its_cause() {
         let refusal = after(&[(change, models)]).unwrap_err();
         assert!(refusal.message.contains(cause), "{models}: {refusal:?}");
     }
-}
-
-#[test]
-fn before_finalize_the_stored_list_has_only_the_keys_of_the_last_release() {
-    for (version, unknown) in
-        [(0, &["tiers", "long", "web_search", "extends", "context"][..]), (VERSION_7, &["context"])]
-    {
-        let current = Current { text: None, version };
-        for (text, change) in [(BUILT_IN_LIST, Replace), (&list_of(OWN), Add)] {
-            let (stored, list) = current.change(text, change).unwrap();
-            assert!(unknown.iter().all(|key| !stored.contains(key)), "{stored}");
-            assert_eq!(list.surcharges["claude-opus-5-5"].tiers["fast"], 2000);
-            assert!(!list.extrapolates);
-        }
-        for (models, change) in [
-            (OWN, Import),
-            ("a: {same_as: gpt-4o}", Add),
-            ("a: {input: 1, output: 1, context_window: 9000}", Add),
-        ] {
-            assert!(current.change(&list_of(models), change).is_err(), "{models}");
-        }
-    }
-    let with_tier = list_of("own: {input: 1, output: 2, tiers: {fast: 3}}");
-    assert!(Current { text: None, version: 0 }.change(&with_tier, Add).is_err());
 }

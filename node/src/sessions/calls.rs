@@ -28,7 +28,7 @@ use stratavore_proto::v1::{RunnerAnswer, RunnerCall};
 use stratavore_store::Error;
 use uuid::Uuid;
 
-use super::{Sessions, check_version};
+use super::Sessions;
 use crate::convert::{id, session};
 use crate::error::{ApiError, Kind, Refusal};
 
@@ -99,13 +99,12 @@ impl Sessions {
         // A call that only waits for users' answers is abandoned when the host stops listening. All other calls run to
         // completion.
         let only_waits = matches!(call.call, Some(Call::AwaitAnswers(_) | Call::AwaitMail(_)));
-        let reads_value = call.reads_value;
         let stopped = send.stopped();
         let answer = tokio::select! {
             answer = Box::pin(self.answer(host, call, &mut send)) => answer,
             _ = stopped, if only_waits => return,
         };
-        let mut answer = answer.unwrap_or_else(|error| {
+        let answer = answer.unwrap_or_else(|error| {
             let deleted = matches!(error, ApiError::Store(Error::Deleted));
             let Refusal { kind, message, next, .. } = error.into();
             let (code, message) = match kind {
@@ -120,9 +119,6 @@ impl Sessions {
                 ..HostAnswer::default()
             }
         });
-        if !reads_value {
-            answer.move_value_to_old_fields();
-        }
         if frame::write(&mut send, &answer).await.is_ok() {
             send.finish().ok();
         }
@@ -135,8 +131,6 @@ impl Sessions {
         call: HostCall,
         stream: &mut quinn::SendStream,
     ) -> Result<HostAnswer, ApiError> {
-        // Fail while some nodes might still run an old release that does not support sessions.
-        self.raft.read(check_version)?;
         let epoch = id::epoch_from_proto(call.epoch.unwrap_or_default());
         let session_run = SessionRun { host, session: call.session.parse().unwrap_or_default(), epoch };
         Box::pin(self.notice_earlier_runs(session_run, &call)).await;

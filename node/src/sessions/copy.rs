@@ -17,7 +17,7 @@ use stratavore_journal::publishing::{Statement, TurnKind, TurnReport};
 use stratavore_journal::remote::{self, PIECE_BYTES};
 use stratavore_journal::{CheckpointReason, Point, Record, names};
 use stratavore_model::session::{self, Origin};
-use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State, VERSION_10};
+use stratavore_model::{Actor, Code, HostId, HostState, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
 use stratavore_proto::v1::{self, StoreKey, attach_response, host_stream_reply, stream_header};
 use stratavore_store::Error;
@@ -45,8 +45,7 @@ impl Sessions {
         let (mut buffer, mut stored_bytes, mut copied_pack_names) = (Vec::new(), 0, BTreeSet::new());
         Record::Begin(Box::default()).write(&mut buffer);
         // An upload can come from a runner, which must not choose its base or its results (rule G9).
-        let copies_change = !origin.scope.starts_with(names::UPLOAD_PREFIX)
-            && self.raft.read(|state| state.is_version_at_least(VERSION_10));
+        let copies_change = !origin.scope.starts_with(names::UPLOAD_PREFIX);
         // `origin.turn`, if set, is the last turn to copy. A turn's checkpoint comes a few records after the turn's end, so the
         // loop finishes copying the conversation before it finishes copying the tree. `is_conversation_done` and `is_tree_done`
         // track the two separately.
@@ -260,7 +259,6 @@ fn directory_sources(
     let mut hosts: Vec<_> = state
         .hosts()
         .filter(|host| host.id != requesting_host && host.state == HostState::Ready)
-        .filter(|host| host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE))
         // An isolated session runs under its user's own Unix account. For such a session, skip hosts that do not support
         // isolation: they would read the directory with their daemon's privileges instead of the user's.
         .filter(|host| session.spec.isolation.is_sandboxed() || session.spec.isolation.is_offered_by(host))

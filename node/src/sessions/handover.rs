@@ -96,7 +96,7 @@ fn names_own_branch(state: &State, session: &SessionRecord) -> bool {
         if own.is_named {
             return !inherits_branch(state, session, &own.branch);
         }
-        // A launch before cluster version 9 has not recorded whether it named the branch.
+        // A stored launch may have named the branch without recording that.
         theirs.iter().all(|other| other.branch != own.branch)
             && (!theirs.is_empty() || own.branch != own.base_branch)
     })
@@ -165,7 +165,7 @@ impl Sessions {
             first: predecessors[plan.first()].name.clone(),
             predecessors,
             root: first.root.clone(),
-            sides: plan.sides(),
+            sides: Vec::new(),
             plan: Some(plan),
             merges_branch: self.raft.read(|state| names_own_branch(state, session)),
         };

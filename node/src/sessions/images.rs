@@ -7,7 +7,7 @@
 use stratavore_adapter::images::BYTES_MAX;
 use stratavore_journal::{names, remote};
 use stratavore_model::apply::dedup::uuid_creation_time;
-use stratavore_model::{Actor, DAY_MS, Millis, Rejected, RunnerRecord, VERSION_9};
+use stratavore_model::{Actor, DAY_MS, Millis, Rejected, RunnerRecord};
 use stratavore_proto::v1::StoreKey;
 use uuid::Uuid;
 
@@ -53,7 +53,7 @@ impl ImageOwners {
         self.0.contains(&uploader_file(person))
     }
 
-    /// An image from before cluster version 9 has no uploader, and is open to all projects until it expires.
+    /// An image that was stored without its uploader is open to all projects until it expires.
     fn is_unowned(&self) -> bool {
         !self.0.iter().any(|file| file.starts_with(UPLOADER_PREFIX))
     }
@@ -77,10 +77,6 @@ impl Sessions {
 
     /// Makes a new image `person`'s, and refuses a write to somebody else's.
     pub(crate) async fn claim_image(&self, scope: &str, person: &Actor) -> Result<(), ApiError> {
-        // An older node would hand it to a session without noting the project.
-        if !self.raft.read(|state| state.is_version_at_least(VERSION_9)) {
-            return Ok(());
-        }
         let owners = self.image_owners(scope).await?;
         if owners.0.is_empty() {
             remote::put(self, &names::object(scope, &uploader_file(person)), MARKER).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stratavore_model::command::CollectMessages;
 use stratavore_model::session::mailbox::{Collection, Mailbox, Message, MessageKind, Part, Take};
-use stratavore_model::{Actor, Command, HostId, State, VERSION_7};
+use stratavore_model::{Actor, Command, HostId, State};
 use stratavore_proto::v1::{MailAnswer, MailCall, MailMessage, MailPart, mail_call};
 use tokio::sync::broadcast::error::RecvError;
 use uuid::Uuid;
@@ -51,9 +51,6 @@ fn message_to_proto(message: Message) -> MailMessage {
 impl Sessions {
     pub(super) async fn collect_mail(&self, run: SessionRun, call: MailCall) -> Result<MailAnswer, ApiError> {
         self.raft.linearize().await?;
-        if !self.raft.read(|state| state.is_version_at_least(VERSION_7)) {
-            return Ok(MailAnswer::default());
-        }
         let SessionRun { host, session, epoch } = run;
         let command =
             CollectMessages { host, session, epoch, is_last: call.is_last, call: collection_of(call) };

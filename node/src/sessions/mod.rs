@@ -56,7 +56,7 @@ use crate::peer::channels::Channels;
 use crate::propose::propose_until_committed;
 
 pub(crate) use members::{MESSAGE_BYTES_MAX, archive_keys};
-pub(crate) use share::{check_may_free, with_live_key};
+pub(crate) use share::with_live_key;
 
 /// In a node's data directory.
 pub(crate) const STORE_DIR: &str = "store";
@@ -146,9 +146,6 @@ impl Sessions {
     /// Returns the store. The first call in a cluster also initializes the store, and records that fact in the replicated state.
     pub(crate) async fn initialized_store(&self) -> Result<&Store, ApiError> {
         if !self.raft.read(was_store_used) {
-            // Check the cluster's version before proposing, because a leader that runs Stratavore's first release could not
-            // even decode the proposal (rule P22 in docs/internals/protocol.md).
-            self.raft.read(check_version)?;
             match self.propose(Actor::Node(self.node), Command::InitStore(InitStore {})).await {
                 // This node's proposal was the first, so this node initializes the empty store.
                 Ok(()) => self.store.initialize().await?,
@@ -239,20 +236,6 @@ pub(crate) fn is_short_of_room(status: &Status) -> bool {
 /// Whether any node of this cluster has initialized the store.
 fn was_store_used(state: &State) -> bool {
     state.cluster().is_some_and(|cluster| cluster.has_store)
-}
-
-/// Refuses the use of sessions and secrets until the cluster is at version 6, which introduced both. Before that, some nodes
-/// might still run Stratavore's first release, which knows neither (rule P22).
-pub(crate) fn check_version(state: &State) -> Result<(), Rejected> {
-    if state.is_version_at_least(stratavore_model::VERSION_6) {
-        return Ok(());
-    }
-    let next_step = "update every node, then run `stratavore cluster finalize`";
-    Err(Rejected::new(
-        Code::NotFinalized,
-        "this cluster's version has no sessions and no secrets yet",
-        next_step,
-    ))
 }
 
 /// Converts the key of a stream from its protobuf form. `scope` names a group of streams, such as those of one session, and

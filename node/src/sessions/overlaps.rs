@@ -10,7 +10,7 @@ use stratavore_model::command::RecordOverlaps;
 use stratavore_model::session::Workspace;
 use stratavore_model::session::overlap::{FILES_MAX, OVERLAPS_MAX, Overlap};
 use stratavore_model::workflow::Handed;
-use stratavore_model::{Actor, Command, HostId, ProjectName, SessionRecord, State, VERSION_7};
+use stratavore_model::{Actor, Command, HostId, ProjectName, SessionRecord, State};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -162,11 +162,7 @@ impl Sessions {
                 }
                 _ = ticks.tick() => {}
             }
-            let Some(fields) =
-                self.raft.read(|state| state.is_version_at_least(VERSION_7).then(|| fields(state)))
-            else {
-                continue;
-            };
+            let fields = self.raft.read(fields);
             if marked.is_none() && self.raft.linearize().await.is_err() {
                 continue;
             }

@@ -59,13 +59,8 @@ impl Sessions {
         let open = Some(v1::TunnelOpen { session_id: session.id.to_string(), purpose, preview_server: None });
         let found = self.raft.read(|state| {
             let (host, person) = (state.host(session.resume_point?.host)?, session.person(state));
-            let runner::Environment { env, secrets, .. } = runner::environment(
-                state,
-                person,
-                &session.project,
-                &session.spec,
-                session.resume_point.map(|point| point.host),
-            );
+            let runner::Environment { env, secrets, .. } =
+                runner::environment(state, person, &session.project, &session.spec);
             let (route, _) = HostRoute::for_host(host, self.node, &self.hub, &self.channels)?;
             Some((
                 route,

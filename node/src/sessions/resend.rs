@@ -9,13 +9,12 @@ use std::time::Duration;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use stratavore_journal::{conversation, names};
-use stratavore_model::{Actor, HostId, HostRecord, HostState, SessionRecord, State, session};
+use stratavore_model::{Actor, HostId, HostRecord, HostState, SessionRecord, State};
 use stratavore_proto::v1::{self, stream_header};
 use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
-use crate::hub::relay::RelayError;
 use crate::peer::terminal::HostRoute;
 
 /// How long after its own start a node waits for hosts that it has not heard since the recovery. Hosts try to connect every 8 s.
@@ -79,10 +78,7 @@ fn removed_unheard(state: &State) -> impl Iterator<Item = &HostRecord> {
 
 fn session_hosts(state: &State) -> Vec<HostRecord> {
     let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
-    let runs_sessions = |host: &&HostRecord| {
-        state.is_forgotten(host) || host.features.iter().any(|feature| feature == session::SESSIONS_FEATURE)
-    };
-    hosts.filter(runs_sessions).cloned().collect()
+    hosts.filter(|host| state.is_forgotten(host) || host.state != HostState::Joined).cloned().collect()
 }
 
 impl Sessions {
@@ -152,11 +148,6 @@ impl Sessions {
         let Ok((_requests, mut replies)) = route.open(host.id, &Actor::Node(self.node), request).await else {
             return false;
         };
-        match replies.next().await {
-            Ok(reply) => reply.is_some(),
-            // An agent of release 0.2.0 does not know the request, and asking again would not help.
-            Err(RelayError::Refused { code, .. }) => code == "internal",
-            Err(_) => false,
-        }
+        matches!(replies.next().await, Ok(Some(_)))
     }
 }

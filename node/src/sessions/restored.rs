@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use stratavore_journal::trees::Trees;
 use stratavore_model::command::AdoptSession;
 use stratavore_model::session::SessionState;
-use stratavore_model::{Actor, Command, Epoch, SessionRecord, State, VERSION_7};
+use stratavore_model::{Actor, Command, Epoch, SessionRecord, State};
 use stratavore_proto::v1::HostCall;
 use stratavore_proto::v1::host_call::Call;
 use uuid::Uuid;
@@ -113,8 +113,7 @@ fn may_be_behind(state: &State, run: SessionRun) -> bool {
 impl Sessions {
     /// Call this before answering a host. `run` is the run that the call is made for, if any.
     pub(super) async fn notice_earlier_runs(&self, run: SessionRun, call: &HostCall) {
-        let incarnation =
-            self.raft.read(|state| state.is_version_at_least(VERSION_7).then(|| state.incarnation()));
+        let incarnation = self.raft.read(State::incarnation);
         let (mut runs, is_report) = match &call.call {
             Some(Call::Notes(notes)) => {
                 let runs = notes.notes.iter().filter_map(|note| {
@@ -131,7 +130,7 @@ impl Sessions {
             _ => return,
         };
         runs.retain(|(run, _)| {
-            Some(run.epoch.incarnation) < incarnation
+            run.epoch.incarnation < incarnation
                 && self.raft.read(|state| may_be_behind(state, *run) || is_superseded(state, *run))
         });
         let mut mentions: Vec<_> = runs

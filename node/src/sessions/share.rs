@@ -8,7 +8,7 @@
 
 use futures::{StreamExt, TryStreamExt, stream};
 use stratavore_journal::{names, remote};
-use stratavore_model::{Code, ProjectName, Rejected, State, VERSION_7};
+use stratavore_model::{ProjectName, State};
 use stratavore_store::{Error, Key, Store, StreamInfo};
 
 use super::Sessions;
@@ -28,15 +28,6 @@ pub(super) fn scope_of(project: &ProjectName) -> String {
 
 pub(super) fn project_of(scope: &str) -> Option<ProjectName> {
     scope.strip_prefix(names::PROJECT)?.parse().ok()
-}
-
-/// Nodes of release 0.2.0 know no generations, so nothing shared is deleted while one of them might be a member.
-pub(crate) fn check_may_free(state: &State) -> Result<(), Rejected> {
-    if state.is_version_at_least(VERSION_7) {
-        return Ok(());
-    }
-    let next_step = "update every node, then run `stratavore cluster finalize`";
-    Err(Rejected::new(Code::NotFinalized, "this cluster's version cannot free shared data yet", next_step))
 }
 
 /// The name that announces the removal of the project as it exists now.
@@ -97,8 +88,7 @@ impl Sessions {
 
     /// Call this before proposing the removal of a project. Returns whether the project has a share to free.
     pub(crate) async fn announce_removal(&self, project: &ProjectName) -> Result<bool, ApiError> {
-        let name =
-            self.raft.read(|state| check_may_free(state).ok().and_then(|()| announcement(state, project)));
+        let name = self.raft.read(|state| announcement(state, project));
         let Some(name) = name.filter(|_| self.might_hold_sessions()) else { return Ok(false) };
         self.initialized_store().await?;
         if self.list_share(project).await?.is_empty() {
@@ -137,8 +127,7 @@ impl Sessions {
     /// Deletes a shared object that has not reached its full `length`. Whoever is still sending it begins again.
     pub(super) async fn delete_if_shorter(&self, key: &Key, length: u64) -> Result<(), Error> {
         let is_shorter = |stream: &StreamInfo| stream.key == *key && stream.length < length;
-        if self.raft.read(check_may_free).is_ok() && self.store.list(&key.scope).await?.iter().any(is_shorter)
-        {
+        if self.store.list(&key.scope).await?.iter().any(is_shorter) {
             self.store.delete_stream(key).await?;
         }
         Ok(())

@@ -55,8 +55,6 @@ impl Sessions {
         };
         // The journal's first record, which describes the session.
         let mut begin_record = conversation::read_begin_record(self, &scope, journal_end).await?;
-        begin_record.planning &=
-            self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_9));
         if journal_end.epoch == 0 {
             // Journal 0 holds the content with which the session was created, before its first run. A client can upload that
             // journal, so its claims about the person, the host and the runner are not trusted.
@@ -87,8 +85,7 @@ impl Sessions {
             return Ok(None);
         };
         // An uploaded journal could claim any result.
-        let is_trusted = journal_end.epoch > 0
-            && self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_10));
+        let is_trusted = journal_end.epoch > 0;
         let newest_tree = last_checkpoint.as_ref().map(|record| &record.checkpoint.tree);
         row.summary.change = change
             .filter(|summary| is_trusted && newest_tree.is_none_or(|tree| *tree == summary.tree))

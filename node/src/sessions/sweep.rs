@@ -9,7 +9,6 @@ use stratavore_model::ProjectName;
 use stratavore_store::StreamInfo;
 
 use super::needs::session_choosing_packs;
-use super::share::check_may_free;
 use super::{Sessions, was_store_used};
 use crate::error::ApiError;
 
@@ -37,9 +36,7 @@ impl Sessions {
         let mut short_sweeps = 0;
         loop {
             tokio::time::sleep(SWEEP_INTERVAL).await;
-            if !self.raft.leadership().borrow().is_leader
-                || !self.raft.read(|state| was_store_used(state) && check_may_free(state).is_ok())
-            {
+            if !self.raft.leadership().borrow().is_leader || !self.raft.read(was_store_used) {
                 seen.clear();
                 continue;
             }

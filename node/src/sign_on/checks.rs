@@ -152,11 +152,7 @@ impl SignOnService {
         let check = match answer.person {
             Ok(person) => AccountCheck::Found(self.account_of(&person)),
             Err(error @ Error::Refused(_)) => AccountCheck::Refused(error.to_string()),
-            Err(error @ Error::Expired(_))
-                if self.raft.read(|state| state.is_version_at_least(stratavore_model::VERSION_9)) =>
-            {
-                AccountCheck::Expired(error.to_string())
-            }
+            Err(error @ Error::Expired(_)) => AccountCheck::Expired(error.to_string()),
             Err(error) => AccountCheck::Unanswered(error.to_string()),
         };
         (check, answer.new_grant.as_ref().and_then(stored))

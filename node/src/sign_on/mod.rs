@@ -8,9 +8,7 @@ use parking_lot::Mutex;
 use stratavore_model::command::SignIn;
 use stratavore_model::identity::role::UserRole;
 use stratavore_model::identity::sign_on::{ProviderAccount, SignOn, people};
-use stratavore_model::{
-    Actor, Code, Command, Entry, NodeId, Rejected, SecretBytes, SpkiHash, TokenId, VERSION_8,
-};
+use stratavore_model::{Actor, Code, Command, Entry, NodeId, Rejected, SecretBytes, SpkiHash, TokenId};
 use stratavore_raft::Handle;
 use stratavore_signon::{Challenge, Grant, Person, Provider, Registration};
 use tokio::sync::Semaphore;
@@ -82,15 +80,6 @@ impl SignOnService {
 
     async fn provider(&self) -> Result<Box<Provider>, SignOnError> {
         let registration = self.registration.clone().ok_or(SignOnError::Off)?;
-        if !self.raft.read(|state| state.is_version_at_least(VERSION_8)) {
-            let next = "update every node, then run `stratavore cluster finalize`";
-            return Err(ApiError::from(Rejected::new(
-                Code::NotFinalized,
-                "single sign-on needs cluster version 8",
-                next,
-            ))
-            .into());
-        }
         // A restored copy would use up the refresh tokens of its original.
         self.gate.permit().map_err(ApiError::from)?;
         Ok(Box::pin(Provider::discover(registration)).await?.into())

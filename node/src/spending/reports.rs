@@ -4,7 +4,7 @@
 
 use stratavore_model::command::ChargeUsage;
 use stratavore_model::spending::{UsageReport, find_meter};
-use stratavore_model::{Command, HostId, Millis, State, VERSION_7};
+use stratavore_model::{Command, HostId, Millis, State};
 use stratavore_proto::v1::{UsageAnswer, UsageReports};
 
 use super::calendar;
@@ -36,8 +36,6 @@ impl HostUsageReports {
         let reports: Vec<_> = self
             .reports
             .iter()
-            // A node of an earlier release would not see the payer, and compute other effects.
-            .filter(|report| report.payer.is_none() || state.is_version_at_least(VERSION_7))
             .filter(|report| report.changes_state(state, now, self.host))
             .cloned()
             .collect();

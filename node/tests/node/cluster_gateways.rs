@@ -180,9 +180,9 @@ async fn a_kill_through_any_node_reaches_the_agent_through_its_gateway() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_terminal_is_reached_through_any_node() {
     let fixture = Fixture::new().await;
-    let quic = fixture.agent.quic.clone();
+    let streams = fixture.agent.streams.clone();
     let host = tokio::spawn(async move {
-        let mut stream = HostStream::accept(&quic).await;
+        let mut stream = HostStream::accept(&streams).await;
         let ready = v1::AttachReady { driver: true, ..Default::default() };
         stream.attached(attach_response::Message::Ready(ready)).await;
         let typed: v1::AttachRequest = with_timeout("typing", stream.reader.next()).await.unwrap().unwrap();
@@ -194,10 +194,10 @@ async fn a_terminal_is_reached_through_any_node() {
         }
         stream.send.finish().unwrap();
         with_timeout("the end", stream.send.stopped()).await.ok();
-        let mut screen = HostStream::accept(&quic).await;
+        let mut screen = HostStream::accept(&streams).await;
         screen.reply(host_stream_reply::Reply::Screen(v1::GetScreenResponse::default())).await;
         screen.send.finish().unwrap();
-        let mut refused = HostStream::accept(&quic).await;
+        let mut refused = HostStream::accept(&streams).await;
         refused.refuse("no_terminal").await;
         refused.send.finish().unwrap();
         with_timeout("the end", refused.send.stopped()).await.ok();
@@ -229,7 +229,7 @@ async fn terminal_requests_follow_a_host_that_reconnects_to_another_node() {
     let fixture = Fixture::new().await;
     let runner = fixture.order.runner.clone();
     let mut client = fixture.cluster.client(fixture.gateway).await;
-    let dead = fixture.agent.quic.clone();
+    let dead = fixture.agent.streams.clone();
     let host = tokio::spawn(async move {
         let mut stream = HostStream::accept(&dead).await;
         stream.attached(attach_response::Message::Ready(v1::AttachReady::default())).await;
@@ -247,7 +247,7 @@ async fn terminal_requests_follow_a_host_that_reconnects_to_another_node() {
     let status_error = with_timeout("the viewer's news", down.message()).await.unwrap_err();
     assert_eq!(status_error.code(), tonic::Code::Unavailable, "{status_error}");
 
-    let alive = reconnected.quic.clone();
+    let alive = reconnected.streams.clone();
     let host = tokio::spawn(async move {
         let screen = v1::GetScreenResponse { title: "here".into(), ..Default::default() };
         HostStream::accept(&alive).await.reply(host_stream_reply::Reply::Screen(screen)).await;

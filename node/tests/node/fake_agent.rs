@@ -8,11 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quinn::crypto::rustls::QuicClientConfig;
 use stratavore_certs::{Credentials, Identity, Role, tls};
 use stratavore_proto::frame::{self, FrameReader};
-use stratavore_proto::v1::{self, AgentMessage, NodeMessage, agent_message, node_message};
-use tokio::sync::mpsc;
+use stratavore_proto::v1::{
+    self, AgentMessage, NodeMessage, agent_message, host_stream_reply, node_message, stream_header,
+};
+use tokio::sync::{Mutex, mpsc};
 
 use crate::client;
 use crate::harness::{Node, with_timeout};
+use crate::terminal::HostStream;
 
 static CONNECTIONS: AtomicU64 = AtomicU64::new(1);
 
@@ -49,7 +52,7 @@ impl Host {
                 fence: "cgroup".into(),
                 ..Default::default()
             }),
-            version: "0.1.0".into(),
+            version: stratavore_proto::release::CURRENT.into(),
             ..Default::default()
         }
     }
@@ -85,16 +88,23 @@ impl Host {
         let phase = Arc::new(AtomicU64::new(0));
         let (forward, messages) = mpsc::unbounded_channel();
         tokio::spawn(read(FrameReader::new(recv), forward, phase.clone()));
-        let mut agent = Agent { quic, send, messages, phase, host_epoch: None, welcome: None };
+        let (forward, streams) = mpsc::unbounded_channel();
+        tokio::spawn(accept_streams(quic.clone(), forward));
+        let streams = Arc::new(Mutex::new(streams));
+        let mut agent = Agent { quic, send, streams, messages, phase, host_epoch: None, welcome: None };
         agent.send_message(agent_message::Message::Hello(hello)).await;
         agent
     }
 }
 
+/// The streams that the node opens, apart from those that ask for a project file.
+pub(crate) type Streams = Arc<Mutex<mpsc::UnboundedReceiver<HostStream>>>;
+
 /// One connection of a fake agent.
 pub(crate) struct Agent {
     pub(crate) quic: quinn::Connection,
     pub(crate) send: quinn::SendStream,
+    pub(crate) streams: Streams,
     pub(crate) messages: mpsc::UnboundedReceiver<node_message::Message>,
     /// The phase number of the newest "bounding" grant, or 0 before the first. Such a grant makes an unbounded lease bounded
     /// again, and the agent confirms it by repeating this number (rule P13 in docs/internals/protocol.md).
@@ -115,6 +125,27 @@ async fn read(
         }
         if forward.send(message).is_err() {
             return;
+        }
+    }
+}
+
+/// Answers that the host has no project's directory, and forwards all other streams.
+async fn accept_streams(quic: quinn::Connection, forward: mpsc::UnboundedSender<HostStream>) {
+    loop {
+        let (send, recv) = tokio::select! {
+            accepted = quic.accept_bi() => match accepted {
+                Ok(stream) => stream,
+                Err(_) => return,
+            },
+            () = forward.closed() => return,
+        };
+        let mut reader = FrameReader::new(recv);
+        let Ok(Some(v1::StreamHeader { request: Some(header) })) = reader.next().await else { continue };
+        let mut stream = HostStream { send, reader, header };
+        if matches!(stream.header, stream_header::Request::ProjectFile(_)) {
+            stream.reply(host_stream_reply::Reply::ProjectFile(v1::ProjectFileReply::default())).await;
+        } else {
+            forward.send(stream).ok();
         }
     }
 }

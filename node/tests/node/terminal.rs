@@ -3,15 +3,14 @@
 
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::{
-    self, HostStreamReply, StreamHeader, agent_message, attach_request, attach_response, host_stream_reply,
-    stream_header,
+    self, HostStreamReply, agent_message, attach_request, attach_response, host_stream_reply, stream_header,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 use crate::client::{Client, reason, request_id};
-use crate::fake_agent::{Agent, Host, exited, observation};
+use crate::fake_agent::{Agent, Host, Streams, exited, observation};
 use crate::harness::{Node, eventually, with_timeout};
 
 /// A node, a host and a running runner.
@@ -50,11 +49,8 @@ pub(crate) struct HostStream {
 }
 
 impl HostStream {
-    pub(crate) async fn accept(quic: &quinn::Connection) -> Self {
-        let (send, recv) = with_timeout("a stream from the gateway", quic.accept_bi()).await.unwrap();
-        let mut reader = FrameReader::new(recv);
-        let header: StreamHeader = with_timeout("the stream's header", reader.next()).await.unwrap().unwrap();
-        Self { send, reader, header: header.request.unwrap() }
+    pub(crate) async fn accept(streams: &Streams) -> Self {
+        with_timeout("a stream from the gateway", streams.lock().await.recv()).await.unwrap()
     }
 
     pub(crate) async fn reply(&mut self, reply: host_stream_reply::Reply) {
@@ -83,10 +79,10 @@ pub(crate) fn input(bytes: &[u8]) -> v1::AttachRequest {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attach_carries_bytes_both_ways_and_ends_with_the_exit() {
     let mut fixture = Fixture::running().await;
-    let quic = fixture.agent.quic.clone();
+    let streams = fixture.agent.streams.clone();
     let runner = fixture.order.runner.clone();
     let host = tokio::spawn(async move {
-        let mut stream = HostStream::accept(&quic).await;
+        let mut stream = HostStream::accept(&streams).await;
         let stream_header::Request::Attach(header) = stream.header.clone() else { panic!("not an attach") };
         assert_eq!((header.viewer.as_str(), header.runner.len()), ("user/admin", 10));
         assert!(header.epoch.is_some());
@@ -134,7 +130,7 @@ async fn a_viewer_that_goes_away_ends_its_stream_at_the_host() {
     let (up, requests) = mpsc::channel(4);
     up.send(open(&fixture.order.runner)).await.unwrap();
     let down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap();
-    let mut stream = HostStream::accept(&fixture.agent.quic).await;
+    let mut stream = HostStream::accept(&fixture.agent.streams).await;
     drop((up, down));
     with_timeout("STOP_SENDING", stream.send.stopped()).await.unwrap();
     let rest = with_timeout("the end of the input", stream.reader.next::<v1::AttachRequest>()).await;
@@ -149,7 +145,7 @@ async fn an_attach_waits_for_a_start_that_is_under_way() {
     let mut terminal = fixture.client.terminal.clone();
     let attaching = tokio::spawn(async move { terminal.attach(ReceiverStream::new(requests)).await });
     fixture.agent.report(vec![observation(&fixture.order, 1, v1::RunnerState::Running)]).await;
-    let stream = HostStream::accept(&fixture.agent.quic).await;
+    let stream = HostStream::accept(&fixture.agent.streams).await;
     assert!(matches!(stream.header, stream_header::Request::Attach(_)));
     with_timeout("the attach", attaching).await.unwrap().unwrap();
 }
@@ -164,8 +160,8 @@ async fn refusals_of_the_host_keep_their_reason() {
         ("not_found", "runner_not_found", Code::NotFound),
         ("internal", "host_disconnected", Code::Unavailable),
     ] {
-        let quic = fixture.agent.quic.clone();
-        let host = tokio::spawn(async move { HostStream::accept(&quic).await.refuse(code).await });
+        let streams = fixture.agent.streams.clone();
+        let host = tokio::spawn(async move { HostStream::accept(&streams).await.refuse(code).await });
         let request = v1::SendInputRequest {
             runner: fixture.order.runner.clone(),
             data: b"x".to_vec().into(),
@@ -181,18 +177,18 @@ async fn refusals_of_the_host_keep_their_reason() {
 async fn screen_input_and_log_requests_are_forwarded_to_the_host() {
     let mut fixture = Fixture::running().await;
     let runner = fixture.order.runner.clone();
-    let quic = fixture.agent.quic.clone();
+    let streams = fixture.agent.streams.clone();
     let host = tokio::spawn(async move {
-        let mut stream = HostStream::accept(&quic).await;
+        let mut stream = HostStream::accept(&streams).await;
         let screen = v1::GetScreenResponse { rows: vec!["hello".into()], ..Default::default() };
         stream.reply(host_stream_reply::Reply::Screen(screen)).await;
-        let mut stream = HostStream::accept(&quic).await;
+        let mut stream = HostStream::accept(&streams).await;
         let stream_header::Request::Input(header) = stream.header.clone() else {
             panic!("not an input request")
         };
         assert_eq!((header.data.as_ref(), header.request_id.as_str()), (&b"typed"[..], "once"));
         stream.reply(host_stream_reply::Reply::Input(v1::SendInputResponse::default())).await;
-        let mut stream = HostStream::accept(&quic).await;
+        let mut stream = HostStream::accept(&streams).await;
         let stream_header::Request::Logs(header) = stream.header.clone() else {
             panic!("not a logs request")
         };
@@ -271,7 +267,7 @@ async fn a_drain_does_not_wait_for_viewers() {
     let (up, requests) = mpsc::channel(4);
     up.send(open(&fixture.order.runner)).await.unwrap();
     let mut down = fixture.client.terminal.attach(ReceiverStream::new(requests)).await.unwrap().into_inner();
-    let _stream = HostStream::accept(&fixture.agent.quic).await;
+    let _stream = HostStream::accept(&fixture.agent.streams).await;
     with_timeout("the drain", Box::pin(fixture.node.stop())).await;
     let end = with_timeout("the end of the attach", down.message()).await;
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");

@@ -8,7 +8,7 @@ use stratavore_contributions::loops::{
     Cluster, Failure, GitLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
 };
 use stratavore_contributions::{
-    Act, Activity, Contribution, Facts, Notes, NotesFormat, Orders, Run, Session, Setting, Turn,
+    Act, Activity, Contribution, Facts, Notes, Orders, Run, Session, Setting, Turn,
 };
 use stratavore_journal::publishing::{Image, Statement, ThreadReply, TurnReport};
 use stratavore_model::command::RecordPoll;
@@ -115,8 +115,6 @@ impl Leader {
                 leavers: Vec::new(),
                 web_url: None,
                 preview_links: None,
-                is_version_8: true,
-                is_version_9: true,
             },
         }
     }
@@ -207,8 +205,7 @@ impl Cluster for Leader {
             return Err(Failure::Outdated);
         }
         // Both formats must keep everything.
-        let format = if self.term.is_multiple_of(2) { NotesFormat::First } else { NotesFormat::Newest };
-        let notes = Notes::from_json(&contribution.notes.to_json(format), contribution.status.issue)
+        let notes = Notes::from_json(&contribution.notes.to_json(), contribution.status.issue)
             .expect("notes that can be read");
         let mut contribution =
             Contribution { revision: contribution.revision + 1, notes, ..contribution.clone() };

@@ -337,8 +337,6 @@ impl EventReader<'_> {
             Err(messages::no_branch(&contribution.status.base).into())
         } else if self.named_base(event).is_some_and(|base| base != contribution.status.base) {
             Err(messages::BASE_TOO_LATE.into())
-        } else if !self.setting.is_version_9 && self.wants_plan(event) {
-            Err(messages::PLAN_NEEDS_VERSION.into())
         } else {
             Ok(())
         }

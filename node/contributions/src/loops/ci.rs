@@ -40,7 +40,6 @@ pub(super) async fn test(project: &Project<'_, impl Cluster>, contribution: &Con
     let apply = |row: &mut Contribution| {
         if (&row.notes.head.commit, row.notes.head.since_ms) == (&head.commit, head.since_ms) {
             row.tested(&reading, &setting.forge.rules, now_ms);
-            row.fit_ci_to_version(setting);
         }
     };
     project.update(&contribution.id, apply).await

@@ -10,8 +10,8 @@ use super::for_forge::{code, fenced, mention, sentence};
 use super::{cut, paragraphs};
 use crate::facts::Setting;
 
-pub(crate) const ENDED: &str = "This commit has neither evidence nor a second opinion. The project has turned them off, or the session's \
-    host is too old for them.";
+pub(crate) const ENDED: &str =
+    "This commit has neither evidence nor a second opinion. The project has turned them off.";
 /// For each output, after escaping. The description has room for 25,000 beside the model's text.
 const QUOTE_BYTES_MAX: usize = 3000;
 

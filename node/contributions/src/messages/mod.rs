@@ -27,7 +27,6 @@ pub(crate) const ASKING: &str = "the session is waiting for an answer";
 pub(crate) const HAS_QUESTION: &str = "the session has a question";
 pub(crate) const PLAN_WAITS: &str = "the plan waits for approval";
 pub(crate) const PLAN_NEEDS_PERSON: &str = "nothing was done, because only a person can approve a plan";
-pub(crate) const PLAN_NEEDS_VERSION: &str = "nothing was started, because a plan needs cluster version 9; an admin can run `stratavore cluster finalize`";
 pub(crate) const ANSWERED: &str = "the session has answered";
 pub(crate) const DUPLICATE: &str = "an open pull request closes this issue already";
 pub(crate) const AT_CAP: &str =

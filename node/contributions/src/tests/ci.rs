@@ -146,11 +146,7 @@ fn g6_a_draft_that_ci_skips_is_lifted_and_reviewers_wait_for_the_result() {
         report(&mut scene, later, required, hours_after_lift * HOUR_MS);
         assert_eq!((scene.state(), has_asked(&scene)), (state, state == "ready"), "{later:?}");
         assert_eq!(scene.row.status.detail.contains("CI was skipped"), state == "stuck");
-        for is_version_9 in [true, false] {
-            scene.setting.is_version_9 = is_version_9;
-            scene.row.fit_ci_to_version(&scene.setting);
-            assert_eq!(scene.row.status.ci.as_str() == "skipped", state == "stuck" && is_version_9);
-        }
+        assert_eq!(scene.row.status.ci.as_str() == "skipped", state == "stuck");
         let footer = crate::messages::for_forge::footer(&scene.row, &scene.setting);
         assert_eq!(footer.contains("`a / build`"), later == mixed && state == "ready", "{footer}");
     }

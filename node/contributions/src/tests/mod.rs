@@ -82,8 +82,6 @@ impl Scene {
                 leavers: Vec::new(),
                 web_url: None,
                 preview_links: None,
-                is_version_8: true,
-                is_version_9: true,
             },
             facts: Facts::default(),
             thread: Thread {

@@ -43,11 +43,3 @@ fn a_plan_is_shown_whole_corrected_by_a_reply_and_approved_by_the_command() {
         assert!(scene.row.notes.waiting.is_empty());
     }
 }
-
-#[test]
-fn a_request_for_a_plan_starts_nothing_before_version_9() {
-    let mut scene = Scene::new();
-    scene.setting.is_version_9 = false;
-    assert_eq!(scene.act("writer", comment("@bot plan")).run, None);
-    assert!(scene.row.status.detail.contains("version 9"));
-}

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 use stratavore_forge::CiState;
 use stratavore_model::command::{AcceptTask, JoinSession};
-use stratavore_model::session::change::{CHANGES_FEATURE, Change, ChangeAction, CheckStatus, Warning};
+use stratavore_model::session::change::{Change, ChangeAction, CheckStatus, Warning};
 use stratavore_model::session::checks::CheckReport;
 use stratavore_model::session::stage::{Action as Advised, Stage};
 use stratavore_model::session::{Mode, Summary, Workspace};
@@ -69,7 +69,7 @@ impl World {
         let mut lab = Lab::new();
         lab.create_project("tasks", 5).unwrap();
         let host = lab.add_connected_host("a", 9);
-        lab.connect_with_features(host, &[&FEATURES[..], &[CHANGES_FEATURE]].concat());
+        lab.connect_with_features(host, &FEATURES);
         let mut first = task(NAME, &[]);
         let spec = SessionSpec {
             agent: "claude".into(),

@@ -22,7 +22,7 @@ fn a_persons_edits_of_the_description_win() {
         (old.replace(&memo(1), &format!("mine\n{}", memo(1))), format!("{new}\n\nmine")),
         ("mine".into(), format!("mine\n\n{}", memo(2))),
         (format!("<begin> mine {}", memo(1)), format!("<begin> mine {}", memo(2))),
-        (format!("<begin>\nof 0.3.0\nMade by session a\n{}", memo(1)), new.clone()),
+        (format!("<begin>\nwithout a digest\nMade by session a\n{}", memo(1)), new.clone()),
     ] {
         assert_eq!(splice(&present, "<begin>", &new), expected);
         assert_eq!(splice(&expected, "<begin>", &new), expected);

@@ -150,15 +150,6 @@ impl<'a> Credentials<'a> {
         Self { run, variables, pairings, is_suspended: false }
     }
 
-    /// For a host of an earlier release, which would not keep these keys at their URLs.
-    pub(crate) fn without_provider_keys(mut self) -> Self {
-        for pairing in &mut self.pairings {
-            pairing.keys.retain(|key| key.provider().is_none());
-            pairing.binding = None;
-        }
-        self
-    }
-
     fn entries(&self) -> impl Iterator<Item = &Entry<'a>> {
         self.variables.iter().chain(self.pairings.iter().flat_map(|pairing| &pairing.keys))
     }

@@ -77,7 +77,7 @@ impl<'a> Entry<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Consent {
     Given,
-    /// Release 0.4.0 sent the key there, so it still goes, with a warning.
+    /// The variables were stored before keys were tied to endpoints, so the key still goes there, with a warning.
     Assumed,
     Missing,
 }

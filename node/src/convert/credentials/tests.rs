@@ -9,7 +9,7 @@ struct Decided {
     is_refused: bool,
 }
 
-/// Each word is `NAME=VALUE`, or `API@URL=KEY` for a provider. `old:` marks a variable that release 0.4.0 stored.
+/// Each word is `NAME=VALUE`, or `API@URL=KEY` for a provider. `old:` marks a variable that was stored without `is_scoped`.
 fn rows(words: &str) -> Vec<SecretRecord> {
     let row = |(word, time): (&str, u64)| {
         let (name, value) = word.trim_start_matches("old:").split_once('=').unwrap();

@@ -1,6 +1,6 @@
 //! The Postgres table `session_vectors`.
 //!
-//! It is no migration: pgvector is optional, and earlier releases refuse a schema that they do not know. The table holds nothing
+//! It is no migration: pgvector is optional, and the previous release refuses a schema that it does not know. The table holds nothing
 //! that cannot be computed again. It has no index of vectors, because an approximate search could miss all the sessions that a
 //! caller may see.
 

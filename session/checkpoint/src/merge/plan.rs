@@ -105,26 +105,6 @@ impl MergePlan {
         self.tips.iter().position(|tip| !earlier.contains(&tip.at)).unwrap_or(0)
     }
 
-    /// The merges for a host of release 0.3.0, which takes one base for each.
-    #[must_use]
-    pub fn sides(&self) -> Vec<Side> {
-        let earlier = self.ancestors_of_tips();
-        let first = self.first();
-        let mut merged = self.ancestors(self.tips.get(first).map(|tip| tip.at));
-        let mut sides = Vec::new();
-        for (_, tip) in self.tips.iter().enumerate().filter(|(position, _)| *position != first) {
-            let own = self.ancestors([tip.at]);
-            let mut base = tip.at;
-            if !earlier.contains(&tip.at) {
-                base = own.intersection(&merged).last().or_else(|| own.first()).copied().unwrap_or(0);
-                merged.extend(own);
-            }
-            let checkpoint = |at: usize| self.snapshots[at].checkpoint.clone();
-            sides.push(Side { name: tip.name.clone(), base: checkpoint(base), work: checkpoint(tip.at) });
-        }
-        sides
-    }
-
     pub fn checkpoints(&self) -> impl Iterator<Item = &Checkpoint> {
         self.snapshots.iter().map(|snapshot| &snapshot.checkpoint)
     }

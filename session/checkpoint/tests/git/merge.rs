@@ -1,6 +1,6 @@
 //! What a successor begins with, for each kind of history and of conflict.
 
-use stratavore_checkpoint::{CONFLICT_LIST, MergePlan, Tip, unresolved_conflicts, work_directory};
+use stratavore_checkpoint::{CONFLICT_LIST, MergePlan, Side, Tip, unresolved_conflicts, work_directory};
 use stratavore_needs as needs;
 
 use crate::workflow::Workflow;
@@ -122,7 +122,9 @@ fn the_sides_of_an_earlier_release_give_the_same_files() {
     flow.run(&[0], "rm b");
     flow.start(&[1, 2]);
     let plan = MergePlan::new(&flow.runs, &[1, 2].map(|at| Tip { name: format!("t{at}"), at }));
-    let old = MergePlan::from_sides("t1", flow.runs[1].work.as_ref().unwrap(), &plan.sides());
+    let work = |at: usize| flow.runs[at].work.clone().unwrap();
+    let old =
+        MergePlan::from_sides("t1", &work(1), &[Side { name: "t2".into(), base: work(0), work: work(2) }]);
     let files = |plan| flow.world.vault.merge(plan, None).unwrap().checkpoint.tree;
     assert_eq!(files(&old), files(&plan));
 }

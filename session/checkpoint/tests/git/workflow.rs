@@ -45,7 +45,6 @@ impl Workflow {
         let tips = Vec::from_iter(after.iter().map(|at| Tip { name: format!("t{at}"), at: *at }));
         let json = serde_json::to_string(&MergePlan::new(&self.runs, &tips)).unwrap();
         let plan: MergePlan = serde_json::from_str(&json).unwrap();
-        assert_eq!(plan.sides().len(), after.len() - 1);
         for pack in plan.checkpoints().flat_map(|checkpoint| &checkpoint.packs) {
             fs::copy(self.world.at("store").join(&pack.name), vault.pack_path(pack)).unwrap();
         }
