@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use globset::{Candidate, GlobBuilder, GlobSet};
 use sha2::{Digest, Sha256};
 
 use crate::Settings;
@@ -85,20 +86,10 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
 
 /// Selects from names that end in NUL. Git would take seconds to try each pattern on each file of a large tree.
 fn usual_inputs(names: &[u8]) -> Vec<u8> {
-    let options = glob::MatchOptions { require_literal_separator: true, ..glob::MatchOptions::new() };
-    let patterns = Vec::from_iter(USUAL_INPUTS.split(' ').filter_map(|text| {
-        Some((
-            text.split('*').next()?,
-            text.rsplit('*').next()?,
-            glob::Pattern::new(&format!("**/{text}")).ok()?,
-        ))
-    }));
-    let is_input = |name: &&[u8]| {
-        let name = String::from_utf8_lossy(name);
-        patterns.iter().any(|(start, end, pattern)| {
-            name.ends_with(end) && name.contains(start) && pattern.matches_with(&name, options)
-        })
-    };
+    let glob = |text| GlobBuilder::new(&format!("**/{text}")).literal_separator(true).build();
+    let inputs =
+        GlobSet::new(USUAL_INPUTS.split(' ').flat_map(glob)).expect("the patterns are few and short");
+    let is_input = |name: &&[u8]| inputs.is_match_candidate(&Candidate::from_bytes(*name));
     crate::git::join_terminated(split_at_nul(names).filter(is_input), 0)
 }
 

@@ -1,5 +1,7 @@
 //! The ignore rules that apply to a subdirectory from above, rewritten for a copy of that directory without its repository.
 
+use globset::{Glob, GlobSet};
+
 use crate::error::Result;
 use crate::git::lossy_string;
 use crate::personal;
@@ -49,34 +51,40 @@ fn descend<'a>(pattern: &'a str, name: &str) -> Vec<&'a str> {
     match pattern.split_once('/') {
         None if pattern == "**" => vec![pattern],
         Some(("**", rest)) => [vec![pattern], descend(rest, name)].concat(),
-        Some((first, rest)) if !rest.trim().is_empty() && matches(first.as_bytes(), name.as_bytes()) => {
+        Some((first, rest)) if !rest.trim().is_empty() && matches(first, name) => {
             vec![rest]
         }
         _ => Vec::new(),
     }
 }
 
-fn matches(glob: &[u8], name: &[u8]) -> bool {
-    match (glob, name) {
-        ([b'*', rest @ ..], _) => (0..=name.len()).any(|skipped| matches(rest, &name[skipped..])),
-        ([b'?', rest @ ..], [_, tail @ ..]) => matches(rest, tail),
-        ([b'[', rest @ ..], [byte, tail @ ..]) => {
-            let is_negated = matches!(rest, [b'!' | b'^', ..]);
-            let rest = &rest[usize::from(is_negated)..];
-            let Some(end) = (1..rest.len()).find(|at| rest[*at] == b']') else { return false };
-            is_in_class(&rest[..end], *byte) != is_negated && matches(&rest[end + 1..], tail)
-        }
-        ([b'\\', wanted, rest @ ..] | [wanted, rest @ ..], [byte, tail @ ..]) => {
-            wanted == byte && matches(rest, tail)
-        }
-        _ => glob.is_empty() && name.is_empty(),
-    }
+fn matches(pattern: &str, name: &str) -> bool {
+    // To git, a brace is an ordinary character, with or without a backslash.
+    let pattern = pattern.replace(r"\{", "{").replace(r"\}", "}").replace('{', r"\{").replace('}', r"\}");
+    // Unlike a single matcher, a set does not panic if the pattern is too large.
+    Glob::new(&pattern).and_then(|glob| GlobSet::new([glob])).is_ok_and(|set| set.is_match(name))
 }
 
-fn is_in_class(class: &[u8], byte: u8) -> bool {
-    match class {
-        [low, b'-', high, rest @ ..] => (*low..=*high).contains(&byte) || is_in_class(rest, byte),
-        [one, rest @ ..] => *one == byte || is_in_class(rest, byte),
-        [] => false,
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_matches_as_in_git() {
+        for (pattern, name, expected) in [
+            ("*", ".a", true),
+            ("a**b", "axb", true),
+            ("a?", "a", false),
+            ("[a-c]pi", "api", true),
+            ("[!a]pi", "api", false),
+            ("[^a]pi", "bpi", true),
+            ("[a", "[a", false),
+            (r"\[id\]", "[id]", true),
+            ("{a,b}", "a", false),
+            ("{{a,b}}", "{{a,b}}", true),
+            (r"\{a\}", "{a}", true),
+        ] {
+            assert_eq!(matches(pattern, name), expected, "{pattern}");
+        }
     }
 }

@@ -5,7 +5,8 @@ pub fn is_in(word: &str, list: &str) -> bool {
     list.split(' ').any(|entry| entry == word)
 }
 
-/// In the pattern, `*` stands for any text.
+/// In the pattern, `*` stands for any text, and nothing else is special. Tables call this for every word of a script, so it must not
+/// compile the pattern, as `globset` would.
 pub fn is_like(word: &str, pattern: &str) -> bool {
     let Some((prefix, rest)) = pattern.split_once('*') else { return word == pattern };
     let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));

@@ -106,7 +106,7 @@ impl Tool {
     }
 
     fn owns(&self, name: &str) -> bool {
-        self.files.split_whitespace().any(|pattern| matches(pattern, name))
+        self.files.split_whitespace().any(|pattern| text::is_like(name, pattern))
     }
 
     /// For a test runner, whether a file with this name can have some of its settings.
@@ -114,13 +114,6 @@ impl Tool {
     pub fn reads(&self, name: &str) -> bool {
         self.owns(name) || (!self.sections.is_empty() && SHARED_FILES.contains(&name) && name != "Cargo.toml")
     }
-}
-
-fn matches(pattern: &str, name: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else { return pattern == name };
-    name.strip_prefix(start).is_some_and(|name| {
-        (0..=name.len()).filter_map(|from| name.get(from..)).any(|end| matches(rest, end))
-    })
 }
 
 #[cfg(test)]

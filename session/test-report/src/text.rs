@@ -1,6 +1,8 @@
 //! Small operations on untrusted text.
 
-pub(crate) use stratavore_commands::text::{base_name, before, contains_any, is_in, starts_with_any};
+pub(crate) use stratavore_commands::text::{
+    base_name, before, contains_any, is_in, is_like, starts_with_any,
+};
 
 pub(crate) const NAME_MAX: usize = 1024;
 pub(crate) const MESSAGE_MAX: usize = 4096;
