@@ -10,12 +10,14 @@ mod write;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use stratavore_checkpoint::{Examination, Push, Target};
 use stratavore_forge::Forge;
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
 use stratavore_model::forge::ForgeRules;
+use stratavore_settings::backoff::doubled;
 
 pub use self::git::GitLoop;
 pub use self::poll::PollLoop;
@@ -24,8 +26,8 @@ use crate::contribution::Contribution;
 use crate::facts::{Act, Facts, Orders, Setting, Turn};
 use crate::messages;
 
-const FIRST_RETRY_MS: u64 = 1000;
-const LAST_RETRY_MS: u64 = 60_000;
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
@@ -185,17 +187,20 @@ impl SessionLoop {
     }
 }
 
-/// For each contribution whose last attempt has failed: when that was, and how long the next one waits.
+/// For each contribution whose last attempt has failed: when that was, and how many attempts had failed before it.
 #[derive(Debug, Default)]
-struct Retries(BTreeMap<String, (u64, u64)>);
+struct Retries(BTreeMap<String, (u64, u32)>);
 
 impl Retries {
     fn is_due(&self, id: &str, now_ms: u64) -> bool {
-        self.0.get(id).is_none_or(|(failed_at, pause)| now_ms.abs_diff(*failed_at) >= *pause)
+        self.0.get(id).is_none_or(|(failed_at, earlier)| {
+            Duration::from_millis(now_ms.abs_diff(*failed_at))
+                >= doubled(RETRY_PAUSE_MIN, *earlier, RETRY_PAUSE_MAX)
+        })
     }
 
     fn note(&mut self, id: &str, has_worked: bool, now_ms: u64) {
-        let pause = self.0.remove(id).map_or(FIRST_RETRY_MS, |(_, pause)| LAST_RETRY_MS.min(2 * pause));
-        self.0.extend((!has_worked).then(|| (id.into(), (now_ms, pause))));
+        let earlier = self.0.remove(id).map_or(0, |(_, earlier)| earlier.saturating_add(1));
+        self.0.extend((!has_worked).then(|| (id.into(), (now_ms, earlier))));
     }
 }
