@@ -143,6 +143,17 @@ fn all_sections_take_the_same_spellings_and_name_the_line_of_a_mistake() {
 }
 
 #[test]
+fn the_text_that_identifies_a_check_in_a_directory_is_stable() {
+    for (dir, expected) in
+        [("café", "cd café && t"), ("a+b", "cd 'a+b' && t"), ("it's", r"cd 'it'\''s' && t")]
+    {
+        let settings =
+            CheckSettings::parse(format!("checks: [{{dir: \"{dir}\", run: t}}]").as_bytes()).unwrap();
+        assert_eq!(settings.commands, [expected]);
+    }
+}
+
+#[test]
 fn a_check_runs_for_its_paths_and_for_any_file_that_no_check_claims() {
     let text = "checks:\n- lint\n- {Name: web, dir: ./web/, run: npm test, paths: [web, '*.json']}\n- {run: pytest, paths: api\\}";
     let settings = CheckSettings::parse(text.as_bytes()).unwrap();
