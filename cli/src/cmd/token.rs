@@ -165,9 +165,9 @@ async fn create_and_print_api_token(app: &App, spec: TokenSpec) -> Result<ExitCo
 
 /// Returns the shell command to run on the joining machine. The token goes through stdin, so that `ps` does not show it.
 fn join_command(holder_kind: HolderKind, token: &str, addresses: &[String]) -> String {
-    let servers = if addresses.is_empty() { "NODE:50054".to_owned() } else { addresses.join(",") };
     // To a shell, the brackets of an IPv6 address are a pattern.
-    let servers = shell::quote(&servers);
+    let quoted = Vec::from_iter(addresses.iter().map(|address| shell::quote(address)));
+    let servers = if quoted.is_empty() { "NODE:50054".to_owned() } else { quoted.join(",") };
     let join = match holder_kind {
         HolderKind::Node => {
             format!(
@@ -193,7 +193,7 @@ mod tests {
         let addresses = ["a:50054".to_owned(), "b:50054".to_owned()];
         assert_eq!(
             join_command(HolderKind::User, "svt1.x", &addresses),
-            "echo 'svt1.x' | stratavore login --server 'a:50054,b:50054' --token-file -"
+            "echo 'svt1.x' | stratavore login --server a:50054,b:50054 --token-file -"
         );
         assert!(join_command(HolderKind::Host, "t", &addresses).contains("stratavore-agent join --data-dir"));
         assert!(join_command(HolderKind::Node, "t", &[]).contains("--server NODE:50054"));
