@@ -8,6 +8,7 @@ use stratavore_journal::{Remote, RemoteError, names};
 use stratavore_proto::frame::{self, FrameReader};
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{HostAnswer, HostCall, StoreRequest, StoreResponse};
+use stratavore_settings::backoff::Backoff;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -81,14 +82,13 @@ impl GatewayClient {
 
     /// Retries the call until a node has accepted or refused it.
     pub(super) async fn call_with_retry(&self, call: Call) -> Result<HostAnswer, Error> {
-        let mut delay = RETRY_DELAY_MIN;
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
             match self.call_once(call.clone()).await {
                 Err(Error::Transient(reason)) => self.status_writer.report_wait(&reason),
                 outcome => return outcome,
             }
-            tokio::time::sleep(delay).await;
-            delay = RETRY_DELAY_MAX.min(delay * 2);
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 
