@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use stratavore_model::Actor;
 use stratavore_model::command::NodeNote;
 use stratavore_raft::{Handle, ReservedNode, Role};
+use stratavore_settings::backoff::Backoff;
 use stratavore_settings::format_error_chain;
 use stratavore_store::backup::{Export, Segments};
 use stratavore_store::{Shelf, sealed};
@@ -159,11 +160,15 @@ impl Schedule {
 
     /// Never returns.
     async fn work(&self, progress: &mut Progress) {
-        let mut pause = TICK;
+        let mut backoff = Backoff::new(2 * TICK, PAUSE_MAX.min(Duration::from_millis(self.every_ms)));
         loop {
             let error = Box::pin(self.round(progress)).await.err().map(|error| format_error_chain(&*error));
-            let pause_max = PAUSE_MAX.min(Duration::from_millis(self.every_ms));
-            pause = if error.is_some() { (pause * 2).min(pause_max) } else { TICK };
+            let pause = if error.is_some() {
+                backoff.next_pause()
+            } else {
+                backoff.reset();
+                TICK
+            };
             self.status.update(|knowledge| knowledge.error = error);
             tokio::time::sleep(pause).await;
         }

@@ -10,6 +10,7 @@ use serde::Serialize;
 use stratavore_model::{HostId, Millis, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1::LoadReport;
 use stratavore_raft::Handle;
+use stratavore_settings::backoff::Backoff;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::messaging::Rabbitmq;
@@ -17,7 +18,7 @@ use crate::convert::id;
 use crate::gate::Permit;
 use crate::history::envelope::format_rfc3339;
 use crate::history::error::HistoryError;
-use crate::history::progress::Backoff;
+use crate::history::progress::RECONNECT_BACKOFF;
 use crate::history::{History, broker};
 use crate::hub::Hub;
 
@@ -52,11 +53,11 @@ impl History {
         }
         let publishing = async {
             let permit = self.gate.opened().await;
-            let mut backoff = Backoff::default();
+            let mut backoff = RECONNECT_BACKOFF;
             loop {
                 let ended = connect_and_publish(permit, settings, &raft, &hub, &mut backoff).await;
                 tracing::debug!(?ended, "publishing heartbeats failed, and will be retried");
-                backoff.wait().await;
+                tokio::time::sleep(backoff.next_pause()).await;
             }
         };
         tokio::select! {

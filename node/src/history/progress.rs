@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use stratavore_model::{EventId, Millis};
-use stratavore_settings::backoff::doubled;
+use stratavore_settings::backoff::Backoff;
 use tokio::sync::watch;
 
 use crate::history::error::HistoryError;
@@ -216,22 +216,6 @@ fn log_problem(task_label: &str, problem: &HistoryError) {
     }
 }
 
-/// Exponential back-off between attempts to reach Postgres or RabbitMQ. It holds the number of waits since the last reset.
-#[derive(Debug, Default)]
-pub(crate) struct Backoff(u32);
-
-impl Backoff {
-    const FIRST: Duration = Duration::from_millis(100);
-    /// The longest pause. It limits how long it takes to notice that a server has recovered.
-    const MAX: Duration = Duration::from_secs(5);
-
-    pub(crate) async fn wait(&mut self) {
-        let pause = doubled(Self::FIRST, self.0, Self::MAX);
-        self.0 = self.0.saturating_add(1);
-        tokio::time::sleep(pause).await;
-    }
-
-    pub(crate) fn reset(&mut self) {
-        self.0 = 0;
-    }
-}
+/// The pauses between attempts to reach Postgres or RabbitMQ. The longest limits how long it takes to notice that a server has recovered.
+pub(crate) const RECONNECT_BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(5));

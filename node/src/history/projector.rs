@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use stratavore_model::{EventId, Link, Millis};
 use stratavore_raft::{EventError, Handle};
+use stratavore_settings::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::config::database::Postgresql;
@@ -24,7 +25,7 @@ use crate::history::database::{Database, OperationError, statement, with_timeout
 use crate::history::error::HistoryError;
 use crate::history::fork::{self, Fork};
 use crate::history::months::Month;
-use crate::history::progress::{Backoff, ExportStatus};
+use crate::history::progress::{ExportStatus, RECONNECT_BACKOFF};
 use crate::history::quotas::QuotaRows;
 use crate::history::reader::Reader;
 use crate::history::row_hmac::{Gap, RowHmac};
@@ -84,11 +85,11 @@ impl Projector {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
             let Err(error) = Box::pin(self.run_attempt(&mut backoff)).await;
             self.status.set_projector_problem(error.explain(&self.settings));
-            backoff.wait().await;
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use stratavore_model::EventId;
 use stratavore_raft::Handle;
+use stratavore_settings::backoff::Backoff;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -24,7 +25,7 @@ use crate::history::error::HistoryError;
 use crate::history::key_queues::{FailedAttempt, KeyQueues};
 use crate::history::outbox::Outbox;
 use crate::history::outbox_table::FinishedMessage;
-use crate::history::progress::{Backoff, ExportStatus};
+use crate::history::progress::{ExportStatus, RECONNECT_BACKOFF};
 use crate::history::{History, cursor, envelope};
 
 /// Confirmed messages are marked once this many have accumulated.
@@ -99,13 +100,13 @@ impl Relay {
 
     /// Runs until dropped.
     pub(crate) async fn run(self) {
-        let mut backoff = Backoff::default();
+        let mut backoff = RECONNECT_BACKOFF;
         loop {
             match Box::pin(self.run_attempt(&mut backoff)).await {
                 Ok(never) => match never {},
                 Err(problem) => self.status.set_relay_problem(problem),
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.next_pause()).await;
         }
     }
 

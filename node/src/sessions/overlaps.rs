@@ -11,6 +11,7 @@ use stratavore_model::session::Workspace;
 use stratavore_model::session::overlap::{FILES_MAX, OVERLAPS_MAX, Overlap};
 use stratavore_model::workflow::Handed;
 use stratavore_model::{Actor, Command, HostId, ProjectName, SessionRecord, State};
+use stratavore_settings::backoff::doubled;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
@@ -81,7 +82,7 @@ impl Pause {
     }
 
     fn begin(&mut self, usual: Duration, has_failed: bool) {
-        let longer = self.0.filter(|_| has_failed).map(|(_, length)| RETRY_PAUSE_MAX.min(2 * length));
+        let longer = self.0.filter(|_| has_failed).map(|(_, length)| doubled(length, 1, RETRY_PAUSE_MAX));
         self.0 = Some((Instant::now(), longer.unwrap_or(usual)));
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use stratavore_raft::Handle;
+use stratavore_settings::backoff::Backoff;
 use stratavore_store::Store;
 use tokio_util::sync::CancellationToken;
 
@@ -129,14 +130,13 @@ struct Known {
 
 impl Keeper<'_> {
     async fn run(&self) {
-        let mut pause = ROUND_INTERVAL;
+        let mut backoff = Backoff::new(2 * ROUND_INTERVAL, RETRY_INTERVAL_MAX);
         loop {
             if !self.is_leader() {
                 self.report(None);
-            } else if let Err(problem) = self.work(&mut pause).await {
+            } else if let Err(problem) = self.work(&mut backoff).await {
                 self.report(Some(problem));
-                pause = RETRY_INTERVAL_MAX.min(pause * 2);
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(backoff.next_pause()).await;
                 continue;
             }
             tokio::time::sleep(ROUND_INTERVAL).await;
@@ -156,8 +156,8 @@ impl Keeper<'_> {
         *reported = problem;
     }
 
-    /// Runs rounds until the table must be read again. A round that succeeds resets `retry_pause`.
-    async fn work(&self, retry_pause: &mut Duration) -> Result<(), HistoryError> {
+    /// Runs rounds until the table must be read again. A round that succeeds resets `backoff`.
+    async fn work(&self, backoff: &mut Backoff) -> Result<(), HistoryError> {
         let endpoint = Endpoint::new(self.history.permit()?, &self.history.settings.embeddings)?;
         let (mut table, began) = (self.history.open_vectors().await?, Instant::now());
         let rounds = async {
@@ -165,7 +165,7 @@ impl Keeper<'_> {
             while self.is_leader() && began.elapsed() < RELOAD_INTERVAL {
                 let has_more = Box::pin(self.round(&endpoint, &mut table, &mut known)).await?;
                 self.report(known.refusal.clone());
-                *retry_pause = ROUND_INTERVAL;
+                backoff.reset();
                 if !has_more {
                     tokio::time::sleep(ROUND_INTERVAL).await;
                 }
