@@ -1,4 +1,4 @@
-//! Parses amounts of memory, CPU and tokens as people type them on a command line and in files.
+//! Amounts of memory, CPU, tokens and dollars, as people type and read them.
 
 /// Bytes: `512M`, `2G`, `1.5GiB`; K, M, G, T are powers of 1024.
 ///
@@ -63,4 +63,35 @@ pub fn parse_cost_limit(text: &str) -> Result<u64, &'static str> {
     parse_scaled(text.trim().trim_matches('$'), 6)
         .filter(|amount| *amount > 0)
         .ok_or("write dollars above zero, like 25 or 2.50")
+}
+
+/// Formats millionths of a dollar exactly, with at least two decimals and without a currency sign.
+#[must_use]
+pub fn format_dollars(micro_usd: u64) -> String {
+    let fraction = format!("{:06}", micro_usd % 1_000_000);
+    format!("{}.{:0<2}", micro_usd / 1_000_000, fraction.trim_end_matches('0'))
+}
+
+/// Rounds millionths of a dollar up to whole cents, so that a small cost is not shown as zero.
+#[must_use]
+pub const fn round_up_to_cents(micro_usd: u64) -> u64 {
+    micro_usd.div_ceil(10_000).saturating_mul(10_000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_nothing_is_shown_as_zero_dollars() {
+        for (micro_usd, exact, rounded) in [
+            (0, "0.00", "0.00"),
+            (1, "0.000001", "0.01"),
+            (2_500_000, "2.50", "2.50"),
+            (9_991_000, "9.991", "10.00"),
+        ] {
+            assert_eq!(format_dollars(micro_usd), exact);
+            assert_eq!(format_dollars(round_up_to_cents(micro_usd)), rounded);
+        }
+    }
 }

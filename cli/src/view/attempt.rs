@@ -3,11 +3,11 @@
 use serde::Serialize;
 use stratavore_proto::CheckState;
 use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
+use stratavore_settings::amount::format_dollars;
 
 use super::assessment::{self, EvidenceJson};
 use super::json::non_empty;
 use super::session::abbreviated_count;
-use super::spending::format_dollars;
 use super::style::{BAD, CAUTION, GOOD, QUIET};
 use super::table::{Cell, Table};
 use crate::args::Output;

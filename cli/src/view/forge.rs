@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use stratavore_proto::v1::{ConnectForgeResponse, Forge, Pull};
+use stratavore_settings::amount::format_dollars;
 
 use super::json::{self, Object, non_empty};
 use super::table::{Table, format_fields};
@@ -177,7 +178,7 @@ pub(crate) fn print_connection(output: Output, done: &ConnectForgeResponse) -> R
     }
     let budget = forge.micro_usd_limit.map_or_else(
         || format!("{} tokens", forge.token_limit),
-        |limit| format!("{} USD", super::spending::format_dollars(limit).trim_start_matches('$')),
+        |limit| format!("{} USD", format_dollars(limit)),
     );
     let [poll, ci_wait, ci_timeout] = [forge.poll_ms, forge.ci_wait_ms, forge.ci_timeout_ms]
         .map(|ms| humantime::format_duration(std::time::Duration::from_millis(ms)));

@@ -2,8 +2,9 @@
 
 use serde::Serialize;
 use stratavore_proto::v1::{BillLine, GetStatusResponse, HostState};
+use stratavore_settings::amount::format_dollars;
 
-use super::spending::{bill_figures, format_dollars};
+use super::spending::bill_figures;
 use super::table::format_fields;
 use super::time;
 

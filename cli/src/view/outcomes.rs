@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use stratavore_proto::v1::OutcomeLine;
+use stratavore_settings::amount::format_dollars;
 
 use super::json::non_empty;
-use super::spending::format_dollars;
 use super::table::{Cell, Table};
 use super::time::format_duration;
 use crate::args::Output;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 use stratavore_proto::v1::{Price, PriceList, Surcharges};
+use stratavore_settings::amount::format_dollars;
 
 use super::json::{self, Object};
-use super::spending::format_dollars;
 use super::table::Table;
 use crate::args::Output;
 use crate::errors::Result;

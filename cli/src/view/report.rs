@@ -4,6 +4,7 @@ use serde::Serialize;
 use stratavore_proto::SETUP_FAILURE_NOTE;
 use stratavore_proto::price_list::ESTIMATE_MARGIN_PERCENT;
 use stratavore_proto::v1::{BillLine, ChangedFile, CheckReport, GetDiffResponse, Session};
+use stratavore_settings::amount::{format_dollars, round_up_to_cents};
 
 use super::json::{self, Object};
 use super::session::{SessionJson, abbreviated_count, sanitized};
@@ -65,8 +66,7 @@ struct FileJson<'a> {
 
 /// Rounds up to whole cents.
 pub(crate) fn format_cost(micro_usd: u64) -> String {
-    let cents = micro_usd.div_ceil(10_000);
-    format!("${}.{:02}", cents / 100, cents % 100)
+    format!("${}", format_dollars(round_up_to_cents(micro_usd)))
 }
 
 impl Cost {

@@ -7,6 +7,7 @@ use serde_json::Value;
 use stratavore_proto::v1::{
     Account, BillLine, Budget, BudgetUser, ListBudgetsResponse, RateLimit, RateWindow,
 };
+use stratavore_settings::amount::format_dollars;
 
 use super::json::{self, Object, non_empty};
 use super::style::{BAD, PLAIN};
@@ -30,11 +31,6 @@ const FIGURE_NAMES: [&str; 9] = [
     "unpriced_tokens",
     "micro_usd",
 ];
-
-/// Formats millionths of a dollar exactly, with at least two decimals.
-pub(super) fn format_dollars(micro: u64) -> String {
-    format!("{}.{:0<2}", micro / 1_000_000, format!("{:06}", micro % 1_000_000).trim_end_matches('0'))
-}
 
 /// Formats an amount in the budget's unit, which is tokens or dollars.
 pub(crate) fn format_amount(budget: &Budget, amount: u64) -> String {

@@ -110,8 +110,7 @@ impl Chart {
     /// Formats an amount briefly: `$1.25`, `950`, `12.3k`, `4.0M`.
     fn format_amount(&self, amount: u64) -> String {
         if !self.in_tokens {
-            let cents = amount.div_ceil(10_000);
-            return format!("${}.{:02}", cents / 100, cents % 100);
+            return crate::view::report::format_cost(amount);
         }
         match [(1_000_000_000, 'G'), (1_000_000, 'M'), (1000, 'k')]
             .into_iter()

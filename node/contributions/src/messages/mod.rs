@@ -7,6 +7,7 @@ mod preview;
 
 use stratavore_forge::{CiJob, CiState, Update, text};
 use stratavore_model::session::checks;
+use stratavore_settings::amount::{format_dollars, round_up_to_cents};
 
 use crate::contribution::{Contribution, Obstacle, ObstacleKind};
 use crate::facts::{Budget, Question, Session, Setting};
@@ -225,8 +226,7 @@ pub(crate) fn paragraphs(parts: impl IntoIterator<Item = String>) -> String {
 }
 
 fn dollars(micro_usd: u64) -> String {
-    let cents = micro_usd.div_ceil(10_000);
-    format!("{}.{:02} USD", cents / 100, cents % 100)
+    format!("{} USD", format_dollars(round_up_to_cents(micro_usd)))
 }
 
 pub(crate) fn amount(budget: Budget) -> String {
