@@ -133,7 +133,7 @@ fn a_lost_node_and_a_lost_quorum() {
     still_works(farm, pid);
 }
 
-/// Upgrades the current release to itself. `survive_upgrade` takes the same steps from the first release.
+/// Upgrades the current release to itself. `survive_upgrade` takes the same steps from the previous release.
 #[test]
 fn an_upgrade() {
     let (mut farm, pid) = at_work(Plan::default().nodes(3));
