@@ -9,7 +9,7 @@ use stratavore_model::command::{
 use stratavore_model::pool::PoolRecord;
 use stratavore_model::{
     Command, Epoch, HostId, HostRecord, HostState, NEWEST_CLUSTER_VERSION, OnDisconnect, RestartPolicy, Role,
-    RunnerId, RunnerRecord, RunnerSpec, State, VERSION_6,
+    RunnerId, RunnerRecord, RunnerSpec, State,
 };
 
 use super::clients::Question;
@@ -123,12 +123,7 @@ impl World {
             }
             ActKind::DeclareRunnerDead => self.dead_runner(whom),
             ActKind::DeclareHostDead => self.dead_host(whom),
-            ActKind::Finalize => {
-                // Half of the oldest clusters stop at version 6 first, and the others go straight to the newest.
-                let is_stepwise = !state.is_version_at_least(VERSION_6) && how.is_multiple_of(2);
-                let version = if is_stepwise { VERSION_6 } else { NEWEST_CLUSTER_VERSION };
-                Some(Command::Finalize(Finalize { version }))
-            }
+            ActKind::Finalize => Some(Command::Finalize(Finalize { version: NEWEST_CLUSTER_VERSION })),
             ActKind::AddHost => return self.add_host(),
             ActKind::Reinstall => return self.reinstall(whom),
             ActKind::BringBack => return self.bring_back(self.machine_of(whom)),

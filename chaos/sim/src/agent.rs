@@ -16,6 +16,7 @@ use stratavore_proto::v1;
 use stratavore_proto::v1::{agent_message, node_message};
 
 use super::clock::{MS, Ns, SECOND};
+use super::decisions::lab::HOST_FEATURES;
 use super::dial::Search;
 use super::ledger::{DISK_PERIOD, Op};
 use super::link::LinkMessage;
@@ -115,7 +116,7 @@ impl World {
         let facts = v1::HostFacts {
             slots: subject.plan.slots,
             fence: fence.into(),
-            features: vec![stratavore_model::command::PAUSE_FEATURE.into()],
+            features: HOST_FEATURES.iter().map(ToString::to_string).collect(),
             ..v1::HostFacts::default()
         };
         let instance = format!("{machine}-{}", subject.agent_life);
@@ -125,7 +126,7 @@ impl World {
             boot_id: subject.boot_id(machine),
             instance: instance.into_bytes().into(),
             facts,
-            version: "sim".into(),
+            version: stratavore_proto::release::CURRENT.into(),
         }
     }
 

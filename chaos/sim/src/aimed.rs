@@ -1,7 +1,7 @@
 //! Faults that target a specific moment or role. Random faults hit these only once in thousands of seeds.
 
+use stratavore_model::Command;
 use stratavore_model::command::{DrainHost, HostConnect};
-use stratavore_model::{Command, VERSION_8};
 
 use super::clock::{MS, SECOND};
 use super::faults::{Fault, FaultKind};
@@ -41,14 +41,9 @@ impl World {
         }));
     }
 
-    /// Earlier cluster versions take such a hello for a reboot (rule P8).
+    /// Proposes the hello of an earlier boot again, which must not pass for a reboot (rule P8).
     pub(super) fn repeat_old_hello(&mut self, node: usize, machine: usize) {
-        let state = &self.log.mirror;
-        let Some(host) =
-            state.host(self.machines[machine].host).filter(|_| state.is_version_at_least(VERSION_8))
-        else {
-            return;
-        };
+        let Some(host) = self.log.mirror.host(self.machines[machine].host) else { return };
         let is_old = |hello: &HostConnect| {
             hello.host == host.id
                 && hello.connection < host.connection

@@ -1,10 +1,9 @@
 //! Faults that make an agent's data directory stale: it is restored from a backup, or copied with the whole
 //! machine. A runner that neither the cluster nor the directory knows of can be started twice, so a directory is
-//! put back only when no start is in flight. Below cluster version 8, the same goes for copies.
+//! put back only when no start is in flight.
 
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::supervisor::RunnerEvent;
-use stratavore_model::VERSION_6;
 use stratavore_proto::v1;
 
 use super::clock::{MS, Ns, SECOND};
@@ -93,13 +92,7 @@ impl World {
             return self.scrap_copies(machine);
         }
         let host = &self.machines[machine];
-        let start_pending = host.disk.dirs.values().any(|dir| dir.identity.is_none() && dir.record.is_none());
-        let state = &self.log.mirror;
-        let is_quiet =
-            !start_pending && !self.has_unreported_start(machine) && state.registered_host_count() > 1;
-        let safe_to_copy =
-            state.is_version_at_least(if is_quiet { VERSION_6 } else { stratavore_model::VERSION_8 });
-        if safe_to_copy && host.powered && !host.retired && !host.cloned {
+        if host.powered && !host.retired && !host.cloned {
             self.clone_machine(machine, COPYING);
             if let Some(copy) = self.machines.last_mut() {
                 copy.copy_of = Some(machine);

@@ -5,7 +5,7 @@
 use stratavore_model::command::{Joiner, RecordForgottenHost, RedeemToken};
 use stratavore_model::state::query::{Admission, check_admission};
 use stratavore_model::{
-    Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState, VERSION_6,
+    Actor, Command, Entry, Epoch, HostId, Role, RunnerId, SpkiHash, State, TokenRecord, TokenState,
 };
 use stratavore_node::sans_io::FORGOTTEN_HOSTS_WAIT;
 
@@ -116,9 +116,6 @@ impl World {
             Admission::Admitted => None,
             // An operator abandoned the host along with its runners.
             Admission::Removed => Some(Exemption::RemovedByForce),
-            Admission::Unknown if !self.log.mirror.is_version_at_least(VERSION_6) => {
-                Some(Exemption::OlderVersion)
-            }
             Admission::Unknown => {
                 (self.now - self.machines[machine].unheard_at <= waited).then_some(Exemption::UnknownHost)
             }

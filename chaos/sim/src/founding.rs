@@ -8,7 +8,7 @@ use stratavore_model::command::{
 };
 use stratavore_model::{
     Actor, Changes, Command, Entry, HostId, LogPosition, Millis, NEWEST_CLUSTER_VERSION, NodeAddresses,
-    Reply, Role, SecretBytes, SpkiHash, State, TokenId, VERSION_7,
+    Reply, Role, SecretBytes, SpkiHash, State, TokenId,
 };
 
 use super::clock::{MS, SECOND};
@@ -68,10 +68,7 @@ impl World {
     }
 
     pub(super) fn found(&mut self) {
-        // From version 7 on, the nodes begin with the newest program and only `Finalize` is left to do. Restarts for an
-        // upgrade would change the course of the regression seeds.
-        let max_version =
-            if self.plan.version < VERSION_7 { self.plan.version } else { NEWEST_CLUSTER_VERSION };
+        let max_version = self.plan.max_version;
         let founder = InitCluster {
             wants_task_hold: false,
             cluster: "0123456789abcdef".parse().unwrap_or_else(|_| unreachable!("a valid id")),

@@ -6,8 +6,7 @@ use std::collections::BTreeMap;
 
 use stratavore_model::might_run_on_clone;
 use stratavore_model::{
-    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, RunnerRecord, RunnerState, VERSION_6,
-    Want,
+    HostId, HostRecord, HostState, LeaseBound, Millis, OnDisconnect, RunnerRecord, RunnerState, Want,
 };
 
 use super::clock::{MS, Ns, SECOND};
@@ -44,7 +43,7 @@ impl World {
         });
         let candidates: Vec<usize> = candidates.map(|(number, _)| number).collect();
         let Some(machine) = random.pick(&candidates).copied() else { return };
-        if candidates.len() < 2 || !state.is_version_at_least(VERSION_6) {
+        if candidates.len() < 2 {
             return;
         }
         self.machines[machine].power.ill = Some(ill);
@@ -56,9 +55,6 @@ impl World {
 
     /// Finds runners that were lost in a machine failure and not restarted in time.
     pub(super) fn find_stranded(&self, found: &mut BTreeMap<String, String>) {
-        if !self.log.mirror.is_version_at_least(VERSION_6) {
-            return;
-        }
         for runner in self.log.mirror.runners().filter(|runner| runner.occupied_host().is_some()) {
             if let Some(since) = self.stranded_since(runner) {
                 let seconds = (self.now - since) / SECOND;
@@ -109,11 +105,7 @@ impl World {
         };
         let free: Vec<&HostRecord> = state.hosts().filter(has_capacity).collect();
         let waits = |runner: &&RunnerRecord| {
-            // Before cluster version 6, a host name meant the host that had it at launch time, even if that
-            // host is gone.
-            let checkable = runner.spec.host.is_empty() || state.is_version_at_least(VERSION_6);
-            checkable
-                && runner.state == RunnerState::Pending
+            runner.state == RunnerState::Pending
                 && runner.admitted
                 && !runner.run_details.is_paused
                 && runner.backoff_until(now).is_none()

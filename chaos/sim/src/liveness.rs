@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_model::{
-    HostId, HostRecord, HostState, Millis, RunnerRecord, RunnerState, VERSION_6, Want, might_run_on_clone,
+    HostId, HostRecord, HostState, Millis, RunnerRecord, RunnerState, Want, might_run_on_clone,
 };
 use stratavore_node::sans_io::{ClusterClock, FORGOTTEN_HOSTS_WAIT, plan_queue};
 
@@ -115,9 +115,6 @@ impl World {
 
     /// Reboots the machines that have leftover processes which no signal can kill.
     fn end_leftovers(&mut self) {
-        if !self.log.mirror.is_version_at_least(VERSION_6) {
-            return;
-        }
         let has_leftovers =
             |runner: &&RunnerRecord| runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
         let hosts = self.log.mirror.runners().filter(|runner| !runner.settled).filter(has_leftovers);
@@ -143,12 +140,10 @@ impl World {
         present.map(|host| host.id).filter(|host| works(*host)).collect()
     }
 
-    /// Working hosts that are not ready. Before cluster version 6, hosts marked as cloned are exempt, because
-    /// a machine that boots twice within seconds is mistaken for its own clone.
+    /// Working hosts that are not ready.
     fn unready_hosts(&self) -> Vec<&HostRecord> {
         let working = self.working_hosts();
-        let since_v6 = self.log.mirror.is_version_at_least(VERSION_6);
-        let expected = |host: &&HostRecord| working.contains(&host.id) && (since_v6 || !host.cloned);
+        let expected = |host: &&HostRecord| working.contains(&host.id);
         self.log.mirror.hosts().filter(expected).filter(|host| host.state != HostState::Ready).collect()
     }
 
@@ -181,18 +176,13 @@ impl World {
     fn runner_discrepancy(&self, runner: &RunnerRecord, working: &BTreeSet<HostId>) -> Option<String> {
         let host = runner.host.filter(|host| working.contains(host))?;
         let record @ HostRecord { name, .. } = self.log.mirror.host(host)?;
-        // The runner may be running on the other machine, until a person declares that there is none (rule
-        // P8). Cluster version 5 does not mark the earlier boot.
-        let is_of_earlier_boot = runner.run_details.boot.is_some() || runner.reason == "host_rebooted";
-        if might_run_on_clone(record, runner) && is_of_earlier_boot {
+        // The runner may be running on the other machine, until a person declares that there is none (rule P8).
+        if might_run_on_clone(record, runner) && runner.run_details.boot.is_some() {
             return None;
         }
         if !runner.is_live() {
-            let has_leftovers = runner.exit.as_ref().is_some_and(|exit| !exit.leftovers.is_empty());
-            // A reboot ended the leftover processes.
-            let unproven =
-                !runner.settled && (!has_leftovers || self.log.mirror.is_version_at_least(VERSION_6));
-            return unproven.then(|| format!("nobody has shown it dead: {}", runner.reason));
+            // This includes leftover processes, since a reboot has ended them.
+            return (!runner.settled).then(|| format!("nobody has shown it dead: {}", runner.reason));
         }
         if let Some(lost) = runner.lost {
             return Some(format!("it is lost ({}), and {name} is ready", lost.as_str()));

@@ -1,10 +1,7 @@
 //! The plan of one seed: the shape of the cluster, what people do, and which faults happen when. Everything here derives from the seed,
 //! so that one part can be left out without changing the rest.
 
-use stratavore_model::LeaseSettings;
-use stratavore_model::command::{
-    FIRST_RELEASE, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8, VERSION_9,
-};
+use stratavore_model::{LeaseSettings, NEWEST_CLUSTER_VERSION, OLDEST_CLUSTER_VERSION};
 
 use super::acts::{Act, ActKind};
 use super::clock::{Ns, SECOND};
@@ -41,6 +38,8 @@ pub(super) struct Plan {
     pub(super) lease: LeaseSettings,
     /// The version at which the cluster was founded (rule P22).
     pub(super) version: u32,
+    /// The newest version that the founding nodes support until they are upgraded.
+    pub(super) max_version: u32,
     pub(super) faults: Vec<Fault>,
     pub(super) acts: Vec<Act>,
     /// The deliberate bug to inject, if any.
@@ -67,17 +66,15 @@ impl Plan {
         let nodes = (0..nodes).map(|_| clock_error(&mut random)).collect();
         let hosts = (0..random.between(1, 5)).map(|_| host(&mut random)).collect();
         let lease = lease(&mut random);
-        let version = match (random.chance(200), random.chance(200)) {
-            (true, _) => FIRST_RELEASE,
-            (false, true) => VERSION_6,
-            (false, false) if random.chance(250) => VERSION_7,
-            (false, false) if random.chance(250) => VERSION_8,
-            (false, false) if random.chance(250) => VERSION_9,
-            (false, false) => NEWEST_CLUSTER_VERSION,
+        let (version, max_version) = match (random.chance(200), random.chance(200)) {
+            (true, _) => (OLDEST_CLUSTER_VERSION, OLDEST_CLUSTER_VERSION),
+            // Few seeds upgrade every node, so in these only `Finalize` is left to do.
+            (false, true) => (OLDEST_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION),
+            (false, false) => (NEWEST_CLUSTER_VERSION, NEWEST_CLUSTER_VERSION),
         };
         let faults = faults(seed, heals_at, only);
         let acts = acts(seed, heals_at);
-        Self { seed, heals_at, nodes, hosts, lease, version, faults, acts, mutant: None }
+        Self { seed, heals_at, nodes, hosts, lease, version, max_version, faults, acts, mutant: None }
     }
 }
 

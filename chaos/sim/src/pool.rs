@@ -7,7 +7,6 @@ use stratavore_model::command::{AdvanceOrder, Joiner, OrderHost, OrderStep, Rede
 use stratavore_model::pool::OrderState;
 use stratavore_model::{
     Command, Entry, HostId, HostState, Labels, Millis, Reply, Role, RunnerRecord, RunnerState, TokenId,
-    VERSION_7, VERSION_8,
 };
 use stratavore_node::sans_io::remaining_host_wait;
 use stratavore_scheduler::View;
@@ -69,9 +68,7 @@ impl World {
         if self.log.mirror.pools().len() > 0 {
             let machines = self.provider.rented.values().filter_map(|rented| rented.machine).collect();
             drawn(machines, whom).into_iter().for_each(|machine| self.scrap(machine));
-        } else if self.log.mirror.is_version_at_least(VERSION_7)
-            && let Ok(name) = "spot".parse()
-        {
+        } else if let Ok(name) = "spot".parse() {
             self.ask(Command::SetPool(Box::new(SetPool {
                 name,
                 command: vec!["provider".into()],
@@ -238,9 +235,7 @@ impl World {
     /// Whether the operator expects the pool to deal with this host if its machine is gone.
     pub(super) fn is_left_to_pool(&self, host: HostId) -> bool {
         let state = &self.log.mirror;
-        self.plan.version >= VERSION_8
-            && state.incarnation() == 1
-            && state.orders().any(|order| order.host == Some(host))
+        state.incarnation() == 1 && state.orders().any(|order| order.host == Some(host))
     }
 
     /// What must not last once everything is healed.

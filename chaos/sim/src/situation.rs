@@ -3,7 +3,7 @@
 
 use stratavore_model::command::{HostConnect, OrderStep};
 use stratavore_model::state::query::coverable_runners;
-use stratavore_model::{Command, HostState, OnDisconnect, RunnerState, VERSION_7, might_run_on_clone};
+use stratavore_model::{Command, HostState, OnDisconnect, RunnerState, might_run_on_clone};
 
 use super::invariants::Step;
 use super::world::World;
@@ -63,9 +63,8 @@ impl Situation {
 }
 
 impl World {
-    /// Older clusters pass most situations only by an exemption, so they do not count.
     pub(super) fn reach(&mut self, situation: Situation) {
-        if self.log.mirror.is_version_at_least(VERSION_7) && self.checks.situations.insert(situation) {
+        if self.checks.situations.insert(situation) {
             self.note(|| format!("situation: {}", situation.name()));
         }
     }

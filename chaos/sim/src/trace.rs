@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{Case, FaultKind, Mutant};
 
 /// Incremented whenever the meaning of a seed changes, which makes old files invalid.
-const FORMAT: u64 = 4;
+const FORMAT: u64 = 5;
 
 /// A case with the digest of its run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +52,6 @@ impl Trace {
         for name in list("only")?.iter().filter_map(Value::as_str) {
             only.push(FaultKind::named(name).ok_or_else(|| foreign(&format!("unknown fault {name:?}")))?);
         }
-        // Older files do not have this field.
         let mutant = value["mutant"]
             .as_str()
             .map(|id| Mutant::named(id).ok_or_else(|| foreign(&format!("unknown mutant {id:?}"))))
@@ -98,14 +97,5 @@ mod tests {
         assert!(old.contains("another version") && old.contains("--seed 7"), "{old}");
         std::fs::write(&path, "nonsense").unwrap();
         assert!(Trace::read(&path).unwrap_err().to_string().contains("is not a trace"));
-    }
-
-    #[test]
-    fn a_trace_without_the_mutant_field_is_read() {
-        let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join("t.json");
-        let old = json!({"format": FORMAT, "seed": 7, "minutes": 3, "only": [], "without": [], "digest": 1});
-        std::fs::write(&path, old.to_string()).unwrap();
-        assert_eq!(Trace::read(&path).unwrap().case, Case::new(7, 3));
     }
 }

@@ -15,19 +15,16 @@ pub enum Exemption {
     LostStopOrder,
     /// A restore has lost the order of a pool's machine.
     LostMachineOrder,
-    /// A later cluster version does not have this limit (rule P22).
-    OlderVersion,
 }
 
 impl Exemption {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::RemovedByForce,
         Self::Unkillable,
         Self::UnnoticedCopy,
         Self::UnknownHost,
         Self::LostStopOrder,
         Self::LostMachineOrder,
-        Self::OlderVersion,
     ];
 
     pub(crate) const fn name(self) -> &'static str {
@@ -38,7 +35,6 @@ impl Exemption {
             Self::UnknownHost => "unknown-host",
             Self::LostStopOrder => "lost-stop-order",
             Self::LostMachineOrder => "lost-machine-order",
-            Self::OlderVersion => "older-version",
         }
     }
 }

@@ -2,14 +2,12 @@
 //! settled, none of its processes may be running; and two epochs of one runner never run concurrently.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_model::{
-    Epoch, HostState, OnDisconnect, RunnerRecord, RunnerState, State, VERSION_6, VERSION_7, VERSION_8,
-};
+use stratavore_model::{Epoch, HostState, RunnerRecord, State};
 
 use super::super::shim::Shim;
 use super::super::taken::named;
 use super::super::world::World;
-use super::{Exemption, Found, Pair, Step};
+use super::{Exemption, Found, Pair};
 
 /// Returns the runner's previous record and epoch if this step frees the slot that the epoch occupied.
 fn left_behind<'a>(pair: &Pair<'a>) -> Option<(&'a RunnerRecord, Epoch)> {
@@ -20,7 +18,7 @@ fn left_behind<'a>(pair: &Pair<'a>) -> Option<(&'a RunnerRecord, Epoch)> {
 }
 
 /// The epoch that this step gives up without proof of its end, and the limit that allows this.
-pub(super) fn unproven_end(world: &World, step: &Step<'_>, pair: &Pair<'_>) -> Option<(Epoch, Exemption)> {
+pub(super) fn unproven_end(world: &World, pair: &Pair<'_>) -> Option<(Epoch, Exemption)> {
     let (before, epoch) = left_behind(pair)?;
     let after = pair.after?;
     let state = &world.log.mirror;
@@ -29,24 +27,10 @@ pub(super) fn unproven_end(world: &World, step: &Step<'_>, pair: &Pair<'_>) -> O
     }
     let host = state.host(before.host?)?;
     let is_copied = world.machines.iter().any(|machine| machine.host == host.id && machine.cloned);
-    let is_hello_delayed = host.connection < step.before.host(host.id)?.connection;
-    let is_started_in_new_boot = [before.state, after.state] == [RunnerState::Starting; 2];
-    // Version 5 knows a runner's boot only by its epoch.
-    let is_of_wrong_boot = before.reason == "closed_while_lost" && !state.is_version_at_least(VERSION_6);
-    let is_started_too_soon =
-        is_started_in_new_boot && (is_copied || is_hello_delayed) && !state.is_version_at_least(VERSION_8);
-    if is_of_wrong_boot || is_started_too_soon {
-        return Some((epoch, Exemption::OlderVersion));
-    }
     if !is_copied || before.run_details.boot.is_none() || has_deadline(world, before) {
         return None;
     }
-    if !host.cloned {
-        return Some((epoch, Exemption::UnnoticedCopy));
-    }
-    // The copy might have booted before the cluster reached version 8.
-    (world.plan.version < VERSION_8 && before.on_disconnect == OnDisconnect::Stop)
-        .then_some((epoch, Exemption::OlderVersion))
+    (!host.cloned).then_some((epoch, Exemption::UnnoticedCopy))
 }
 
 fn has_deadline(world: &World, runner: &RunnerRecord) -> bool {
@@ -70,10 +54,7 @@ fn exemption_of(world: &World, machine: usize, key: &RunnerKey) -> Option<Exempt
     let machine = &world.machines[machine];
     let recorded = named(key).and_then(|start| world.checks.unproven_ends.get(&start).copied());
     let is_stuck = machine.shims.get(key).is_some_and(Shim::is_stuck);
-    let is_old_copy = machine.cloned && !world.log.mirror.is_version_at_least(VERSION_7);
-    recorded
-        .or_else(|| is_stuck.then_some(Exemption::Unkillable))
-        .or_else(|| is_old_copy.then_some(Exemption::OlderVersion))
+    recorded.or_else(|| is_stuck.then_some(Exemption::Unkillable))
 }
 
 pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_model::{Command, ProjectName, RunnerRecord, State, VERSION_6};
+use stratavore_model::{Command, ProjectName, RunnerRecord, State};
 
 use super::super::world::World;
 use super::{Found, Step};
@@ -21,8 +21,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {
         return;
     }
     let after = &world.log.mirror;
-    let is_placement =
-        matches!(step.entry.command, Command::Assign(_)) && after.is_version_at_least(VERSION_6);
+    let is_placement = matches!(step.entry.command, Command::Assign(_));
     for project in after.projects() {
         let (name, max) = (&project.name, project.max_runners);
         let (admitted_before, admitted) =
@@ -49,8 +48,7 @@ pub(super) fn note_listed(after: &State, step: &Step<'_>, overfull: &mut BTreeSe
         Command::SetQuota(set) => {
             overfull.remove(&set.project);
         }
-        // Before cluster version 6, lowering a quota did not revoke the admission of waiting runners.
-        Command::HostConnect(_) | Command::RaiseIncarnation(_) | Command::Finalize(_) => {
+        Command::HostConnect(_) | Command::RaiseIncarnation(_) => {
             let over = after
                 .projects()
                 .filter(|project| after.admitted_runner_count(&project.name) > project.max_runners);

@@ -1,9 +1,9 @@
 //! Checks that a runner's state only moves forward (rules I5, P15 in docs/internals/protocol.md). Epochs only grow, and
 //! within one epoch neither the state's rank in the life cycle nor the report's revision (`rev`) decreases.
 
-use super::{CheckState, Exemption, Found, Pair};
+use super::{CheckState, Found, Pair};
 
-pub(super) fn check(checks: &mut CheckState, is_version_7: bool, pair: &Pair<'_>, found: &mut Found) {
+pub(super) fn check(checks: &CheckState, pair: &Pair<'_>, found: &mut Found) {
     let Some(after) = pair.after else { return };
     if let Some(before) = pair.before
         && before.epoch == after.epoch
@@ -21,12 +21,6 @@ pub(super) fn check(checks: &mut CheckState, is_version_7: bool, pair: &Pair<'_>
     }
     let newest = checks.newest.get(&pair.id).copied();
     if let Some(epoch) = after.epoch.filter(|epoch| newest > Some(*epoch)) {
-        // Before version 7, a queued runner adopts any epoch from before a recovery.
-        let was_queued = pair.before.is_some_and(|before| before.epoch.is_none());
-        let is_adopted = !is_version_7 && was_queued && epoch.incarnation < checks.incarnation;
-        let exemption =
-            (is_adopted || checks.revivable.contains(&pair.id)).then_some(Exemption::OlderVersion);
-        found.push_unless(exemption, "P2", format!("{} went back to epoch {epoch} from {newest:?}", pair.id));
-        checks.newest.remove(&pair.id);
+        found.push(("P2", format!("{} went back to epoch {epoch} from {newest:?}", pair.id)));
     }
 }

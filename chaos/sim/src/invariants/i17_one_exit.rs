@@ -3,7 +3,7 @@
 //! may still get it later.
 
 use super::super::world::World;
-use super::{Exemption, Found, Pair};
+use super::{Found, Pair};
 
 pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     let Some(after) = pair.after.filter(|after| after.state.is_ended()) else { return };
@@ -13,13 +13,7 @@ pub(super) fn check(world: &World, pair: &Pair<'_>, found: &mut Found) {
     if let Some(known) = world.checks.ends.get(&(pair.id, epoch)).filter(|known| known.settled) {
         let same = known.state == after.state && known.code == code && known.signal == signal;
         if !same {
-            let what = format!("{} {epoch} ended as {known:?} and then as {after:?}", pair.id);
-            // Below version 8, a queued runner adopts its last start again after a restore.
-            let state = &world.log.mirror;
-            let is_adopted = epoch.incarnation < state.incarnation()
-                && after.earlier.last().is_some_and(|last| last.epoch == epoch);
-            let is_old = is_adopted && !state.is_version_at_least(stratavore_model::VERSION_8);
-            found.push_unless(is_old.then_some(Exemption::OlderVersion), "I17", what);
+            found.push(("I17", format!("{} {epoch} ended as {known:?} and then as {after:?}", pair.id)));
         }
     }
     let Some(code) = code else { return };

@@ -3,8 +3,7 @@
 
 use stratavore_model::command::Observation;
 use stratavore_model::{
-    Command, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, VERSION_6, VERSION_7,
-    Want,
+    Command, OnDisconnect, Reply, RestartPolicy, RunnerId, RunnerRecord, RunnerState, Want,
 };
 
 use super::super::world::World;
@@ -29,16 +28,14 @@ const NOT_ITS_OWN: [&str; 13] = [
 
 pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut Found) {
     let (Some(before), Some(after)) = (pair.before, pair.after) else { return };
-    let is_old = !step.before.is_version_at_least(VERSION_6) || world.checks.revivable.contains(&pair.id);
-    let exemption = is_old.then_some(Exemption::OlderVersion);
     if let Some(why) = wrongly_ended(world, before, after) {
         let predates_restore =
             after.epoch.is_some_and(|epoch| epoch.incarnation < world.log.mirror.incarnation());
         let lost_order = (predates_restore && why == "not_wanted").then_some(Exemption::LostStopOrder);
-        found.push_unless(exemption.or(lost_order), "I19", format!("{} has ended for good: {why}", pair.id));
+        found.push_unless(lost_order, "I19", format!("{} has ended for good: {why}", pair.id));
     }
     if let Some(why) = wrongly_restarted(world, step, before, after) {
-        found.push_unless(exemption, "I19", format!("{} is started again: {why}", pair.id));
+        found.push(("I19", format!("{} is started again: {why}", pair.id)));
     }
 }
 
@@ -47,9 +44,7 @@ pub(super) fn check(world: &World, step: &Step<'_>, pair: &Pair<'_>, found: &mut
 fn wrongly_ended(world: &World, before: &RunnerRecord, after: &RunnerRecord) -> Option<String> {
     let reason = after.exit.as_deref().map_or(after.reason.as_str(), |exit| exit.reason.as_str());
     // A `keep` runner restarts only if its first deadline stopped it (rule P10), and if the cluster knows its command.
-    let is_first_deadline = reason == "lease_expired"
-        && !before.spec.command.is_empty()
-        && world.log.mirror.is_version_at_least(VERSION_7);
+    let is_first_deadline = reason == "lease_expired" && !before.spec.command.is_empty();
     let restartable =
         (before.on_disconnect == OnDisconnect::Stop || is_first_deadline) && after.want == Want::Run;
     // A runner that waits for its leftover processes continues once they have ended.

@@ -2,7 +2,7 @@
 //! the commands that operators use to repair a problem.
 
 use stratavore_model::state::query::{resolve_host, resolve_runner};
-use stratavore_model::{Command, HostState, Reply, RunnerState, State, VERSION_6};
+use stratavore_model::{Command, HostState, Reply, RunnerState, State};
 
 use super::super::world::World;
 use super::p04_time::STAMP_AHEAD_MS;
@@ -11,7 +11,7 @@ use super::{Found, Step};
 pub(super) fn check(step: &Step<'_>, after: &State, found: &mut Found) {
     // A retried request only gets its stored answer again, and causes no events.
     let repeated = step.outcome.events.is_empty();
-    if repeated || step.outcome.reply.rejected().is_some() || !step.before.is_version_at_least(VERSION_6) {
+    if repeated || step.outcome.reply.rejected().is_some() {
         return;
     }
     if let Some(what) = undone(step, after) {

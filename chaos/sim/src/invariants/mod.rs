@@ -109,8 +109,6 @@ pub(super) struct CheckState {
     newest: BTreeMap<RunnerId, Epoch>,
     /// Epochs that the cluster has given up without proof of their end, each with the limit that allows this.
     pub(super) unproven_ends: BTreeMap<(RunnerId, Epoch), Exemption>,
-    /// Runners that were deleted below cluster version 7, where a host's old order can bring them back (rule P14).
-    revivable: BTreeSet<RunnerId>,
     pub(super) removed_by_operator: BTreeSet<stratavore_model::HostId>,
     pub(super) exemptions: BTreeMap<Exemption, u64>,
     pub(super) situations: BTreeSet<Situation>,
@@ -190,21 +188,20 @@ impl World {
             return;
         }
         let mut found = Found::new();
-        let is_version_7 = self.log.mirror.is_version_at_least(stratavore_model::VERSION_7);
         for (key, _) in step.changes.row_refs() {
             let RowKey::Runner(id) = key else { continue };
             let pair = Pair { id: *id, before: step.before.runner(*id), after: self.log.mirror.runner(*id) };
             // After a recovery the state of runners is unknown, but they are not declared dead: their hosts may
             // still report them.
             if !matches!(step.entry.command, Command::RaiseIncarnation(_)) {
-                if let Some((epoch, exemption)) = i01_fenced_is_dead::unproven_end(self, step, &pair) {
+                if let Some((epoch, exemption)) = i01_fenced_is_dead::unproven_end(self, &pair) {
                     self.checks.unproven_ends.insert((*id, epoch), exemption);
                 }
                 i01_fenced_is_dead::check(self, &pair, &mut found);
             }
             i02_launches_stay::check(self, step, &pair, &mut found);
             i04_capacity::check(self, step, &pair, &mut found);
-            i05_forward::check(&mut self.checks, is_version_7, &pair, &mut found);
+            i05_forward::check(&self.checks, &pair, &mut found);
             i17_one_exit::check(self, &pair, &mut found);
             i19_work_goes_on::check(self, step, &pair, &mut found);
             p25_launched_once::check(self, step, &pair, &mut found);
@@ -250,10 +247,6 @@ impl World {
             let Some(after) = self.log.mirror.runner(*id) else {
                 // `i02_launches_stay` has already checked that the runner was old enough to be deleted.
                 self.clients.promised.retain(|promised| promised != id);
-
-                if !self.log.mirror.is_version_at_least(stratavore_model::VERSION_7) {
-                    self.checks.revivable.insert(*id);
-                }
                 continue;
             };
 

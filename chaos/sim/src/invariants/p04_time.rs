@@ -17,9 +17,7 @@ const JUMP_MS: u64 = 3_600_000;
 /// Whether the step moves the time so far that earlier request ids, which contain a time, may become invalid.
 pub(super) fn has_jumped(world: &World, step: &Step<'_>) -> bool {
     let (before, after) = (step.before.now(), world.log.mirror.now());
-    // Before cluster version 6, a refused entry does not move the time, so the entry's own timestamp counts
-    // too.
-    after < before || after.max(step.entry.at) > before.plus(JUMP_MS)
+    after < before || after > before.plus(JUMP_MS)
 }
 
 pub(super) fn check(world: &World, step: &Step<'_>, found: &mut Found) {

@@ -204,7 +204,7 @@ impl Cluster for Leader {
         if self.contribution(&contribution.id).map_or(0, |row| row.revision) != contribution.revision {
             return Err(Failure::Outdated);
         }
-        // Both formats must keep everything.
+        // The stored form must keep everything.
         let notes = Notes::from_json(&contribution.notes.to_json(), contribution.status.issue)
             .expect("notes that can be read");
         let mut contribution =

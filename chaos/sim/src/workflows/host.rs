@@ -1,17 +1,15 @@
 //! The hosts and their programs. A run's exit and its last checkpoint are reported in either order, late, twice or never.
 
 use anyhow::Result;
-use stratavore_model::command::{
-    JoinSession, Observation, PAUSE_FEATURE, RecordSessionSummaries, SessionNote,
-};
+use stratavore_model::command::{JoinSession, Observation, RecordSessionSummaries, SessionNote};
 use stratavore_model::session::Summary;
 use stratavore_model::session::report::TaskReport;
-use stratavore_model::{Command, Epoch, Exit, HostId, RunnerRecord, RunnerState, VERSION_8, Want};
+use stratavore_model::{Command, Epoch, Exit, HostId, RunnerRecord, RunnerState, Want};
 
 use super::Mistake;
 use super::truth::{Files, Process, Run, Work};
 use super::world::{HOLD_SECONDS, World};
-use crate::decisions::lab::tasks::FEATURES;
+use crate::decisions::lab::HOST_FEATURES;
 
 pub(super) struct Host {
     pub(super) id: HostId,
@@ -74,7 +72,8 @@ impl World {
         host.cut_off_at = None;
         host.connections += 1;
         let mut hello = self.lab.connect_command(host.id, "boot", host.connections, host.seen, observations);
-        hello.facts.features = FEATURES.into_iter().chain([PAUSE_FEATURE]).map(Into::into).collect();
+        hello.facts.features =
+            HOST_FEATURES.iter().chain(&["pidns", "isolation:sandbox"]).map(ToString::to_string).collect();
         self.lab.as_host(host.id, Command::HostConnect(hello))?;
         // It is refused if the cluster knows that already.
         self.lab.confirm_normal_deadlines(host.id).ok();
@@ -91,12 +90,11 @@ impl World {
         for (runner, epoch) in Vec::from_iter(ordered.filter_map(|runner| Some((runner.id, runner.epoch?)))) {
             self.hosts[host].seen = self.hosts[host].seen.max(Some(epoch));
             let session = self.session_of(runner)?;
-            let has_report = self.lab.state.is_version_at_least(VERSION_8);
             let work = Work {
                 passes: !self.goes_wrong(200),
-                gives_up: has_report && self.goes_wrong(80),
-                edits_tests: has_report && self.random.chance(250),
-                adds_test: has_report && self.random.chance(250),
+                gives_up: self.goes_wrong(80),
+                edits_tests: self.random.chance(250),
+                adds_test: self.random.chance(250),
                 files_changed: self.random.below(4).try_into()?,
                 tokens: self.random.below(1000),
             };

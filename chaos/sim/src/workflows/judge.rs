@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use stratavore_model::session::result::Outcome;
 use stratavore_model::workflow::Handed;
-use stratavore_model::{RunnerState, SessionRecord, VERSION_8, Want};
+use stratavore_model::{RunnerState, SessionRecord, Want};
 
 use super::truth::{Files, Run, Standing};
 use super::world::World;
@@ -64,8 +64,7 @@ impl World {
         }
         let stored = row.result.as_ref().map(|result| result.outcome);
         ensure!(
-            stored.is_some_and(Outcome::is_success) == is_done
-                || !self.lab.state.is_version_at_least(VERSION_8),
+            stored.is_some_and(Outcome::is_success) == is_done,
             "the stored result of {name} is {stored:?}"
         );
         let task = &self.truth.tasks[session.task];

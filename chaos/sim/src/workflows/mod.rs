@@ -40,7 +40,7 @@ pub enum Mistake {
     MiscountsFiles,
     /// An attempt that has edited the tests is not marked.
     HidesEditedTests,
-    /// Deleting the chosen attempt chooses another, as in cluster version 7.
+    /// Deleting the chosen attempt chooses another.
     ChoosesAgain,
     /// A task that has ended is started again.
     RepeatsFinished,

@@ -213,6 +213,7 @@ impl World {
     }
 
     fn delete(&mut self, at: usize) -> Result<()> {
+        let was_chosen = self.row(at)?.is_chosen();
         if self.ask(
             "delete",
             at,
@@ -220,6 +221,12 @@ impl World {
         ) {
             self.judge_deletion(at)?;
             self.truth.delete(at);
+            if was_chosen && self.makes(Mistake::ChoosesAgain) {
+                for rival in self.truth.tasks[self.truth.sessions[at].task].sessions.clone() {
+                    let choose = ChooseAttempt { session: self.truth.sessions[rival].id };
+                    self.lab.apply_as_admin(Command::ChooseAttempt(choose)).ok();
+                }
+            }
         }
         self.judge()
     }

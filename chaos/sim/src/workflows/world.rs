@@ -1,13 +1,13 @@
 //! The course of one seed, and what the leader does in it.
 
 use anyhow::{Context, Result, bail};
-use stratavore_model::{HostState, NEWEST_CLUSTER_VERSION, RunnerId, VERSION_7, has_silence_outlasted};
+use stratavore_model::{HostState, RunnerId, has_silence_outlasted};
 use stratavore_scheduler::{View, plan};
 
 use super::Mistake;
 use super::host::Host;
 use super::truth::{Files, Standing, Truth};
-use crate::decisions::lab::{Lab, lab_at_cluster_version};
+use crate::decisions::lab::Lab;
 use crate::random::Random;
 use crate::sessions::Tally;
 
@@ -31,8 +31,7 @@ pub(super) struct World {
 
 impl World {
     pub(super) fn new(seed: u64, mistake: Option<Mistake>) -> Self {
-        let version = if mistake == Some(Mistake::ChoosesAgain) { VERSION_7 } else { NEWEST_CLUSTER_VERSION };
-        let mut lab = lab_at_cluster_version(version);
+        let mut lab = Lab::new();
         // They take most of the time, and a mistake is for the judge to find.
         lab.checks_invariants = mistake.is_none() && seed.is_multiple_of(8);
         Self {

@@ -106,10 +106,20 @@ fn p11_paused_runners_are_fenced_like_others_and_follow_their_orders() {
     }
 }
 
-/// The cluster of this seed is created at the first release's cluster version and is never finalized.
+/// The cluster of this seed is created at the oldest supported cluster version and is never finalized.
 #[test]
 fn p22_invariants_hold_in_a_cluster_that_is_not_finalized() {
-    holds(&Case::new(30, 3));
+    assert!(!holds(&Case::new(30, 3)).tally.contains_key("cluster.finalized"));
+}
+
+/// The nodes of these seeds begin with the previous release.
+#[test]
+fn p22_invariants_hold_while_a_cluster_is_upgraded_and_finalized() {
+    let outcomes = [52, 76, 85].map(|seed| holds(&Case::new(seed, 10)));
+    let is_upgraded = |outcome: &Outcome| {
+        outcome.faults.contains_key("upgrade") && outcome.tally.contains_key("cluster.finalized")
+    };
+    assert!(outcomes.iter().any(is_upgraded), "no cluster was upgraded and finalized");
 }
 
 #[test]

@@ -109,7 +109,7 @@ fn identity() -> Identity {
         boot_id: host.boot_id.clone(),
         instance: bytes::Bytes::from_static(b"instance"),
         facts: v1::HostFacts::default(),
-        version: "fuzz".into(),
+        version: stratavore_proto::release::CURRENT.into(),
     }
 }
 

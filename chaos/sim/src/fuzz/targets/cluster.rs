@@ -1,11 +1,15 @@
-//! A small in-memory cluster for the fuzz targets that need one, built by replaying the stored log of cluster
-//! version 5.
+//! A small in-memory cluster for the fuzz targets that need one, built by replaying a stored log and migrating
+//! the result to the newest cluster version.
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use stratavore_model::command::Migrate;
 use stratavore_model::state::invariant::{check, check_step};
-use stratavore_model::{Changes, Code, Entry, HostRecord, LogPosition, Outcome, Reply, State, apply};
+use stratavore_model::{
+    Actor, Changes, Code, Command, Entry, HostRecord, LogPosition, NEWEST_CLUSTER_VERSION, Outcome, Reply,
+    State, apply,
+};
 use stratavore_raft::stored::{decode_entry, encode_entry};
 
 use crate::fuzz::hash;
@@ -23,10 +27,19 @@ pub(super) static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| {
             decode_entry(bytes).unwrap_or_else(|error| panic!("cannot decode a stored entry: {error}"));
         cluster.apply(&entry);
     }
+    let command = Command::Migrate(Migrate { version: NEWEST_CLUSTER_VERSION });
+    cluster.apply(&Entry {
+        actor: Actor::System,
+        request_id: None,
+        at: cluster.state.now(),
+        term: None,
+        command,
+    });
+    assert!(cluster.state.is_version_at_least(NEWEST_CLUSTER_VERSION), "the migration was refused");
     cluster
 });
 
-/// Each entry of the stored log.
+/// Each entry of the shortest stored log.
 pub(super) fn stored_log() -> Vec<Bytes> {
     let mut log: &[u8] = include_bytes!("../../../../../raft/src/record/logs/version-5.log");
     let mut entries = Vec::new();

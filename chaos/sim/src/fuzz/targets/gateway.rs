@@ -12,6 +12,7 @@ use stratavore_node::sans_io::{
 use stratavore_proto::v1::{self, agent_message};
 
 use super::cluster::{CLUSTER, Cluster, TERM, kind_of};
+use crate::decisions::lab::HOST_FEATURES;
 use crate::fuzz::{Form, Target, hash};
 
 pub(super) const TARGET: Target = Target {
@@ -113,14 +114,16 @@ pub(super) fn conversation() -> Vec<agent_message::Message> {
     });
     let ended = ended.collect();
     let host_epoch = host.host_epoch.map(epoch);
+    let features = HOST_FEATURES.iter().map(ToString::to_string).collect();
     let hello = v1::Hello {
+        version: stratavore_proto::release::CURRENT.into(),
         host_id: host.id.to_string(),
         cluster_id: CLUSTER.state.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         boot_id: host.boot_id.clone(),
         connection: host.connection + 1,
         protocol_min: 1,
         protocol_max: 1,
-        facts: Some(v1::HostFacts { slots: 4, fence: "pidns".into(), ..v1::HostFacts::default() }),
+        facts: Some(v1::HostFacts { slots: 4, fence: "pidns".into(), features, ..v1::HostFacts::default() }),
         seen: Some(v1::Epoch { incarnation: CLUSTER.state.incarnation(), index: CLUSTER.index }),
         runners: runners.clone(),
         host_epoch,

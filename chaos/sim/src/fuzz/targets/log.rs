@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message;
-use stratavore_model::State;
-use stratavore_raft::stored::{decode_entry, decode_row, encode_row};
+use stratavore_model::{Command, NEWEST_CLUSTER_VERSION, State};
+use stratavore_raft::stored::{decode_entry, decode_row, encode_entry, encode_row};
 
 use super::cluster::{Cluster, kind_of, stored_log};
 use crate::fuzz::{Form, Target};
@@ -44,7 +44,20 @@ fn run(input: &[u8]) -> u64 {
 }
 
 fn examples() -> Vec<Vec<u8>> {
-    let entries = stored_log();
-    // A long log is slow to apply, so two of the three examples are short prefixes of it.
-    [8, 24, entries.len()].map(|count| Log { entries: entries[..count].to_vec() }.encode_to_vec()).to_vec()
+    let stored = stored_log();
+    let newest = Vec::from_iter(stored.iter().map(at_newest_version));
+    // A long log is slow to apply, so two examples are short prefixes. The last is what a migration replays.
+    let logs = [&newest[..8], &newest[..24], &newest, &stored];
+    logs.map(|entries| Log { entries: entries.to_vec() }.encode_to_vec()).to_vec()
+}
+
+/// Makes the entry that creates the cluster create it at the newest version.
+fn at_newest_version(bytes: &Bytes) -> Bytes {
+    let mut entry =
+        decode_entry(bytes.clone()).unwrap_or_else(|error| panic!("cannot decode a stored entry: {error}"));
+    if let Command::InitCluster(init) = &mut entry.command {
+        init.version = NEWEST_CLUSTER_VERSION;
+        init.node_max_version = NEWEST_CLUSTER_VERSION;
+    }
+    encode_entry(&entry)
 }
