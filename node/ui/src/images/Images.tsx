@@ -1,5 +1,5 @@
 import { useEffect, useRef, useState } from "preact/hooks";
-import { call, Failure } from "../api/http";
+import { Failure } from "../api/http";
 import { Dialog } from "../parts/Dialog";
 import { Icon } from "../parts/Icon";
 import { Problem } from "../parts/small";
@@ -12,20 +12,6 @@ const COUNT_MAX = 20;
 export const needsChat = (): Failure =>
   new Failure("a program in its own terminal takes no images from here", "use a chat or a task", "INVALID_ARGUMENT");
 
-/** An older host would pass on only the image's name. */
-async function checkHosts(): Promise<void> {
-  const { hosts } = await call("ListHosts", {});
-  const old = hosts.find(
-    ({ agent_version, state }) => state === "HOST_STATE_READY" && /^0\.[0-3]\./.test(agent_version),
-  );
-  if (old)
-    throw new Failure(
-      `the host ${old.name} is too old for images`,
-      "ask an admin to upgrade it",
-      "FAILED_PRECONDITION",
-    );
-}
-
 /** Takes the files that are pasted into a field, dropped on it or chosen, and keeps their names in `draft`. */
 export function useImages(draft: Kept<string[]>, takesImages: boolean) {
   const [uploads, setUploads] = useState(0);
@@ -37,7 +23,6 @@ export function useImages(draft: Kept<string[]>, takesImages: boolean) {
       if (!takesImages) throw needsChat();
       if (draft.read().length + files.length > COUNT_MAX)
         throw new Failure(`a message has at most ${COUNT_MAX} images`, "attach fewer", "INVALID_ARGUMENT");
-      await checkHosts();
       for (const file of files)
         await upload(file).then(
           (name) => draft.change((names) => [...names, name]),
