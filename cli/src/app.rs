@@ -75,6 +75,13 @@ impl App {
         self.target.get().zip(self.client.get())
     }
 
+    /// See [`Client::accept_any_release`]. If there is no client, the command's first call reports why.
+    pub(crate) fn accept_any_release(&self) {
+        if let Ok(client) = self.client() {
+            client.accept_any_release();
+        }
+    }
+
     /// Returns the client for the selected cluster. The client connects at its first call.
     ///
     /// # Errors
@@ -86,6 +93,8 @@ impl App {
                 if let Some(access) = self.runner_access() {
                     let client =
                         Client::new(Route::HostAgent(access), self.globals.timeout, self.globals.debug);
+                    // A runner may not read the cluster's status.
+                    client.accept_any_release();
                     return Ok(self.client.get_or_init(|| client));
                 }
                 let target = self.target()?;

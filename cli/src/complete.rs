@@ -241,6 +241,8 @@ fn cluster_completer(
 /// Runs `fetch` against the cluster. Returns `None`, without a message, if it fails or takes too long.
 fn fetch_names(fetch: &impl AsyncFn(&App) -> Result<DescribedNames>) -> Option<DescribedNames> {
     let app = App::new(globals_from_typed_line());
+    // Completion only lists names, and has no time to spare.
+    app.accept_any_release();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let timeout_or = |default| app.globals.timeout.unwrap_or(default);
     let names = runtime.block_on(async {

@@ -4,6 +4,7 @@
 mod clock;
 mod dial;
 mod recording_stream;
+mod release_check;
 mod retry;
 mod route;
 #[cfg(test)]
@@ -39,12 +40,14 @@ use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use stratavore_proto::v1::user_service_client::UserServiceClient;
 use stratavore_proto::v1::workflow_service_client::WorkflowServiceClient;
+use tokio::sync::OnceCell;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status, Streaming};
 use uuid::Uuid;
 
 pub(crate) use dial::{DialError, Dialer};
 use recording_stream::{CloseReason, RecordingStream};
+pub(crate) use release_check::{Unsupported, is_unsupported_host};
 pub(crate) use retry::READ_TIMEOUT;
 use retry::{Call, Decision, FailedAttempt, Retry};
 pub(crate) use route::{Route, runner_access};
@@ -70,6 +73,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The connection is dropped if a ping is not answered within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Lets a node tell which release calls it.
+const USER_AGENT: &str = concat!("stratavore/", env!("CARGO_PKG_VERSION"));
 
 /// Why a call failed after all its attempts.
 enum CallError {
@@ -114,6 +120,9 @@ pub(crate) struct Client {
     current_ca: RefCell<Option<CertificateDer<'static>>>,
     /// The addresses of the cluster's nodes, as the latest response has named them.
     node_addresses: RefCell<Vec<String>>,
+    /// Set once the cluster is known to be new enough, or need not be. That holds for all its nodes, since none can be older
+    /// than the cluster's version.
+    is_release_accepted: OnceCell<()>,
 }
 
 impl Client {
@@ -130,7 +139,13 @@ impl Client {
             unreachable_advice: "",
             current_ca: RefCell::new(None),
             node_addresses: RefCell::default(),
+            is_release_accepted: OnceCell::new(),
         }
+    }
+
+    /// Skips the check of the cluster's release. It is for the commands with which a person sees and upgrades an old cluster.
+    pub(crate) fn accept_any_release(&self) {
+        self.is_release_accepted.set(()).ok();
     }
 
     /// Returns the CA certificate that the most recently connected node presented, or `None` if there is none yet.
@@ -240,17 +255,26 @@ impl Client {
         self.call_and_convert_error(Retry::new(call_kind, operation, self.timeout), call).await
     }
 
-    /// Makes a single attempt, and connects first if necessary.
+    /// Makes a single attempt. First it connects and checks the cluster's release, if that is still to do.
     pub(crate) async fn attempt_once<T>(
         &self,
         call: impl AsyncFn(Channel) -> Reply<T>,
     ) -> std::result::Result<T, AttemptError> {
         let channel = self.channel().await?;
+        self.is_release_accepted.get_or_try_init(|| Box::pin(self.check_release(channel.clone()))).await?;
         match call(channel).await {
             Ok(response) => {
                 self.note_node_addresses(response.metadata());
                 Ok(response.into_inner())
             }
+            Err(status) => Err(self.classify_error(status)),
+        }
+    }
+
+    async fn check_release(&self, channel: Channel) -> std::result::Result<(), AttemptError> {
+        match release_check::ask(channel).await {
+            Ok(None) => Ok(()),
+            Ok(Some(unsupported)) => Err(AttemptError::Fatal(unsupported.into())),
             Err(status) => Err(self.classify_error(status)),
         }
     }
@@ -375,6 +399,8 @@ impl Client {
             async move { stream }
         });
         let channel = Endpoint::from_static("http://stratavore")
+            .user_agent(USER_AGENT)
+            .map_err(|error| AttemptError::Unreached(error.to_string()))?
             .initial_stream_window_size(WINDOW_BYTES)
             // A preview's paused downloads must not stall the other calls.
             .initial_connection_window_size(16 * WINDOW_BYTES)

@@ -157,6 +157,12 @@ pub(crate) enum ClockCommand {
 
 /// Runs a subcommand of `cluster`.
 pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
+    if matches!(
+        args.command,
+        ClusterCommand::Status(_) | ClusterCommand::Snapshot { .. } | ClusterCommand::Finalize { .. }
+    ) {
+        app.accept_any_release();
+    }
     let outcome = match args.command {
         ClusterCommand::Resources { amounts, request } => {
             return constraints::run_cluster_resources(app, request.request_id, amounts).await;
@@ -313,7 +319,7 @@ pub(crate) async fn set_maintenance(
 async fn reset_clock(app: &App, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
     // A request id is usually a UUIDv7, which contains the time of its creation. The cluster compares that time with its own
     // clock, and refuses an id that looks too old. While the cluster's clock is ahead, even a new id can look too old. A UUIDv4
-    // contains no time, so every node accepts it, even one that runs an older release.
+    // contains no time, so the cluster accepts it.
     let request_id = Some(request_id.unwrap_or_else(Uuid::new_v4));
     let answer = app
         .client()?

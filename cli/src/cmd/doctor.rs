@@ -13,6 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use stratavore_proto::release::{self, OLDEST_SUPPORTED};
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
@@ -21,7 +22,7 @@ use super::{prices, status};
 use crate::app::App;
 use crate::args::Output;
 use crate::check::{Check, CheckVerdict};
-use crate::client::{Client, Dialer};
+use crate::client::{Client, Dialer, Unsupported, is_unsupported_host};
 use crate::context::Target;
 use crate::errors::{Exit, Failure, OK, Result};
 
@@ -50,12 +51,14 @@ pub(crate) struct DoctorArgs {
 
 /// Runs every check and prints the results. The exit code is 1 if a check fails.
 pub(crate) async fn run(app: &App, args: DoctorArgs) -> Result<ExitCode> {
+    app.accept_any_release();
     if let Some(file) = args.bundle {
         return Box::pin(bundle::run(app, file)).await;
     }
     let mut checks = Box::pin(run_checks(app)).await;
     if args.sessions {
-        checks.extend(Box::pin(sessions::test_all(app)).await);
+        // This launches sessions, so it needs a client that checks the cluster's release.
+        checks.extend(Box::pin(sessions::test_all(&App::new(app.globals.clone()))).await);
     }
     let failed = checks.iter().any(|check| check.verdict == CheckVerdict::Fail);
     match app.output() {
@@ -159,6 +162,7 @@ async fn check_endpoints(app: &App, target: &Target, unoptimised: &mut Unoptimis
         let started_at = std::time::Instant::now();
         let dialer = Dialer::new(vec![endpoint.clone()], std::sync::Arc::clone(&tls));
         let client = Client::new(dialer, Some(ENDPOINT_TIMEOUT), app.globals.debug);
+        client.accept_any_release();
         // `allow_stale` lets the node at this endpoint answer from its own state, without a quorum.
         let allow_stale = true;
         let result = cluster_reads::fetch_status(&client, allow_stale, ENDPOINT_TIMEOUT).await;
@@ -192,6 +196,9 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
     let Ok(status) = status::fetch(app, allow_stale).await else { return Vec::new() };
     unoptimised.add_hosts(&status.hosts);
     let mut checks = vec![check_control_plane(&status)];
+    checks.extend(
+        Unsupported::find(&status).map(|found| Check::fail("release", found.cause(), found.next_step())),
+    );
     checks.extend(status.alarms.iter().map(|alarm| match alarm.strip_prefix("backup: ") {
         Some(problem) => {
             Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
@@ -268,8 +275,15 @@ fn check_control_plane(status: &GetStatusResponse) -> Check {
 fn check_host(host: &Host) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {
-        HostState::Ready => {}
         HostState::Removed | HostState::Unspecified => return Vec::new(),
+        _ if is_unsupported_host(host) => {
+            let detail = format!(
+                "it runs release {}, and the oldest supported release is {OLDEST_SUPPORTED}",
+                host.agent_version
+            );
+            return vec![Check::fail(name, detail, release::host_upgrade_step())];
+        }
+        HostState::Ready => {}
         _ if host.forgotten => {
             let next = "on that machine, run `stratavore-agent join --again` with a new token, as docs/guides/backup.md says";
             return vec![Check::fail(name, "it joined after the backup that was restored", next)];
@@ -369,6 +383,17 @@ mod tests {
             serde_json::to_string(&check).unwrap(),
             r#"{"name":"host a","verdict":"warn","detail":"cannot enforce --memory","next":"do x"}"#
         );
+    }
+
+    #[test]
+    fn a_host_of_an_unsupported_release_fails_with_the_upgrade_step() {
+        for (state, failures) in [(HostState::Ready, 1), (HostState::Unreachable, 1), (HostState::Removed, 0)]
+        {
+            let host = Host { state: state.into(), agent_version: "0.5.0".into(), ..Default::default() };
+            let found =
+                Vec::from_iter(check_host(&host).into_iter().map(|check| (check.verdict, check.next)));
+            assert_eq!(found, vec![(CheckVerdict::Fail, Some(release::host_upgrade_step())); failures]);
+        }
     }
 
     #[test]

@@ -73,6 +73,7 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
 /// The names of the coding agents' sessions that are within a turn. Nodes that do not answer must not keep the cluster from stopping.
 async fn busy_sessions(app: &App) -> Result<Vec<String>> {
     let local = App::new(Globals { timeout: Some(stop::REQUEST_TIMEOUT), ..app.globals.with_context(LOCAL) });
+    local.accept_any_release();
     let states = [
         SessionState::Starting,
         SessionState::Working,

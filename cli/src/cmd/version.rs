@@ -49,6 +49,7 @@ pub(crate) async fn run(app: &App) -> Result<ExitCode> {
 
 /// Returns a node's version and the cluster's id.
 async fn fetch_version_and_cluster_id(app: &App) -> Result<(String, String)> {
+    app.accept_any_release();
     // With `stale: true` the node answers from its own copy of the state, so the call works even if most nodes are down.
     // `local: true` would return only the node's own details, without the cluster's id.
     let request = app.client()?.read_within(NODE_TIMEOUT, "ask for the version", async |channel| {

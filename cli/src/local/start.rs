@@ -217,8 +217,13 @@ pub(crate) async fn wait_until_ready(app: &App, layout: &Layout, programs: &Prog
     // The node that is polled answers from its own state, without asking the leader.
     let allow_stale = true;
     wait.until("a node answers with quorum", async || {
-        let status = cluster_reads::fetch_status(app.client()?, allow_stale, POLL_TIMEOUT).await;
-        Ok(status.is_ok_and(|status| status.quorum))
+        match cluster_reads::fetch_status(app.client()?, allow_stale, POLL_TIMEOUT).await {
+            // The nodes that are running are too old.
+            Err(failure) if failure.exit_status() == Exit::Conflict => {
+                Err(failure.advise("run `stratavore down`, and then `stratavore up` again"))
+            }
+            status => Ok(status.is_ok_and(|status| status.quorum)),
+        }
     })
     .await?;
     // If the last `stratavore down` could not reach any node, the cluster never learned that the users' commands were stopped.

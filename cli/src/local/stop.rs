@@ -113,6 +113,7 @@ fn tolerate_read_only(written: std::io::Result<()>) -> std::io::Result<()> {
 /// accepted the request.
 async fn kill_runners_awaiting_restart(globals: &Globals) -> bool {
     let app = App::new(Globals { timeout: Some(REQUEST_TIMEOUT), ..globals.with_context(LOCAL) });
+    app.accept_any_release();
     kill_matching(&app, awaits_restart).await.is_ok()
 }
 

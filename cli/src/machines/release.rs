@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use sha2::{Digest, Sha256};
+use stratavore_proto::release::{self, OLDEST_SUPPORTED};
 use tempfile::TempDir;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -51,6 +52,7 @@ impl Release {
                 let text = std::fs::read_to_string(&path).map_err(|error| unreadable(&path, &error))?;
                 let checksums = parse_checksums(&text);
                 let version = version_of(&checksums)?;
+                check_supported(&version)?;
                 (Some(Listing { place: place.clone(), checksums }), version)
             }
         };
@@ -208,6 +210,15 @@ pub(super) fn version_of(checksums: &BTreeMap<String, String>) -> Result<String>
     Err(Failure::usage("cannot tell the version of the release")
         .cause(cause)
         .advise("give --release with the directory or URL of one release"))
+}
+
+pub(super) fn check_supported(version: &str) -> Result<()> {
+    if release::is_supported(version) {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Conflict, format!("cannot install release {version}"))
+        .cause(format!("the oldest release that works with this program is {OLDEST_SUPPORTED}"))
+        .advise(format!("give --release with {OLDEST_SUPPORTED} or a later release")))
 }
 
 fn own_directory(architecture: &str) -> Result<PathBuf> {

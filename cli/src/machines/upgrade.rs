@@ -7,6 +7,7 @@ use clap::Args;
 use futures::StreamExt;
 use futures::future::join_all;
 use stratavore_cli::destination::{self, Destination};
+use stratavore_proto::release::{self, OLDEST_CLUSTER_VERSION, OLDEST_SUPPORTED};
 use stratavore_proto::v1::{GetStatusResponse, HostState};
 
 use super::facts::Member;
@@ -19,8 +20,12 @@ use super::upgrade_backup::{Backup, Moment};
 use super::upgrade_maintenance::UpgradeMaintenance;
 use super::{PARALLEL, ReleaseArg, Role, tools};
 use crate::app::App;
+use crate::client::{Unsupported, is_unsupported_host};
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
+
+/// A refusal names at most this many hosts.
+const NAMES_MAX: usize = 10;
 
 const CONFIRM: &str = concat!(include_str!("scripts/undo.sh"), include_str!("scripts/confirm.sh"));
 const GO_BACK: &str = concat!(include_str!("scripts/undo.sh"), include_str!("scripts/go-back.sh"));
@@ -82,6 +87,7 @@ impl Upgrade {
     pub(crate) async fn prepare(app: &App, args: &UpgradeArgs) -> Result<Self> {
         let status = machine::status(app).await?;
         let (release, known) = (Release::open(&args.source).await?, Known::of(app)?);
+        check_releases(&status, release.version())?;
         let sought = members(&status, &known);
         let inspected = search(&args.machines, &sought).await;
         let mut upgrade = Self {
@@ -268,6 +274,38 @@ impl Step {
     }
 }
 
+/// Refuses an upgrade to the release `target` during which members of the cluster could not work together.
+fn check_releases(status: &GetStatusResponse, target: &str) -> Result<()> {
+    if let Some(unsupported) = Unsupported::find(status) {
+        return Err(unsupported.into());
+    }
+    let refusal = Failure::new(Exit::Conflict, format!("cannot change the cluster to release {target}"));
+    // Nodes of that release accept any host, and know no later cluster version.
+    if target.starts_with(&format!("{}.{}.", OLDEST_SUPPORTED.major, OLDEST_SUPPORTED.minor)) {
+        if status.cluster_version > OLDEST_CLUSTER_VERSION {
+            return Err(refusal
+                .cause(format!(
+                    "the cluster is finalized at version {}, which that release cannot read",
+                    status.cluster_version
+                ))
+                .advise("stay on this release, or restore a backup from before the upgrade"));
+        }
+        return Ok(());
+    }
+    let connected = status.hosts.iter().filter(|host| !host.gateway.is_empty());
+    let names =
+        Vec::from_iter(connected.filter(|host| is_unsupported_host(host)).map(|host| host.name.as_str()));
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(refusal
+        .cause(format!(
+            "the new nodes would refuse the hosts that run a release below {OLDEST_SUPPORTED}, whose runners would then stop: {}",
+            view::name_first(&names, NAMES_MAX)
+        ))
+        .advise(format!("{}; then run this command again", release::host_upgrade_step())))
+}
+
 /// All members in the order of the upgrade. A node that is down has nothing to lose; the leader is last, so that it changes once.
 fn members(status: &GetStatusResponse, known: &Known) -> Vec<Sought> {
     let machines = known.load().remove(&status.cluster_id).unwrap_or_default();
@@ -353,4 +391,53 @@ fn no_member(machine: &Machine) -> Failure {
             .cause("it has no node and no host that the cluster lists")
             .advise("leave it out, or select its cluster with --context")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_proto::v1::{Host, Node};
+
+    use super::super::release::check_supported;
+    use super::*;
+
+    #[test]
+    fn an_upgrade_is_refused_if_members_could_not_work_together() {
+        const NEW: &str = release::CURRENT;
+        // The cluster's version, a second node's release, a host's release and gateway, the target, and a part of the refusal.
+        let cases = [
+            (10, "0.6.0", ("0.6.0", "1"), NEW, None),
+            (10, NEW, (NEW, "1"), "0.6.0", None),
+            (11, NEW, ("0.6.0", "1"), NEW, None),
+            (10, "0.6.0", ("0.5.0", ""), NEW, None),
+            (10, "0.6.0", ("", ""), NEW, None),
+            (10, "0.6.0", ("0.5.0", "1"), "0.6.0", None),
+            (10, "0.6.0", ("0.5.0", "1"), NEW, Some("would then stop: big-1")),
+            (9, "0.6.0", ("0.6.0", "1"), NEW, Some("its version is 9")),
+            (9, "0.5.0", ("0.6.0", "1"), NEW, Some("node 2 runs release 0.5.0")),
+            (11, NEW, (NEW, "1"), "0.6.0", Some("finalized at version 11")),
+            (10, "0.6.0", ("0.6.0", "1"), "0.5.0", Some("cannot install release 0.5.0")),
+        ];
+        for (cluster_version, node, (agent, gateway), target, expected) in cases {
+            let status = GetStatusResponse {
+                version: "0.6.0".into(),
+                cluster_version,
+                nodes: vec![Node { id: 2, version: node.into(), ..Default::default() }],
+                hosts: vec![Host {
+                    name: "big-1".into(),
+                    agent_version: agent.into(),
+                    gateway: gateway.into(),
+                    ..Default::default()
+                }],
+                ..Default::default()
+            };
+            match (check_supported(target).and_then(|()| check_releases(&status, target)), expected) {
+                (Ok(()), None) => {}
+                (Err(failure), Some(part)) => {
+                    assert_eq!(failure.exit_status(), Exit::Conflict);
+                    assert!(failure.render_one_line().contains(part), "{}", failure.render());
+                }
+                (outcome, _) => panic!("{outcome:?} for {target} and {status:?}"),
+            }
+        }
+    }
 }

@@ -88,9 +88,9 @@ impl Api {
         caller: Authorized<Read>,
         request: GetStatusRequest,
     ) -> Result<GetStatusResponse, ApiError> {
-        // Another node sets `local` to ask only for what this node itself knows.
+        // Another node sets `local` to ask only for what this node itself knows, and a command line to learn the versions.
         if request.local {
-            return Ok(self.status_for_peer());
+            return Ok(self.own_status(caller.actor()));
         }
         let stale_wanted = request.read.is_some_and(|read| read.stale);
         // A `ReadInfo` says at which position in the Raft log the state was read, and whether that state might be stale.
@@ -277,10 +277,11 @@ impl Api {
         self.propose_and_respond(caller, &request_id.to_string(), Ok(reset), respond).await
     }
 
-    /// Returns the status that this node reports to another node: its own details, and the hosts' leases if it is the leader.
-    fn status_for_peer(&self) -> GetStatusResponse {
+    /// Returns this node's own details. If it is the leader, another node also gets the hosts' leases.
+    fn own_status(&self, caller: &stratavore_model::Actor) -> GetStatusResponse {
         let local = self.local_status();
-        let is_leader = local.raft_metrics.leader == Some(self.node);
+        let reports_leases = local.raft_metrics.leader == Some(self.node)
+            && matches!(caller, stratavore_model::Actor::Node(_));
         self.raft.read(|state| GetStatusResponse {
             answered_by: self.node.0,
             nodes: state
@@ -290,10 +291,11 @@ impl Api {
                 .collect(),
             hosts: self
                 .current_hosts(state)
-                .filter(|_| is_leader)
+                .filter(|_| reports_leases)
                 .map(|host| self.host_for_response(host, state, None))
                 .collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            cluster_version: state.cluster().map_or(0, |cluster| cluster.version),
             ..Default::default()
         })
     }

@@ -179,6 +179,8 @@ async fn redeem(app: &App, args: &LoginArgs, token: &JoinToken, key: &KeyPair) -
     let request = stratavore_join::request(token, key)
         .map_err(|error| preparation_failure(format_error_chain(&error)))?;
     let client = Client::new(Dialer::new(args.server.clone(), tls), app.globals.timeout, app.globals.debug);
+    // The join port has no status.
+    client.accept_any_release();
     let wanted_name = args.user.clone().unwrap_or_else(default_user_name);
     let join_as = async |name: &str| {
         // `Client::read` is meant for calls that change nothing, and so it retries them. Retrying is safe here too, because
