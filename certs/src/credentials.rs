@@ -157,8 +157,7 @@ impl Credentials {
         &self.certificate
     }
 
-    /// The issuer, followed by the trusted CA if that is a different one. Programs of the first release read only the first
-    /// certificate, and keep working.
+    /// The issuer, followed by the trusted CA if that is a different one.
     #[must_use]
     pub fn ca_pem(&self) -> String {
         let issuer = pem::certificate(&self.issuer);
@@ -268,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn trusting_a_new_ca_keeps_the_certificate_and_the_first_release_can_read_the_files() {
+    fn trusting_a_new_ca_keeps_the_certificate() {
         let (first, second) = (Ca::generate(CLUSTER, NOW).unwrap(), Ca::generate(CLUSTER, NOW).unwrap());
         let (key, certificate) = key_and_certificate(&first);
         let before = Credentials::new(first.certificate_der(), &certificate, key).unwrap();
@@ -279,7 +278,7 @@ mod tests {
         after.save(dir.path(), "host").unwrap();
         let read = Credentials::load(dir.path(), "host").unwrap();
         assert_eq!((read.ca_der(), read.issuer_der()), (after.ca_der(), after.issuer_der()));
-        // The first release takes the first certificate of the file.
+        // The issuer is the first certificate of the file.
         assert_eq!(files::read_certificate(&dir.path().join("ca.crt")).unwrap(), *first.certificate_der());
         let certificate = certificate_for(&first, after.key());
         let renewed = after.with_certificate(first.certificate_der(), &certificate).unwrap();

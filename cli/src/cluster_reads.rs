@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use stratavore_proto::v1::{
     Epoch, GetStatusRequest, GetStatusResponse, ListHostsRequest, ListHostsResponse, ListProjectsRequest,
-    ListProjectsResponse, ListRunnersRequest, ListRunnersResponse, Project, ReadInfo, ReadOptions, Runner,
-    RunnerFilter,
+    ListRunnersRequest, ListRunnersResponse, Project, ReadInfo, ReadOptions, Runner, RunnerFilter,
 };
 
 use crate::app::App;
 use crate::client::{self, Client};
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::Result;
 
 /// Returns the project called `name`, or all projects if `name` is empty.
 pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result<Vec<Project>> {
@@ -32,18 +31,13 @@ pub(crate) async fn fetch_projects(app: &App, name: &str, stale: bool) -> Result
 /// Fetches the project in which a command is about to be launched. The request changes nothing, but it is sent with
 /// `Client::mutate` to get the same retries and timeout as the launch request.
 pub(crate) async fn fetch_project_for_launch(app: &App, name: &str) -> Result<Option<Project>> {
-    Ok(list_project_for_launch(app, name).await?.projects.pop())
-}
-
-/// The whole answer behind [`fetch_project_for_launch`].
-pub(crate) async fn list_project_for_launch(app: &App, name: &str) -> Result<ListProjectsResponse> {
     let call = async |channel, _| {
         client::projects(channel)
             .list_projects(ListProjectsRequest { read: None, name: name.to_owned() })
             .await
     };
     let request_id = None;
-    app.client()?.mutate(&format!("launch in {name}"), request_id, call).await
+    Ok(app.client()?.mutate(&format!("launch in {name}"), request_id, call).await?.projects.pop())
 }
 
 /// The profiles that a launch in `project` can name, or with an empty one all that the person can see.
@@ -113,8 +107,6 @@ pub(crate) async fn fetch_status(
 ) -> Result<GetStatusResponse> {
     client
         .read_within(timeout, "read the status", async |channel| {
-            // `local: true` would make the node report only what it knows itself. Only nodes set that, when they ask each other
-            // for their status.
             client::cluster(channel)
                 .get_status(GetStatusRequest { read: Some(ReadOptions { stale }), local: false })
                 .await
@@ -122,14 +114,13 @@ pub(crate) async fn fetch_status(
         .await
 }
 
-/// Returns how far the node had applied the Raft log when it answered a read, or `None` if the node's release is too old to
-/// report this position. [`Epoch`] is the protocol's type for a position. It holds a log index and the cluster's incarnation.
+/// Returns how far the node had applied the Raft log when it answered a read. [`Epoch`] is the protocol's type for a position.
+/// It holds a log index and the cluster's incarnation.
 ///
 /// For example, new runners might be placed on a host while the user confirms `stratavore hosts declare-dead`. So that command
 /// sends the position that it has read. The cluster refuses the request if runners were placed on the host after that position.
 pub(crate) fn observed_position(info: Option<ReadInfo>) -> Option<Epoch> {
-    let info = info.filter(|info| info.incarnation > 0)?;
-    Some(Epoch { incarnation: info.incarnation, index: info.applied_index })
+    info.map(|info| Epoch { incarnation: info.incarnation, index: info.applied_index })
 }
 
 pub(crate) async fn fetch_pools(app: &App) -> Result<Vec<stratavore_proto::v1::Pool>> {
@@ -153,25 +144,4 @@ pub(crate) async fn fetch_last_output(app: &App, runner: &str, lines: u64) -> Re
         Ok(tonic::Response::new(String::from_utf8_lossy(&output).into_owned()))
     };
     app.client()?.read("read the session's output", call).await
-}
-
-pub(crate) async fn fetch_cluster_version(app: &App) -> Result<u32> {
-    let stale = false;
-    let timeout = app.globals.timeout.unwrap_or(Duration::from_secs(30));
-    Ok(fetch_status(app.client()?, stale, timeout).await?.cluster_version)
-}
-
-/// The cluster version from which sessions have a record of their whole change.
-pub(crate) const CHANGES_VERSION: u32 = 10;
-
-/// Refuses a request that a node of an earlier release would carry out without its new fields. `action` follows "this cluster cannot".
-pub(crate) async fn require_version(app: &App, version: u32, action: &str) -> Result<()> {
-    let allow_stale = false;
-    let status = fetch_status(app.client()?, allow_stale, client::READ_TIMEOUT).await?;
-    if status.cluster_version >= version {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::Conflict, format!("this cluster cannot {action}"))
-        .cause(format!("that needs cluster version {version}"))
-        .advise("update every node, then run `stratavore cluster finalize`"))
 }

@@ -74,7 +74,7 @@ pub(crate) async fn create_join_token(
                 labels: spec.labels.iter().cloned().collect(),
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
-                // Tells the node that this client will put the pin from the node's response into the token.
+                // Tells a node of release 0.6.0 that this client will put the pin from its response into the token.
                 pins_answer: true,
                 roles: spec.roles.clone(),
                 uses: spec.uses,
@@ -86,20 +86,6 @@ pub(crate) async fn create_join_token(
     if spec.holder_kind != HolderKind::Node {
         response.join_addresses =
             crate::endpoints::join_servers(&response.join_addresses, &app.target()?.endpoints);
-    }
-    if spec.roles.is_some() && response.token.as_ref().is_none_or(|token| token.roles.is_none()) {
-        // The node is too old to know `roles`, so it ignored them and registered a token with all rights. Returning an error
-        // discards the token's secret, so nobody can use that token.
-        return Err(Failure::new(Exit::Conflict, "cannot create a token with a role")
-            .cause("this node does not support roles, and would grant all rights")
-            .advise("update every node, then run `stratavore cluster finalize`"));
-    }
-    if spec.uses.is_some_and(|uses| uses > 1)
-        && response.token.as_ref().is_none_or(|token| token.uses.is_none())
-    {
-        return Err(Failure::new(Exit::Conflict, "cannot create a token for several hosts")
-            .cause("this node is too old for that, and would admit only one")
-            .advise("update every node, then run `stratavore cluster finalize`"));
     }
     // Prefer the pin from the response, because the cluster might have replaced the CA that this machine knows.
     let pin = <[u8; 32]>::try_from(&response.ca_pin[..]).map_or_else(|_| token.pin(), SpkiHash);

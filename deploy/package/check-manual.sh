@@ -147,7 +147,7 @@ reuse_an_emptied_machine() {
   done
 }
 
-# The first release has the unit of 0.3.0.
+# In the first release here, the node's unit has a dynamic user.
 span_two_networks_and_upgrade() {
   local units=stratavore-1.0.0/share/stratavore/systemd archive
   archive=stratavore-1.0.0-$(uname -m)-linux.tar.gz

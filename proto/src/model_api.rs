@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 pub const SUBSCRIPTION_VARIABLE: &str = "CLAUDE_CODE_OAUTH_TOKEN";
 /// The variable in which a person or a project lists further URLs that their keys may go to.
 pub const ALLOWED_URLS_VARIABLE: &str = "STRATAVORE_ALLOWED_MODEL_URLS";
-/// The feature of a host that can test a provider and keeps its key at its URL.
-pub const PROVIDERS_FEATURE: &str = "providers";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelApi {

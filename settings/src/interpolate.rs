@@ -51,7 +51,7 @@ fn escape(text: &str, is_secret: bool, environment: &Environment, warn: &mut dyn
             }
             "$"
         } else if is_set && name != "_" && (!is_secret || text.len() == name.len() + 1) {
-            // The first release substituted a bare `$NAME`, and existing files may rely on that.
+            // Existing files may rely on a bare `$NAME` being substituted.
             warn(format!("${name} is read as a variable, since one is set; write ${{{name}}}"));
             "$"
         } else {

@@ -189,16 +189,6 @@ fn the_keys_for_applications_keep_their_text_or_name_the_mistake() {
         serde_json::json!([settings.tools, settings.env, settings.packages]),
         serde_json::json!([{"python": "3.10"}, {"a_b": "007", "A_B": "no", "EMPTY": ""}, ["jq", "g++"]])
     );
-    for key in [
-        "tools: {go: 1}",
-        "env: {A: b}",
-        "setup: [a]",
-        "packages: jq",
-        "ca_file: a",
-        "registries: [{type: npm, url: 'http://a'}]",
-    ] {
-        assert!(read(format!("workspace:\n  {key}")).unwrap().needs_test_reports, "{key}");
-    }
     for (key, cause) in [
         ("tools: {nodejs: 22}", "only node, python"),
         ("tools: {node: lts}", "write a version"),

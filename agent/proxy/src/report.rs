@@ -181,8 +181,8 @@ impl Reporter {
         if self.last_report.is_final {
             return std::fs::remove_dir_all(&self.runner_dir);
         }
-        // `known` is false if the cluster does not track the spending of this runner.
-        // Before version 7 that is so for every command that is no session. Empty terms let its requests pass.
+        // `known` is false if the cluster does not track the spending of this runner. If that is a plain command without terms, it
+        // gets empty ones, which let its requests pass.
         let has_terms = self.runner_dir.join(TERMS).try_exists()?;
         if !reply.known && (has_terms || self.is_session()) {
             return Ok(());

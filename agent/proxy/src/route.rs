@@ -187,8 +187,8 @@ pub fn choose_pool_logins(env: &mut Variables, session: &str) -> Variables {
 /// coding agent's transcripts.
 #[derive(Clone, PartialEq, Message)]
 pub struct Route {
-    /// The id of the session that the usage is charged to, or with `payer` a random one. It is empty in the routes that release
-    /// 0.2.0 made for plain commands, whose usage is not counted.
+    /// The id of the session that the usage is charged to, or with `payer` a random one. If it is empty, the usage is not
+    /// counted.
     #[prost(string, tag = "1")]
     pub(crate) session: String,
     /// Identifies this start of the runner.

@@ -8,8 +8,7 @@
 use stratavore_proto::v1;
 
 /// If the connection was refused because its number was too low, returns the highest number that the cluster has seen. Otherwise
-/// returns 0. `Refused` has no field for this number, so it is parsed from the end of the message text. Nodes have put it there
-/// since the first release of Stratavore.
+/// returns 0. `Refused` has no field for this number, so it is parsed from the end of the message text.
 #[must_use]
 pub fn highest_used_connection(refused: &v1::Refused) -> u64 {
     let last_word = refused.message.rsplit(' ').next().filter(|_| refused.code == "stale_connection");

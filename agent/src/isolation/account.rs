@@ -124,7 +124,7 @@ impl Accounts {
             return Err(io::Error::other(unavailable_reason.clone()));
         }
         let name = short_name(person).ok_or_else(|| {
-            io::Error::other("the cluster's nodes did not say who launched the runner; upgrade the nodes")
+            io::Error::other("the cluster did not say who launched the runner; launch it again")
         })?;
         // Deny the accounts access to the host agent's data directory. That directory might have been created with access for
         // everyone, before this host joined the cluster.

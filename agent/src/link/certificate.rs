@@ -47,9 +47,7 @@ pub(super) fn accept_renewal(
         );
         return None;
     }
-    // Nodes that run Stratavore's first release leave `ca_der` empty. They cannot replace the CA, so the issuer is unchanged.
-    let issuer: &[u8] = if response.ca_der.is_empty() { current.issuer_der() } else { &response.ca_der };
-    let renewed = current.with_certificate(issuer, &response.certificate_der);
+    let renewed = current.with_certificate(&response.ca_der, &response.certificate_der);
     if renewed.as_ref().is_ok_and(|renewed| renewed.identity() != current.identity()) {
         warn!("the renewed certificate is for a different identity, so it is not used");
         return None;

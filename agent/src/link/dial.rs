@@ -373,11 +373,6 @@ async fn request_welcome(
     let mut reader = FrameReader::new(recv);
     let answer = reader.next::<v1::NodeMessage>().await?.ok_or(FrameError::Truncated)?;
     match answer.message {
-        // A node of a later incarnation normally refuses the hello. A node that runs Stratavore's first release ignores `follows`
-        // and sends a welcome, so the agent also compares the incarnations itself.
-        Some(FromNode::Welcome(welcome)) if follows != ANY_INCARNATION && welcome.incarnation > follows => {
-            Err(DialError::LaterIncarnation(format!("it is at incarnation {}", welcome.incarnation)))
-        }
         Some(FromNode::Welcome(welcome)) => {
             let welcome = Box::new(welcome);
             // Restoring one backup twice creates two clusters with the same incarnation. This host belongs to only one of them,

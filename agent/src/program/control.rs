@@ -16,7 +16,7 @@ use crate::shim::listeners::short_socket_path;
 use crate::supervisor::HaltCause;
 
 /// The socket's file name. The agent binds one socket in its data directory, and a second one in its directory for runtime
-/// sockets, where the oldest release of Stratavore looks for it.
+/// sockets, because not every file system supports sockets.
 pub(crate) const SOCKET_FILE_NAME: &str = "agent.sock";
 
 /// The longest request that is read; a valid one is a single word.

@@ -20,7 +20,7 @@ const FILES_TIMEOUT: Duration = Duration::from_mins(5);
 const ATTEMPTS: usize = 3;
 const REPORT_BYTES_MAX: u64 = 12 << 20;
 
-/// `None` if the node is of an earlier release, which refuses the call.
+/// `None` if the node refuses the call, for example because the project has lost its forge.
 pub(super) async fn commit_rules(gateway: &GatewayClient) -> Result<Option<CommitRules>, Error> {
     match Box::pin(gateway.call_with_retry(Call::CommitRules(true))).await {
         Err(Error::Failed(_)) => Ok(None),

@@ -18,8 +18,6 @@ use super::{Error, GatewayClient, Sessions};
 /// The shortest time between two calls, since a node that lags can announce a message that is gone.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The delay after a refusal, which a node of an earlier release gives.
-const REFUSAL_DELAY: Duration = Duration::from_secs(30);
 const LOST_TEXT: &str =
     "[Stratavore] A message was sent to you, but its text was lost on the way. Say so, and ask for it again.";
 
@@ -57,8 +55,7 @@ pub(super) async fn listen(sessions: Arc<Sessions>) {
                     .into_with_mail()
                     .iter()
                     .for_each(|session| drop(waiters.waiting.lock().remove(session))),
-                Err(Error::Transient(_)) => tokio::time::sleep(RETRY_DELAY).await,
-                Err(_) => tokio::time::sleep(REFUSAL_DELAY).await,
+                Err(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         tokio::select! {
@@ -76,7 +73,7 @@ pub(super) async fn call(
     call: MailCall,
 ) -> Result<(Vec<Message>, Vec<String>), Error> {
     let answer = match Box::pin(gateway.call_with_retry(Call::Mail(call))).await {
-        // The node is of an earlier release, or the session has gone on elsewhere. Either way nothing waits for this run.
+        // The session has gone on elsewhere, so nothing waits for this run.
         Err(Error::Failed(reason)) => {
             debug!(session = gateway.session, reason, "the cluster has no messages for this run");
             return Ok(Default::default());

@@ -9,7 +9,6 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use stratavore_adapter::{CODING_AGENTS, CodingAgent};
-use stratavore_proto::model_api::PROVIDERS_FEATURE;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
@@ -39,35 +38,23 @@ fn find_executable(program: &str) -> Option<Executable> {
     })
 }
 
-/// Returns the features that can be determined without running a program. Some are always present. For example, `sessions` says that the host
-/// agent can run coding-agent sessions, and `project-file` says that it can read a project's `.stratavore.yaml`. The other features
-/// name the installed coding agents, without their versions, and the logins that they lack.
+/// What every host can do. Only nodes of release 0.6.0 read these, and they place no work on a host that lacks one that it needs.
+const UNIVERSAL_FEATURES: &str = "sessions project-file messages repositories environments pause test-reports previews \
+    preview-servers changes check-port services fresh-conversations providers";
+
+/// Returns the features that can be determined without running a program. They name the installed coding agents, without their
+/// versions, and the logins that those lack.
 pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec<String> {
     let installed =
         Vec::from_iter(CODING_AGENTS.iter().filter(|agent| find_executable(agent.program).is_some()));
-    [
-        "sessions",
-        "project-file",
-        "messages",
-        "repositories",
-        "environments",
-        "pause",
-        "test-reports",
-        "previews",
-        "preview-servers",
-        "changes",
-        "check-port",
-        "services",
-        "fresh-conversations",
-        PROVIDERS_FEATURE,
-    ]
-    .map(str::to_owned)
-    .into_iter()
-    .chain(has_step_checkpoints.then(|| "step-checkpoints".to_owned()))
-    .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
-    .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
-    .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
-    .collect()
+    UNIVERSAL_FEATURES
+        .split(' ')
+        .map(str::to_owned)
+        .chain(has_step_checkpoints.then(|| "step-checkpoints".to_owned()))
+        .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
+        .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
+        .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
+        .collect()
 }
 
 fn missing_logins(agent: &CodingAgent, data_dir: &Path) -> Vec<String> {

@@ -149,7 +149,7 @@ impl RunPlan {
     ) -> Self {
         // `spec.agent` names the coding agent.
         let kind = Kind::parse(&spec.agent).unwrap_or(Kind::Command);
-        // Nodes of earlier releases send no mode.
+        // A stored spec can lack the mode.
         let launched_as = Mode::parse(&spec.mode).filter(|_| kind != Kind::Command);
         let launched_as = launched_as.unwrap_or_else(|| kind.mode(&request.command, spec.chat, request.tty));
         let mut start = Start {

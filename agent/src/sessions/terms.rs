@@ -38,7 +38,6 @@ pub(super) async fn login(gateway: &GatewayClient, is_publishing: bool) -> Resul
     if !is_publishing && !own.token.trim().is_empty() {
         return Ok(own);
     }
-    // A node of an earlier release refuses the call.
     let answer =
         tokio::time::timeout(LOGIN_TIMEOUT, Box::pin(gateway.call_with_retry(Call::ForgeLogin(true)))).await;
     Ok(answer.ok().and_then(|answer| answer.ok()?.git_login).unwrap_or(own))

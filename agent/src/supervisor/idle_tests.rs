@@ -92,7 +92,7 @@ fn send_times(idle_renew_ms: u32) -> Vec<u64> {
 #[test]
 fn p5_an_idle_host_renews_only_as_often_as_its_grant_asks() {
     assert_eq!(send_times(IDLE_MS), [10_000, 20_000, 30_000, 40_000, 50_000, 60_000]);
-    assert_eq!(send_times(0).len(), 30, "a node of the first release allows no pause");
+    assert_eq!(send_times(0).len(), 30, "such a grant allows no pause");
 }
 
 #[test]

@@ -131,8 +131,11 @@ async fn a_certificate_at_two_thirds_of_its_life_is_renewed_with_the_same_key() 
     let identity = Identity::Host { cluster: CLUSTER.into(), id: farm.host_id.clone() };
     let validity = Validity::for_identity(&identity, now_s());
     let certificate = authority.ca.issue(&key, &identity, &[], validity).unwrap();
-    let response =
-        v1::CertificateResponse { certificate_der: certificate.to_vec().into(), ..Default::default() };
+    let response = v1::CertificateResponse {
+        certificate_der: certificate.to_vec().into(),
+        ca_der: authority.ca.certificate_der().to_vec().into(),
+        ..Default::default()
+    };
     control.send(NodeMessageKind::Certificate(response)).await;
     until("the new certificate is stored", || {
         std::fs::read_to_string(&stored).is_ok_and(|now| now != before)

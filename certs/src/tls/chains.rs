@@ -86,7 +86,7 @@ impl ResolvesServerCert for Chains {
             None if hello.alpn().is_none_or(|mut offered| offered.any(|protocol| protocol == ALPN_HTTP1)) => {
                 self.0.first().map(|chain| chain.certified_key.clone())
             }
-            // Programs of the first release send no CA names, and know only the oldest CA.
+            // A gRPC client that sends no CA names might know only the oldest CA.
             None => self.0.last().map(|chain| chain.certified_key.clone()),
         }
     }

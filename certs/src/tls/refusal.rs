@@ -21,12 +21,6 @@ pub enum Refusal {
     /// Alert 43: e.g. a host's certificate on the API port.
     #[error("this port is not for this kind of identity; check the port number")]
     WrongKind,
-    /// Alert 45, which only nodes of the first release send: our certificate has expired, or one of the two clocks is wrong.
-    #[error(
-        "our certificate is expired, or one of the two clocks is wrong; try a node of a newer version, or join again with \
-         a new token"
-    )]
-    Expired,
     /// Alert 48: the other end trusts another CA.
     #[error("the other end belongs to another cluster; check the address and the context")]
     OtherCluster,
@@ -60,7 +54,6 @@ impl Refusal {
             AlertDescription::CertificateRevoked => Self::Revoked,
             AlertDescription::AccessDenied => Self::UnknownKey,
             AlertDescription::UnsupportedCertificate => Self::WrongKind,
-            AlertDescription::CertificateExpired => Self::Expired,
             AlertDescription::UnknownCA => Self::OtherCluster,
             AlertDescription::CertificateRequired => Self::CertificateRequired,
             AlertDescription::ProtocolVersion => Self::Version,

@@ -88,7 +88,7 @@ async fn an_agent_trusts_the_keys_in_its_list_regardless_of_issuer() {
     assert_eq!(handshake_trusting(None).await.refusal(), Refusal::ForeignServer);
 }
 
-/// Sends no CA names, like programs of the first release. Accepts any server, to see which certificates it presents.
+/// Sends no CA names, like most gRPC libraries. Accepts any server, to see which certificates it presents.
 #[derive(Debug)]
 struct VerifierWithoutCaNames;
 

@@ -1,13 +1,12 @@
-//! Turns the scripts of a proposal into the commands of the file, in either [`Form`].
+//! Turns the scripts of a proposal into the commands of the file.
 
 use std::collections::BTreeSet;
 
 use stratavore_settings::project::{self, Tool, is_settable_variable};
 
 use crate::pattern::is_in;
-use crate::script::WORKSPACE;
 use crate::stacks::PIP_FOR_USER;
-use crate::{Check, Form, Proposal, Script, Step, Variables};
+use crate::{Check, Proposal, Step, Variables};
 
 /// They would change what the setup installs, or make the coding agent's own commands fail.
 const NEVER_SHARED: &str = "NODE_ENV NODE_OPTIONS PYTHONWARNINGS";
@@ -16,7 +15,7 @@ const NEVER_SHARED: &str = "NODE_ENV NODE_OPTIONS PYTHONWARNINGS";
 pub(crate) fn one_script(commands: &[String]) -> Option<String> {
     let isolate = |command: &String| match command {
         _ if command.contains('\n') => format!("(\n{command}\n)"),
-        _ if command.contains(" && ") && !command.starts_with("python3 -m venv") => format!("({command})"),
+        _ if command.contains(" && ") => format!("({command})"),
         _ => command.clone(),
     };
     match commands {
@@ -28,9 +27,6 @@ pub(crate) fn one_script(commands: &[String]) -> Option<String> {
 impl Proposal {
     /// The content of `workspace.env`: the variables that all tests of a language agree on.
     pub(crate) fn shared_variables(&self) -> Variables {
-        if self.form == Form::Release040 {
-            return Variables::new();
-        }
         let purpose = self.checks.iter().map(|check| check.purpose).min();
         let main = Vec::from_iter(self.checks.iter().filter(|check| Some(check.purpose) == purpose));
         let languages =
@@ -62,32 +58,10 @@ impl Proposal {
         origins.chain(self.checks.iter().map(|check| &check.origin)).any(|origin| origin.needs_virtualenv)
     }
 
-    /// The directory of the virtualenv that the file itself has to create, because the host provides none.
-    pub(crate) fn own_virtualenv(&self) -> Option<&'static str> {
-        let is_taken = self
-            .setup
-            .iter()
-            .any(|step| crate::pattern::mentions(&step.script.run, "uv poetry pdm pipenv venv"));
-        (self.form == Form::Release040 && self.needs_virtualenv()).then_some(if is_taken {
-            ".venv-ci"
-        } else {
-            ".venv"
-        })
-    }
-
-    fn in_virtualenv(&self, script: &Script) -> Script {
-        let Some(dir) = self.own_virtualenv() else { return script.clone() };
-        Script {
-            run: format!("export PATH=\"{WORKSPACE}/{dir}/bin:$PATH\" && {}", script.run),
-            ..script.clone()
-        }
-    }
-
     pub(crate) fn step_commands(&self, steps: &[Step]) -> Vec<String> {
         let shared = self.shared_variables();
-        let commands = steps.iter().map(|step| self.in_virtualenv(&step.script).at_top(&shared));
-        let has_virtualenv = self.needs_virtualenv()
-            || self.form != Form::Release040 && self.tools.contains_key(&Tool::Python);
+        let commands = steps.iter().map(|step| step.script.at_top(&shared));
+        let has_virtualenv = self.needs_virtualenv() || self.tools.contains_key(&Tool::Python);
         // In a virtualenv, pip refuses `--user`.
         commands
             .map(|run| if has_virtualenv { run.replace(PIP_FOR_USER, "pip install") } else { run })
@@ -97,24 +71,19 @@ impl Proposal {
     /// The steps of `workspace.setup`.
     #[must_use]
     pub fn setup_commands(&self) -> Vec<String> {
-        let create =
-            self.own_virtualenv().map(|dir| format!("python3 -m venv {dir} && echo '*' >{dir}/.gitignore"));
-        create.into_iter().chain(self.step_commands(&self.setup)).collect()
+        self.step_commands(&self.setup)
     }
 
     pub(crate) fn written_checks(&self) -> Vec<project::Check> {
         let shared = self.shared_variables();
         let convert = |check: &Check| {
-            let script = self.in_virtualenv(&check.script);
+            let script = &check.script;
             let is_plain_dir = !script.dir.starts_with('-') && crate::shell::quote(&script.dir) == script.dir;
-            match self.form {
-                Form::Release040 => project::Check::plain(&script.at_top(&shared)),
-                Form::Current | Form::Release050 => project::Check {
-                    run: if is_plain_dir { script.in_dir(&shared) } else { script.at_top(&shared) },
-                    dir: is_plain_dir.then_some(script.dir),
-                    paths: check.paths.clone(),
-                    ..project::Check::default()
-                },
+            project::Check {
+                run: if is_plain_dir { script.in_dir(&shared) } else { script.at_top(&shared) },
+                dir: is_plain_dir.then(|| script.dir.clone()),
+                paths: check.paths.clone(),
+                ..project::Check::default()
             }
         };
         self.checks.iter().map(convert).collect()

@@ -57,22 +57,10 @@ const TEXT_BYTES_MAX: usize = 16 << 10;
 pub type Destinations = BTreeMap<String, String>;
 pub type Variables = BTreeMap<String, String>;
 
-/// Which keys the file may use.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Form {
-    #[default]
-    Current,
-    /// Those of release 0.5.0, whose services all need Docker.
-    Release050,
-    /// Only those that hosts of release 0.4.0 accept.
-    Release040,
-}
-
 /// What a repository seems to need in `.stratavore.yaml` and of its project.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Proposal {
-    pub form: Form,
-    /// The value of `checks.port`, which needs cluster version 10.
+    /// The value of `checks.port`.
     pub port: Option<bool>,
     pub tools: BTreeMap<Tool, Pin>,
     /// System packages, by their Debian names.

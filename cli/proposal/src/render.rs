@@ -5,7 +5,7 @@ use stratavore_settings::project::{Engine, Server};
 
 use crate::commands::one_script;
 use crate::tree::entries;
-use crate::{Form, Proposal, Services};
+use crate::{Proposal, Services};
 
 const OMISSIONS_MAX: usize = 30;
 /// The comment line above the list of what a draft omits.
@@ -91,9 +91,7 @@ impl Proposal {
     /// The services, if the file starts them with Docker Compose.
     #[must_use]
     pub fn compose(&self) -> Option<&Services> {
-        self.services
-            .as_ref()
-            .filter(|services| self.form != Form::Current || !services.containers.is_empty())
+        self.services.as_ref().filter(|services| !services.containers.is_empty())
     }
 
     /// The services that the file runs inside the sandbox.
@@ -137,21 +135,10 @@ impl Proposal {
     pub fn preview_lines(&self) -> Vec<String> {
         let shared = self.shared_variables();
         let servers = self.usable_preview();
-        let mut prepare = Vec::from_iter(
-            servers.iter().flat_map(|server| &server.prepare).map(|step| step.at_top(&shared)),
-        );
-        let mut lines = Vec::new();
-        if self.form == Form::Current {
-            lines = section("prepare", prepare.drain(..).flat_map(|step| command("-", &step)));
-        }
+        let prepare = servers.iter().flat_map(|server| &server.prepare);
+        let mut lines = section("prepare", prepare.flat_map(|step| command("-", &step.at_top(&shared))));
         if let [server] = servers[..] {
-            // Each step would change to its directory again.
-            prepare
-                .iter_mut()
-                .filter(|_| !server.script.dir.is_empty())
-                .for_each(|step| *step = format!("({step})"));
-            prepare.push(server.script.at_top(&shared));
-            lines.extend(command("command:", &prepare.join(" && ")));
+            lines.extend(command("command:", &server.script.at_top(&shared)));
             lines.push(format!("port: {}", server.port));
             return lines;
         }
@@ -178,18 +165,13 @@ impl Proposal {
                 excerpt(&pin.source, 100)
             )
         });
-        let mut needs = section("tools", tools);
+        lines.extend(section("tools", tools));
         // The server's installation has its clients.
         let has_psql = self.servers().any(|(engine, _)| *engine == Engine::Postgres);
         let packages = Vec::from_iter(
             self.packages.iter().filter(|name| !(has_psql && name.starts_with("postgresql-client"))),
         );
-        needs.extend((!packages.is_empty()).then(|| format!("packages: {}", list(packages))));
-        if self.form == Form::Release040 && !needs.is_empty() {
-            lines.push("# The host must have these:".into());
-            needs.iter_mut().for_each(|line| line.insert_str(0, "# "));
-        }
-        lines.extend(needs);
+        lines.extend((!packages.is_empty()).then(|| format!("packages: {}", list(packages))));
         lines.extend(section(
             "env",
             self.shared_variables()
@@ -197,12 +179,12 @@ impl Proposal {
                 .map(|(name, value)| format!("{}: {}", scalar(name), scalar(value))),
         ));
         let setup = self.setup_commands();
-        if self.form != Form::Release040 && setup.len() > 1 {
+        if setup.len() > 1 {
             lines.extend(section("setup", setup.iter().flat_map(|step| command("-", step))));
         } else if let Some(script) = one_script(&setup) {
             lines.extend(command("setup:", &script));
         }
-        if self.form != Form::Release040 && !self.inputs.is_empty() && !setup.is_empty() {
+        if !self.inputs.is_empty() && !setup.is_empty() {
             lines.push(format!("inputs: {}", list(&self.inputs)));
         }
         lines.extend(self.compose().map(services_line));
@@ -249,11 +231,9 @@ impl Proposal {
             .concat()
         });
         let not_run = section("not_run", entries);
-        match self.form {
-            Form::Current if !not_run.is_empty() => [section("commands", lines), keys, not_run].concat(),
-            _ if keys.is_empty() || lines.is_empty() => lines,
-            Form::Current | Form::Release050 => [section("commands", lines), keys].concat(),
-            Form::Release040 => lines.into_iter().chain(keys.iter().map(|key| format!("# {key}"))).collect(),
+        if not_run.is_empty() && (keys.is_empty() || lines.is_empty()) {
+            return lines;
         }
+        [section("commands", lines), keys, not_run].concat()
     }
 }

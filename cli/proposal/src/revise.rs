@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    CHECKS_MAX, Check, Form, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Substitute,
+    CHECKS_MAX, Check, Omission, Origin, Proposal, Purpose, Reason, Role, Script, Services, Substitute,
     Variables, translate,
 };
 
@@ -71,7 +71,7 @@ impl Proposal {
     /// The proposal to try after a step of the setup has failed, counting from 1. There is none if required tests need the step.
     #[must_use]
     pub fn without_setup_step(&self, number: usize) -> Option<Self> {
-        let step = self.setup.get(number.checked_sub(1 + usize::from(self.own_virtualenv().is_some()))?)?;
+        let step = self.setup.get(number.checked_sub(1)?)?;
         if self.checks.iter().any(|check| check.is_required() && step.needed_by.contains(&check.origin)) {
             return None;
         }
@@ -85,12 +85,11 @@ impl Proposal {
     /// such a service.
     pub fn leave_out_containers(&mut self, why: &str) -> bool {
         let Some(services) = self.compose().cloned() else { return false };
-        let keeps_servers = self.form == Form::Current && !services.servers.is_empty();
+        let keeps_servers = !services.servers.is_empty();
         self.services = keeps_servers.then(|| Services { containers: Vec::new(), ..services.clone() });
         let what = match &services.containers[..] {
-            [name] if self.form == Form::Current => format!("the service {name}"),
-            names if self.form == Form::Current => format!("the services {}", names.join(", ")),
-            _ => format!("the services of {}", services.file),
+            [name] => format!("the service {name}"),
+            names => format!("the services {}", names.join(", ")),
         };
         let reason = Reason::NoServices(format!("needs {what}, and {why}"));
         self.omitted.push(Omission { what, reason: Reason::NoServices(why.into()) });
@@ -154,10 +153,7 @@ impl Proposal {
             self.drop_check(Reason::TooManyChecks);
         }
         let is_too_large = |proposal: &Self| {
-            proposal.setup.len() > STEPS_MAX
-                || [Form::Current, Form::Release040]
-                    .into_iter()
-                    .any(|form| Self { form, ..proposal.clone() }.render("").len() > RENDERED_BYTES_MAX)
+            proposal.setup.len() > STEPS_MAX || proposal.render("").len() > RENDERED_BYTES_MAX
         };
         while is_too_large(self) {
             self.notes.insert("the commands are too large for one file, so some are left out".into());

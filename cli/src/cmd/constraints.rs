@@ -45,8 +45,7 @@ pub(crate) struct ConstraintArgs {
 }
 
 impl ConstraintArgs {
-    /// Returns `None` if none of these options was given, because a cluster that runs Stratavore's first release accepts only
-    /// launch requests without constraints.
+    /// Returns `None` if none of these options was given.
     pub(super) fn to_proto(&self) -> Option<Constraints> {
         let Self { resources, require, forbid, prefer, avoid, group, spread, tolerations } = self.clone();
         let (group, spread, resources) =

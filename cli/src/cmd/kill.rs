@@ -176,7 +176,7 @@ async fn kill_pending(app: &App, targets: &Targets) -> Result<()> {
     }
 }
 
-/// Refuses `kill all` if a live runner is named `all`. The first release of Stratavore allowed that name.
+/// Refuses `kill all` if a live runner is named `all`. The name is reserved, but a stored runner can have it.
 async fn refuse_ambiguous_all(app: &App) -> Result<()> {
     let filter = RunnerFilter { runners: vec!["all".into()], ..Default::default() };
     let allow_stale = true;

@@ -121,10 +121,6 @@ async fn advance_to_next_start(app: &App, name: &str, epoch: &mut Option<Epoch>)
 async fn earlier_epoch(app: &App, name: &str, starts_ago: u32) -> Result<Epoch> {
     let runner = describe::fetch_runner(app, name).await?.runner.unwrap_or_default();
     let mut starts = runner.earlier_starts;
-    if starts.is_empty() {
-        // A node that runs the first release of Stratavore reports only one earlier start, in `last_start`.
-        starts.extend(runner.last_start);
-    }
     let known_count = starts.len();
     let index = usize::try_from(starts_ago).ok().and_then(|starts_ago| known_count.checked_sub(starts_ago));
     index.and_then(|index| starts.swap_remove(index).epoch).ok_or_else(|| match known_count {

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use stratavore_adapter::AgentChoice;
-use stratavore_proto::v1::{CreateProjectRequest, ListProjectsRequest, Project, ProjectRepository};
+use stratavore_proto::v1::{CreateProjectRequest, Project, ProjectRepository};
 use stratavore_settings::quotas::Quota;
 use uuid::Uuid;
 
@@ -90,9 +90,6 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
         branch: args.branch.clone().unwrap_or_default(),
         keep_warm: 0,
     });
-    if repository.is_some() {
-        check_has_repositories(app, &args.name).await?;
-    }
     let path = match args.path.as_deref() {
         None if repository.is_some() => String::new(),
         path => absolute_project_path(path)?,
@@ -120,24 +117,6 @@ async fn create(app: &App, args: &NewArgs) -> Result<Project> {
         })
         .await?;
     Ok(created.project.unwrap_or_default())
-}
-
-/// Refuses a request about a repository if a node of an earlier release might get it, which would ignore that part.
-pub(super) async fn check_has_repositories(app: &App, project: &str) -> Result<()> {
-    let call = async |channel, _| {
-        client::projects(channel)
-            .list_projects(ListProjectsRequest { read: None, name: project.into() })
-            .await
-    };
-    // Like the change that follows, this waits out an election.
-    let listed = Box::pin(app.client()?.mutate(&format!("find project {project}"), None, call)).await?;
-    // Both came with the same cluster version.
-    if listed.completes_launches {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::Conflict, "cannot use --repo, --branch or --keep-warm")
-        .cause("a project with a repository needs cluster version 7")
-        .advise("update every node, then run `stratavore cluster finalize`"))
 }
 
 /// Creates the project `name` with the directory `dir`, unless it exists. A newly created project allows at least `min_runners`

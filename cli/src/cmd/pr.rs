@@ -9,7 +9,6 @@ use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
 
 use super::launch::uncommitted;
 use crate::app::App;
-use crate::cluster_reads::{self, CHANGES_VERSION};
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
 use crate::{client, complete, session, view};
@@ -62,9 +61,6 @@ pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
 }
 
 async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
-    if args.title.is_some() || args.description.is_some() {
-        cluster_reads::require_version(app, CHANGES_VERSION, "take a title or description").await?;
-    }
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
     if session.pull.is_none() {
         Box::pin(uncommitted::warn_for_session(app, &session)).await;

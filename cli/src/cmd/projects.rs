@@ -223,9 +223,6 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
             .cause("neither a setting, such as --path or --isolation, nor a command is given")
             .advise("stratavore projects set --help"));
     }
-    if request.repository.is_some() {
-        new::check_has_repositories(app, project).await?;
-    }
     let send_request = async |channel, request_id| {
         client::projects(channel).update_project(UpdateProjectRequest { request_id, ..request.clone() }).await
     };

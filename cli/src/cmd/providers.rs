@@ -21,9 +21,7 @@ use crate::filter::one_line;
 use crate::view::json::non_empty;
 use crate::view::table::Table;
 use crate::view::time;
-use crate::{client, cluster_reads, complete, view};
-
-const MODEL_RECORDS_VERSION: u32 = 10;
+use crate::{client, complete, view};
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ProvidersArgs {
@@ -191,10 +189,6 @@ async fn set(app: &App, project: &str, args: SetArgs) -> Result<()> {
     let api = args.api.to_lowercase();
     let record =
         ModelRecord { price: args.price, same_as: args.same_as, context_window: args.context_window };
-    if record.same_as.is_some() || record.context_window.is_some() {
-        cluster_reads::require_version(app, MODEL_RECORDS_VERSION, "store an alias or a context window")
-            .await?;
-    }
     let request = SetProviderRequest {
         request_id: String::new(),
         project: project.into(),

@@ -132,7 +132,7 @@ async fn await_end_of_turn(app: &App, session: &Session, notify: &dyn Fn(&str)) 
     }
 }
 
-/// `None` if the host does not hold the session, like that of an earlier release. The move then waits until the session is idle.
+/// `None` if the host does not hold the session. The move then waits until the session is idle.
 async fn hold_after_turn(app: &App, session: &Session) -> Option<TurnHold> {
     let has_backlog =
         async |current: &Session| Ok(current.state().is_within_turn() && current.waiting_messages > 0);

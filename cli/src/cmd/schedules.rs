@@ -96,12 +96,8 @@ pub(super) async fn create(
             .cause(cause)
             .advise("specify a time zone, like --time-zone Europe/Berlin")
     };
-    let mut listed = crate::cluster_reads::list_project_for_launch(app, &launch.project).await?;
-    // An older node would schedule only the first.
-    if !more_launches.is_empty() && !listed.completes_launches {
-        return Err(super::launch::session_args::needs_version_7("a schedule of several tasks"));
-    }
-    let project_zone = listed.projects.pop().map(|project| project.time_zone).filter(|zone| !zone.is_empty());
+    let project = crate::cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
+    let project_zone = project.map(|project| project.time_zone).filter(|zone| !zone.is_empty());
     let zone = match when.time_zone.as_ref().or(project_zone.as_ref()) {
         Some(name) => {
             TimeZone::get(name).map_err(|_| unknown_zone(&format!("this machine has no zone {name:?}")))?

@@ -11,7 +11,7 @@ use stratavore_adapter::shell;
 use stratavore_proto::v1::{ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, WithheldKey};
 
 use crate::app::App;
-use crate::errors::{Exit, Failure, OK, Result};
+use crate::errors::{Failure, OK, Result};
 use crate::session::failed_to;
 use crate::term::input::Input;
 use crate::term::prompt::{Usually, offer};
@@ -101,14 +101,6 @@ pub(crate) async fn run(app: &App, args: SecretsArgs) -> Result<ExitCode> {
     }
     // Every action ends by listing the secrets.
     let secrets = list(app, &project).await?.secrets;
-    // A node of an earlier release ignores the flag.
-    if let Some((_, name)) = change.filter(|_| plain)
-        && secrets.iter().any(|set| set.name == name && set.project == project && set.plain_value.is_none())
-    {
-        return Err(Failure::new(Exit::Conflict, format!("{name} was stored as a secret"))
-            .cause("this cluster's version has no plain variables")
-            .advise("update every node, run `stratavore cluster finalize`, and set it again"));
-    }
     let to_json = |secret: &Secret| SecretJson {
         name: secret.name.clone(),
         project: non_empty(&secret.project),

@@ -1,9 +1,9 @@
 //! The `send` command, which types into a runner's terminal without attaching to that terminal. For a chat or task, the node
 //! stores each line as a message instead.
 //!
-//! A retry must not type the text twice. Current nodes and host agents prevent that by counting the bytes that they receive
-//! under each request id. Older versions do not count. So before a retry, the command checks whether the bytes are being
-//! counted.
+//! A retry must not type the text twice. The runner's shim prevents that by counting the bytes that it receives under each
+//! request id. A shim outlives upgrades, and might be too old to count. So before a retry, the command checks whether the bytes are
+//! being counted.
 
 use std::cell::Cell;
 use std::process::ExitCode;
@@ -107,7 +107,7 @@ pub(super) async fn send(app: &App, args: SendArgs) -> Result<SendInputResponse>
         let mut terminal = client::terminal(channel);
         let request = SendInputRequest { request_id, ..request.clone() };
         if earlier_attempts.get() != EarlierAttempts::NotMade {
-            // A request without data types nothing. Its reply shows whether the node and the host agent count the bytes.
+            // A request without data types nothing. Its reply shows whether the shim counts the bytes.
             let probe = SendInputRequest { data: Default::default(), ..request.clone() };
             // `taken` is the number of bytes that the runner has received under this request id.
             let counted = terminal.send_input(probe).await?;
@@ -117,7 +117,7 @@ pub(super) async fn send(app: &App, args: SendArgs) -> Result<SendInputResponse>
             if counted.get_ref().taken.is_none() && earlier_attempts.get() == EarlierAttempts::OutcomeUnknown
             {
                 is_retry_unsafe.set(true);
-                return Err(Status::failed_precondition("an older version cannot confirm what was typed"));
+                return Err(Status::failed_precondition("the runner cannot confirm what was typed"));
             }
         }
         earlier_attempts.set(EarlierAttempts::OutcomeUnknown);
@@ -130,7 +130,7 @@ pub(super) async fn send(app: &App, args: SendArgs) -> Result<SendInputResponse>
     });
     match sending.await {
         Err(_) if is_retry_unsafe.get() => Err(Failure::new(Exit::Timeout, format!("cannot {operation}"))
-            .cause("the input might have been typed already, and a node or host on an older version cannot confirm that")
+            .cause("the input might have been typed already, and the runner was started by a release that cannot confirm that")
             .advise("run `stratavore screen RUNNER` to check; if the input is missing, send it again without --request-id")),
         result => result,
     }

@@ -147,8 +147,7 @@ async fn choose_resting_session(app: &App, project: &str) -> Result<Option<Strin
             .into(),
         ..Default::default()
     };
-    // An error counts as an empty list, so the caller launches a new runner. That is right for nodes that are too old to support
-    // sessions. If the error has another cause, the launch will report it.
+    // An error counts as an empty list, so the caller launches a new runner. If the error persists, the launch reports it.
     let (mut sessions, _) = session::list(app, request).await.unwrap_or_default();
     sessions.retain(|session| {
         !session.live && (session.state != "failed" || session::latest_report(session).turns > 0)

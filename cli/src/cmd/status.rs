@@ -38,8 +38,6 @@ pub(crate) struct StatusCommandArgs {
 /// Fails with exit code 7 when no node replies.
 pub(crate) async fn run(app: &App, args: StatusCommandArgs) -> Result<ExitCode> {
     let status = fetch(app, args.stale_read.stale).await?;
-    // A node of an earlier release names the others only here.
-    crate::context::learn_endpoints(app, status.nodes.iter().map(|node| &node.address));
     let mut metrics = None;
     if args.metrics {
         let now = stratavore_settings::clock::unix_ms();

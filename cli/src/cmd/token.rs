@@ -35,7 +35,7 @@ pub(crate) enum TokenCommand {
         /// The kind of member or client that the token is for.
         #[arg(long, value_enum, ignore_case = true)]
         role: HolderKind,
-        /// The access role that the user or API token gets (default developer; admin in a cluster created by release 0.1.0).
+        /// The access role that the user or API token gets (default developer; admin in a cluster that was created without roles).
         #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
         user_role: Option<String>,
         /// Give the access role only in these projects.

@@ -8,7 +8,7 @@ use super::json::non_empty;
 use super::work::ChecksJson;
 use crate::suggested_commands::adapt_suggestions;
 
-/// The fields that a session's JSON has for its change. An earlier release of the cluster leaves them empty.
+/// The fields that a session's JSON has for its change.
 #[derive(Debug, Serialize)]
 pub(super) struct ProgressJson {
     change: Option<ChangeJson>,
@@ -128,14 +128,6 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
 
 /// The commands that the cluster advises, without those of the kinds in `omitted`.
 pub(crate) fn next_commands(session: &Session, omitted: &[&str]) -> Vec<String> {
-    // A node of an earlier release gives no advice, and nothing else shows the id.
-    let plan =
-        session.result.as_ref().and_then(|result| result.plan.as_ref()).filter(|_| session.stage.is_empty());
-    let approval = plan.map(|plan| format!("stratavore run --continue {} --approve {plan}", session.name));
     let advised = session.next.iter().filter(|action| !omitted.contains(&action.kind.as_str()));
-    advised
-        .map(|action| action.command.clone())
-        .chain(approval)
-        .map(|command| adapt_suggestions(&command))
-        .collect()
+    advised.map(|action| adapt_suggestions(&action.command)).collect()
 }

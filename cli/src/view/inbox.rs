@@ -180,17 +180,12 @@ fn task_json(WaitingTask { session, session_name, project, reason, has_plan, nex
 }
 
 fn format_task(WaitingTask { session_name: name, project, reason, next, .. }: &WaitingTask) -> String {
-    // A node of an earlier release gives no advice.
-    let next = next
-        .as_ref()
-        .map_or_else(|| format!("stratavore run --continue {name}"), |next| next.command.clone());
-    let next = adapt_suggestions(&next);
-    format!(
-        "{}: {}\n  next: {}\n",
-        paint(CAUTION, &one_line(&format!("{name} in {project}"))),
-        one_line(reason),
-        one_line(&next)
-    )
+    let mut text =
+        format!("{}: {}\n", paint(CAUTION, &one_line(&format!("{name} in {project}"))), one_line(reason));
+    text.extend(
+        next.as_ref().map(|next| format!("  next: {}\n", one_line(&adapt_suggestions(&next.command)))),
+    );
+    text
 }
 
 /// Prints a question that was just asked, answered or closed.

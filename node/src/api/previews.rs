@@ -276,8 +276,9 @@ impl Api {
         is_base: bool,
     ) -> Result<(), ApiError> {
         let source = self.raft.read(|state| state.session(source).cloned()).ok_or_else(deleted_session)?;
-        let (preview, origin, feature) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
-        let mut spec = source.spec_for_preview(preview, origin, feature);
+        let (preview, origin) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
+        let mut spec =
+            source.spec_for_preview(preview, origin, stratavore_model::session::preview::PREVIEWS_FEATURE);
         // A colleague's fork would get the same variables.
         spec.env =
             source.spec.env.iter().filter(|(name, value)| !is_personal(name, value)).cloned().collect();

@@ -6,7 +6,7 @@ use stratavore_checkpoint::PreviewSettings;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Pinned, Point, Record, Terms, names};
 use stratavore_model::command::{DeleteSession, Kill, Selector};
-use stratavore_model::session::preview::{PREVIEWS_FEATURE, PreviewSpec, SERVERS_FEATURE, Status};
+use stratavore_model::session::preview::{PreviewSpec, Status};
 use stratavore_model::session::{JournalPosition, Origin};
 use stratavore_model::{Actor, Command, Rejected, RunnerId, SessionRecord, State};
 
@@ -77,20 +77,19 @@ impl Sessions {
         Ok(journal)
     }
 
-    /// Decides which files and secrets a new preview of `source` gets, and which feature its host needs.
+    /// Decides which files and secrets a new preview of `source` gets.
     pub(crate) async fn plan_preview(
         &self,
         source: &SessionRecord,
         is_base: bool,
-    ) -> Result<(PreviewSpec, Origin, &'static str), ApiError> {
+    ) -> Result<(PreviewSpec, Origin), ApiError> {
         let settled = self.raft.read(|state| source.settled_checkpoint(state));
         let scope = source.id.to_string();
         let Point { epoch, offset } =
             conversation::journal_ends(self, &scope).await?.pop().ok_or_else(missing_files)?;
         let origin = Origin { scope, end: JournalPosition { epoch, offset }, turn: None };
-        let SourceJournal { first, result, terms, assessed_base, added_settings, .. } =
+        let SourceJournal { first, result, terms, assessed_base, .. } =
             self.read_source(&origin, settled).await?;
-        let has_new_keys = terms.preview.iter().chain(&added_settings).any(PreviewSettings::has_new_keys);
         let result = result.ok_or_else(missing_files)?;
         if !is_base && settled.is_none() && result.record.why == CheckpointReason::Start {
             return Err(missing_files().into());
@@ -126,7 +125,7 @@ impl Sessions {
                 .map(|settings| settings.secrets)
                 .unwrap_or_default(),
         };
-        Ok((spec, origin, if has_new_keys { SERVERS_FEATURE } else { PREVIEWS_FEATURE }))
+        Ok((spec, origin))
     }
 
     /// Like [`Self::copy_origin`], but copies one checkpoint and no conversation.

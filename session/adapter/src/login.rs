@@ -42,7 +42,7 @@ impl CodingAgent {
         }
     }
 
-    /// The feature of a host that has no API key for it. A host of an earlier release does not say.
+    /// The feature of a host that has no API key for it.
     pub fn no_key_feature(&self) -> String {
         format!("program:no-key:{}", self.program)
     }

@@ -1,6 +1,6 @@
 //! Linked worktrees beside a sandbox's tree, as from `git worktree add ../side`.
 //!
-//! A checkpoint has them in a folder of the tree. So whatever reads it, also an earlier release, finds ordinary linked worktrees.
+//! A checkpoint has them in a folder of the tree. So whatever reads it finds ordinary linked worktrees.
 
 use std::fs;
 use std::io;

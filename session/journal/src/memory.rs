@@ -88,8 +88,7 @@ pub fn changes(objects: &[Vec<u8>]) -> Vec<Change> {
     parsed.into_iter().filter(|(hash, _)| !replaced.contains(hash)).map(|(_, change)| change).collect()
 }
 
-/// Joins the complete changes among `objects`. Also returns their hashes, oldest first. Delete them in that order, since hosts of release
-/// 0.2.0 apply whatever is left on top of the joined change.
+/// Joins the complete changes among `objects`. Also returns their hashes, oldest first.
 #[must_use]
 pub fn join(objects: &[Vec<u8>]) -> (Change, Vec<String>) {
     let mut parsed = parse(objects);

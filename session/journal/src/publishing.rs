@@ -120,7 +120,7 @@ pub struct Author {
     pub email: String,
 }
 
-/// How a run merges and commits. The default is what a leader of release 0.3.0 expects.
+/// How a run merges and commits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CommitRules {

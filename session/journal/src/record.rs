@@ -79,11 +79,11 @@ pub enum Record {
 #[serde(default)]
 pub struct Handover {
     pub predecessors: Vec<Predecessor>,
-    /// The name of the predecessor into whose files `sides` are merged.
+    /// The name of the predecessor into whose files the others are merged.
     pub first: String,
-    /// What hosts of release 0.3.0 merge. They know no `plan`.
+    /// Only a stored handover without a `plan` needs them. See [`MergePlan::from_sides`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sides: Vec<Side>,
-    /// `None` from a node of release 0.3.0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<MergePlan>,
     /// The task names a branch of its own, which is merged too.
@@ -330,7 +330,7 @@ pub struct MessageRecord {
     /// For a loss: what is missing, as people are told.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
-    /// Who has sent it. Hosts of release 0.5.0 do not record that.
+    /// Who has sent it, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
 }

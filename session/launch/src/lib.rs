@@ -1,7 +1,7 @@
 //! Decides what a launch means: [`complete`] turns what a person chose, and the project, into the spec that the cluster stores.
 //!
 //! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
-//! upload, and in place of nodes that are older than this function.
+//! upload, and for a plain command or a dry run.
 
 mod command;
 mod mode;

@@ -51,7 +51,7 @@ impl<'a> Identity<'a> {
     }
 }
 
-/// The name that one of cargo's integration tests has while no other package has a test of that name. Release 0.5.0 always used it.
+/// The name that one of cargo's integration tests has while no other package has a test of that name. Stored lists can have it in any case.
 pub(crate) fn without_crate(name: &str) -> Option<String> {
     let (target, function) = name.split_once(") > ")?;
     let (owner, source) = target.split_once(" (")?;

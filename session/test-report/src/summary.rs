@@ -19,7 +19,7 @@ pub struct Summary {
     pub counts_packages: bool,
     pub groups: BTreeMap<TestVerdict, Group>,
     pub doubt: Option<String>,
-    /// The tests that the base lacks, and that were skipped. It is not among the `groups`, whose keys earlier releases have to know.
+    /// The tests that the base lacks, and that were skipped. It is not among the `groups`, whose keys every reader has to know.
     #[serde(skip_serializing_if = "Group::is_empty")]
     pub new_skipped: Group,
 }

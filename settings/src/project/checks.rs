@@ -22,7 +22,7 @@ const PATTERNS_MAX: usize = 100;
 #[serde(default)]
 #[schemars(deny_unknown_fields)]
 pub struct CheckSettings {
-    /// Each runs at the top of the tree, which is all that earlier releases know. See [`Self::checks`].
+    /// Each runs at the top of the tree. See [`Self::checks`].
     #[schemars(with = "Commands", extend("examples" = [["npm test"]]))]
     #[schemars(
         description = "Up to 16 checks, which run in order. Each is a shell command, or a map with `run`."
@@ -221,12 +221,6 @@ impl CheckSettings {
 
     fn is_waived(&self, entry: &UnrunSuite) -> bool {
         self.waived.iter().any(|name| name.eq_ignore_ascii_case(&entry.suite))
-    }
-
-    /// Whether it has keys that hosts of release 0.4.0 refuse.
-    #[must_use]
-    pub fn needs_test_reports(&self) -> bool {
-        !self.details.is_empty() || !self.known_failures.is_empty() || !self.unchecked.is_empty()
     }
 
     /// Reads the content of a settings file. One that names no checks has none, however broken it is.

@@ -64,15 +64,6 @@ pub struct ProjectFile {
     #[schemars(rename = "quotas.max_cost_per_task", with = "schema::Amount", example = 25)]
     #[schemars(description = "A task pauses and asks when it has spent this many dollars.")]
     pub cost_per_task: Option<u64>,
-    /// It has keys that hosts of release 0.4.0 refuse. Later hosts have the feature `test-reports`.
-    #[schemars(skip)]
-    pub needs_test_reports: bool,
-    /// It has `checks.port`, which only hosts with the feature `check-port` accept.
-    #[schemars(skip)]
-    pub needs_check_port: bool,
-    /// It has servers under `workspace.services` or suites that are not run, which only hosts with the feature `services` accept.
-    #[schemars(skip)]
-    pub needs_services: bool,
     /// Warnings to show to the person who launches.
     #[schemars(skip)]
     pub warnings: Vec<String>,
@@ -125,15 +116,6 @@ impl ProjectFile {
         parsed
             .warnings
             .extend(PreviewSettings::parse(text.as_bytes()).err().map(|error| one_line(&error.to_string())));
-        parsed.needs_test_reports = CheckSettings::parse(text.as_bytes())
-            .is_ok_and(|checks| checks.needs_test_reports())
-            || Settings::parse(text.as_bytes()).is_ok_and(|workspace| workspace.has_new_keys());
-        parsed.needs_check_port =
-            CheckSettings::parse(text.as_bytes()).is_ok_and(|checks| checks.port.is_some());
-        parsed.needs_services = Settings::parse(text.as_bytes())
-            .is_ok_and(|workspace| !workspace.servers.is_empty())
-            || CheckSettings::parse(text.as_bytes())
-                .is_ok_and(|checks| !checks.not_run.is_empty() || !checks.waived.is_empty());
         for mut leaf in leaves {
             let renamed = quotas::rename(&mut leaf);
             let line = leaf.line();

@@ -77,12 +77,6 @@ impl PreviewSettings {
         vec![PreviewServer { name: None, command, dir: None, port, host }]
     }
 
-    /// Whether it has keys that hosts of release 0.5.0 refuse.
-    #[must_use]
-    pub fn has_new_keys(&self) -> bool {
-        !self.servers.is_empty() || !self.prepare.is_empty() || self.note.is_some()
-    }
-
     #[must_use]
     pub fn idle(&self) -> Duration {
         self.idle.unwrap_or(DEFAULT_IDLE)

@@ -138,12 +138,6 @@ impl Settings {
             || self.ca_file.is_some()
     }
 
-    /// Whether it has keys that hosts of release 0.4.0 refuse.
-    #[must_use]
-    pub fn has_new_keys(&self) -> bool {
-        self.sets_variables() || !self.steps.is_empty() || !self.packages.is_empty()
-    }
-
     /// The same access to files and registries, with nothing to install or start.
     #[must_use]
     pub fn without_setup(self) -> Self {

@@ -82,10 +82,10 @@ pub struct PreviousRun {
     /// `None` if the journal has no end.
     pub stopped_within_turn: Option<bool>,
     pub exited_by_itself: bool,
-    /// `None` also in the journals of 0.2.0.
+    /// `None` also if the journal's end does not name it.
     pub ending: Option<Ending>,
     pub are_files_stored: bool,
-    /// False for the runs of 0.2.0.
+    /// False if the journal is of a format without records of messages.
     pub records_messages: bool,
 }
 

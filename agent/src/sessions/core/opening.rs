@@ -98,7 +98,7 @@ impl Circumstances {
 
     /// The launch's message, unless the transcript has it.
     fn unsent_launch_message(&self, history: &History) -> Option<Message> {
-        // Runs of 0.2.0 did not record their messages.
+        // If the run has not recorded its messages, a conversation shows that it has sent this one.
         let was_sent_unrecorded = self.previous_run(history).is_some_and(|run| !run.records_messages)
             && history.reader.summary().own_id.is_some();
         let text = self
@@ -310,7 +310,7 @@ impl Circumstances {
         if launch_message.is_some() || (self.has_action && self.previous_run(history).is_none()) {
             opening.drop_pending(history, MessageSource::Continue);
         }
-        // Before cluster version 7 only the runner's spec has the launch's message.
+        // A stored runner can have the launch's message only in its spec.
         let unqueued = launch_message.filter(|message| !waiting.contains(&message.id));
         let (records, sent) = history.messages.accept(given.into_iter().chain(unqueued).collect());
         opening.write(history, records);

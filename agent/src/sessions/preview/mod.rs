@@ -49,7 +49,7 @@ impl From<v1::PreviewSpec> for Plan {
 
 /// Tells a coding agent how it can look at its own work.
 pub(super) fn describe(settings: &PreviewSettings) -> String {
-    if settings.has_new_keys() {
+    if !settings.servers.is_empty() || !settings.prepare.is_empty() || settings.note.is_some() {
         return "Reviewers open the application as the `preview` section of .stratavore.yaml says. To look at your work, run its `prepare` commands, and its servers in the background with their PORT; stop them before you finish.".into();
     }
     format!(
@@ -104,15 +104,11 @@ pub(super) fn prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -
 
 impl SessionRun {
     pub(super) async fn record_added_preview(self: &Arc<Self>) -> Result<(), Error> {
-        if self.plan.work.terms.preview.as_ref().is_some_and(PreviewSettings::has_new_keys) {
+        if self.plan.work.terms.preview.is_some() {
             return Ok(());
         }
         self.with_journal(|run, journal| {
             let Ok(mut settings) = read_settings(&run.session_dir, &run.plan) else { return Ok(()) };
-            // If the base has a section, the cluster only needs to know that an earlier host would refuse this one.
-            if run.plan.work.terms.preview.is_some() && !settings.has_new_keys() {
-                return Ok(());
-            }
             let commands = settings.servers.iter_mut().map(|server| &mut server.command);
             for text in
                 commands.chain(&mut settings.prepare).chain(&mut settings.note).chain([&mut settings.command])

@@ -7,7 +7,7 @@ mod wiring;
 use crate::effects::{Effect, Effects, Kind};
 use crate::pattern::is_command;
 use crate::tree::{Dir, Tree};
-use crate::{Form, Language, Package, Proposal, Script};
+use crate::{Language, Package, Proposal, Script};
 
 const BACK_ENDS_MAX: usize = 3;
 /// Each way to install Python packages, and what then stands before `python`.
@@ -57,16 +57,11 @@ impl Proposal {
         missing.map(|server| place(&server.script.dir)).collect()
     }
 
-    /// The servers that the hosts can run, without those whose setup step has been left out.
+    /// The servers, without those whose setup step has been left out.
     pub(crate) fn usable_preview(&self) -> Vec<&PreviewServer> {
-        let count_max = match self.form {
-            Form::Release040 => 0,
-            Form::Release050 => 1,
-            Form::Current => usize::MAX,
-        };
         let is_installed =
             |server: &&PreviewServer| self.setup.iter().any(|step| step.script == server.installed_by);
-        self.preview.iter().filter(is_installed).take(count_max).collect()
+        self.preview.iter().filter(is_installed).collect()
     }
 }
 

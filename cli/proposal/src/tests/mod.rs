@@ -23,10 +23,8 @@ fn saved_as(files: Files<'_>, save: impl Fn(&str) -> Vec<u8>) -> Proposal {
     let files = BTreeMap::from_iter(files.iter().copied());
     let proposal =
         Proposal::of(&files.keys().map(ToString::to_string).collect(), &|path| Ok(save(files[path])));
-    for form in [Form::Current, Form::Release050, Form::Release040] {
-        assert_is_read_back(&Proposal { form, ..proposal.clone() });
-        assert_is_read_back(&Proposal { form, port: Some(false), ..proposal.clone() });
-    }
+    assert_is_read_back(&proposal);
+    assert_is_read_back(&Proposal { port: Some(false), ..proposal.clone() });
     proposal
 }
 
@@ -38,7 +36,7 @@ fn assert_is_read_back(proposal: &Proposal) {
     let preview = PreviewSettings::parse(text.as_bytes()).expect(&text);
     assert_eq!(preview.is_some(), !proposal.usable_preview().is_empty(), "{text}");
     assert_eq!(checks.commands, proposal.check_commands(), "{text}");
-    let has_inputs = proposal.form != Form::Release040 && !proposal.inputs.is_empty();
+    let has_inputs = !proposal.inputs.is_empty();
     assert_eq!(workspace.inputs, has_inputs.then(|| Vec::from_iter(proposal.inputs.clone())), "{text}");
     assert_eq!(workspace.env, proposal.shared_variables(), "{text}");
     assert!(
@@ -46,18 +44,11 @@ fn assert_is_read_back(proposal: &Proposal) {
         "{text}"
     );
     assert!(workspace.servers.iter().eq(proposal.servers()), "{text}");
-    assert_eq!(
-        checks.not_run,
-        if proposal.form == Form::Current { proposal.unrun_suites() } else { Vec::new() },
+    assert_eq!(checks.not_run, proposal.unrun_suites(), "{text}");
+    assert!(
+        workspace.setup_commands().iter().map(|step| step.trim()).eq(proposal.setup_commands()),
         "{text}"
     );
-    match proposal.form {
-        Form::Current | Form::Release050 => assert!(
-            workspace.setup_commands().iter().map(|step| step.trim()).eq(proposal.setup_commands()),
-            "{text}"
-        ),
-        Form::Release040 => assert!(!workspace.has_new_keys() && !checks.needs_test_reports(), "{text}"),
-    }
 }
 
 /// Looks for each text in the file, its Compose file and the notes, with all white space collapsed. `!` negates.

@@ -82,13 +82,12 @@ fn applications_get_a_preview_in_their_directory_and_libraries_get_none() {
 }
 
 #[test]
-fn a_preview_is_written_only_with_its_setup_and_for_hosts_that_can_run_it() {
+fn a_preview_is_written_only_with_its_setup() {
     let proposal = of(&[("package.json", VITE), PAGE]);
     assert_shows(&proposal, &["preview: command: npm run dev"]);
     for existing in ["workspace: {setup: make}\n", "Preview: {command: make, port: 1}\n"] {
         assert!(!proposal.render(existing).contains("run dev"));
     }
-    assert_shows(&Proposal { form: Form::Release040, ..proposal.clone() }, &[NONE]);
     assert_shows(&Proposal { setup: Vec::new(), ..proposal }, &[NONE]);
 }
 
@@ -160,9 +159,5 @@ fn sample_data_is_loaded_after_the_migrations_also_for_earlier_hosts() {
     ] {
         let proposal = of(&[&django[..], &[(file, "")]].concat());
         assert_shows(&proposal, &[step]);
-        assert_shows(
-            &Proposal { form: Form::Release050, ..proposal },
-            &[step, "migrate --noinput &&", "!prepare:"],
-        );
     }
 }

@@ -51,15 +51,6 @@ checks:
 # - deploy.yml, job ship: publishes, pushes or deploys
 "#;
     assert_eq!(of(&files).render(""), expected);
-    let earlier = Proposal { form: Form::Release040, ..of(&files) };
-    assert_shows(
-        &earlier,
-        &[
-            "set -e python3 -m venv .venv",
-            r#"DATA="$PWD"/data && export PATH="$PWD/.venv/bin:$PATH" && pytest"#,
-            "# unchecked: [mobile]",
-        ],
-    );
 }
 
 #[test]
@@ -285,7 +276,7 @@ fn services_come_from_ci_first_and_are_never_the_product() {
     assert_shows(&merged, &["{files: [compose.yml, compose.override.yml], only: [db]}"]);
     assert!(merged.services.unwrap().destinations.keys().eq(["@docker", "quay.io"]));
     assert_shows(
-        &Proposal { form: Form::Release050, ..of(&[PACKAGE, compose, ports, (WORKFLOW, &ci)]) },
+        &of(&[PACKAGE, compose, ports, (WORKFLOW, &ci.replace("postgres:16", "rabbitmq:3"))]),
         &["services: compose.stratavore.yaml", "test: ready"],
     );
     let script = ("test.sh", "sql() { psql -c \"$1\"; }\n[ \"$(sql 'select 1')\" = 1 ]");

@@ -60,8 +60,7 @@ pub(crate) struct Progress {
 /// Why typed input did not reach the runner, or might not have.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LostInput {
-    /// It is unknown whether some input arrived. This happens if the input passed through a host or cluster server of an older
-    /// release, which does not acknowledge input.
+    /// It is unknown whether some input arrived. This happens if the runner's shim has no count of this input.
     Unconfirmed,
     /// Another user, named in `by`, became the driver while `bytes` bytes of this user's input were still unacknowledged.
     DriverReplaced { by: String, bytes: usize },
@@ -338,7 +337,7 @@ mod tests {
         progress.on_message(message(Message::Taken(AttachTaken { offset: 1 })));
         // `abc` was sent and one byte is acknowledged, so two bytes are unacknowledged.
         assert_eq!((progress.typing.waiting(), progress.take_lost_input()), (2, None));
-        // This `Ready` message has no `taken` count, as from an older release.
+        // This `Ready` message has no `taken` count.
         progress.on_message(ready(true));
         assert_eq!(
             (progress.typing.waiting(), progress.take_lost_input()),

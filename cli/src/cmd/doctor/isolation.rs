@@ -180,7 +180,6 @@ pub(super) fn checks(hosts: &[Host]) -> Vec<Check> {
     checks.extend(check_level(&ready, "compose"));
     checks.extend(check_hidden_path(&ready));
     checks.extend(check_rootless_limits(&ready));
-    checks.extend(check_older_agents(&ready));
     checks
 }
 
@@ -259,18 +258,6 @@ fn check_rootless_limits(hosts: &[&Host]) -> Vec<Check> {
             "containers on {names} ignore {options}: rootless podman sets no limits, and the runner's cgroup cannot"
         );
         Check::warn("container limits", detail, format!("{}; {RESTART}", super::LIMITS_ADVICE))
-    };
-    groups.into_iter().map(check).collect()
-}
-
-fn check_older_agents(hosts: &[&Host]) -> Vec<Check> {
-    let groups = group(hosts, |host| {
-        (!has(host, "isolation:sandbox") && reported_cause(host, "sandbox").is_none()).then_some(())
-    });
-    let check = |((), names): ((), String)| {
-        let detail =
-            format!("not offered by {names}: the host agent's release has neither sandboxes nor containers");
-        Check::warn("sandbox", detail, "run `stratavore cluster upgrade`")
     };
     groups.into_iter().map(check).collect()
 }
@@ -378,11 +365,12 @@ mod tests {
     }
 
     #[test]
-    fn older_agents_get_one_check_of_bounded_length() {
-        let hosts: Vec<Host> = (0..25).map(|number| host(&format!("h{number}"), "cgroup2")).collect();
+    fn many_hosts_share_one_check_of_bounded_length() {
+        let features = "no-sandbox:bubblewrap";
+        let hosts: Vec<Host> = (0..25).map(|number| host(&format!("h{number}"), features)).collect();
         let found = findings(&hosts);
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(found[0].detail.contains("h9 and 15 more: "), "{found:?}");
+        assert!(found[0].detail.contains("h9 and 15 more"), "{found:?}");
     }
 
     #[test]

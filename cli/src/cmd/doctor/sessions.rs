@@ -53,7 +53,7 @@ pub(super) fn check_finished_tasks(host: &Host) -> Option<Check> {
     })
 }
 
-/// Asks as `stratavore run` would in this directory. People who may not launch there, and earlier releases, get no answer.
+/// Asks as `stratavore run` would in this directory. People who may not launch there get no answer.
 pub(super) async fn check_login(app: &App) -> Option<Check> {
     let project = match Repository::around(".".as_ref()) {
         Ok(repository) => repository.project(app).await.ok()?,

@@ -1,6 +1,6 @@
 //! Asks for what a proposal needs of its project: destinations, a Docker engine, and containers. No file of a repository can grant those.
 
-use stratavore_proposal::{Destinations, Form, Proposal};
+use stratavore_proposal::{Destinations, Proposal};
 use stratavore_proto::v1::{self, SandboxChange, SandboxRules, UpdateProjectRequest};
 use stratavore_settings::project::{Settings, Tool};
 
@@ -64,7 +64,7 @@ pub(super) async fn arrange(
         !draft.workspace.servers.is_empty() || proposal.services.is_some() && proposal.compose().is_none();
     if has_servers {
         proposal.destinations.insert(CONDA.into(), "installing a database server".into());
-    } else if !draft.workspace.tools.is_empty() && proposal.form != Form::Release040 {
+    } else if !draft.workspace.tools.is_empty() {
         proposal.destinations.insert(CONDA.into(), "installing a language version".into());
     }
     for (entry, source) in &proposal.destinations {

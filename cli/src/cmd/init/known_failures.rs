@@ -16,7 +16,7 @@ use crate::term::prompt::{Usually, offer};
 const BYTES_MAX: usize = 32 << 10;
 const NAMES_SHOWN: usize = 20;
 
-/// The failed tests of a proof that a list would excuse. Below cluster version 9 a result has no test summaries, so there are none.
+/// The failed tests of a proof that a list would excuse.
 pub(super) async fn find(app: &App, session: &Session) -> Result<BTreeSet<String>> {
     let summaries = session.result.iter().flat_map(|result| &result.checks).flat_map(|checks| &checks.tests);
     let usable = Vec::from_iter(summaries.filter(|tests| tests.failed > 0 && tests.doubt.is_none()));

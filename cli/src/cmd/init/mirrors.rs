@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
-use stratavore_proposal::{Form, Proposal};
+use stratavore_proposal::Proposal;
 use stratavore_proto::v1::SetSecretRequest;
 use stratavore_settings::project::{NAME, Registry, Settings};
 use stratavore_settings::{ca_bundle, file};
@@ -107,10 +107,7 @@ pub(super) async fn offer_all(
         Proposal { extra_workspace_lines: vec!["registries:".into()], ..Proposal::default() };
     let mut files = NewFiles::new();
     let mut destinations = Vec::new();
-    if proposal.form == Form::Release040 {
-        note_unused(&found, existing, "that needs cluster version 9");
-        return Ok((files, destinations));
-    } else if only_workspace.render(base) == base {
+    if only_workspace.render(base) == base {
         note_unused(
             &found,
             existing,

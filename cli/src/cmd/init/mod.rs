@@ -21,7 +21,7 @@ use self::known_failures::KnownFailures;
 use crate::session::failed_to;
 use clap::Args;
 use serde::Serialize;
-use stratavore_proposal::{Form, Proposal};
+use stratavore_proposal::Proposal;
 use stratavore_settings::project::{self, NAME, Settings};
 
 use self::files::{Draft, NewFiles};
@@ -38,7 +38,7 @@ use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
 use crate::term::prompt::{Usually, can_ask, offer};
 use crate::view::json::{self, Object};
-use crate::{cluster_reads, complete, view};
+use crate::{complete, view};
 
 const PROOF_FAILED: &str = "verification failed";
 
@@ -146,7 +146,7 @@ impl Parts {
         Draft::of(&self.proposal, &self.base, self.new_files.clone())
     }
 
-    /// Fits the proposal to the cluster, and asks for what it needs.
+    /// Asks for what the proposal needs.
     async fn arrange(
         &mut self,
         prover: &mut Prover<'_>,
@@ -154,27 +154,7 @@ impl Parts {
         repository: &Repository,
     ) -> Result<()> {
         let app = prover.app;
-        let version = cluster_reads::fetch_cluster_version(app).await?;
-        self.proposal.port = (version >= 10).then_some(false);
-        let earlier = match version {
-            10.. => None,
-            9 => Some((
-                Form::Release050,
-                "below cluster version 10, services need Docker, and results do not warn of suites that are left out",
-            )),
-            _ => Some((
-                Form::Release040,
-                "below cluster version 9, the file has only the keys of release 0.4.0, and sessions use the host's language versions",
-            )),
-        };
-        if let Some((form, note)) = earlier {
-            let current = self.draft()?.text;
-            self.proposal.form = form;
-            if self.draft()?.text != current {
-                say(&format!("note: {note}"));
-            }
-        }
-
+        self.proposal.port = Some(false);
         let (new_files, mirrors) =
             mirrors::offer_all(app, args, &repository.root, &mut self.proposal, &self.base).await?;
         self.new_files.extend(new_files);
@@ -268,9 +248,13 @@ async fn repair_if_needed(
         suites::show_open(&draft.checks);
         prover.show_refused();
     }
-    let cost = repair::describe_cost(repair::cost_limit(args, proposal));
+    let cost = view::report::format_cost(args.repair_limit);
     if !args.repair
-        && !offer(prover.app, &format!("Let a coding agent repair the file? {cost}"), Usually::Yes)?
+        && !offer(
+            prover.app,
+            &format!("Let a coding agent repair the file? That costs tokens, up to {cost}."),
+            Usually::Yes,
+        )?
     {
         let Some((failure, next)) = proof.failure.clone().zip(next) else { return Ok((draft, proof)) };
         let what = if draft.is_empty() { "there is nothing to verify" } else { PROOF_FAILED };

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{ChangedFile, ListSessionsRequest, Session, TestSummary};
-use stratavore_proto::{PRIVATE_ADDRESS_REASON, PROOF_MARK, SETUP_FAILURE_NOTE};
+use stratavore_proto::{PRIVATE_ADDRESS_REASON, PROOF_MARK};
 
 use super::files::Draft;
 use super::preview::{self, Trial};
@@ -322,14 +322,7 @@ fn doubt_of_evidence(session: &Session) -> Option<String> {
 
 fn setup_failure(session: &Session) -> Option<String> {
     let report = session.result.as_ref().and_then(|result| result.report.as_ref());
-    if let Some(why) = report.and_then(|report| report.setup_failure.first()) {
-        return Some(why.clone());
-    }
-    // Hosts of earlier releases say it only in a note.
-
-    let notes = session::latest_report(session).start?.notes;
-    let note = notes.first()?.strip_prefix(SETUP_FAILURE_NOTE)?;
-    Some(note.rsplit_once("; ").map_or(note, |(why, _)| why).into())
+    report?.setup_failure.first().cloned()
 }
 
 /// Stricter than the task's result: the setup must have succeeded too, and every check must have run.

@@ -1,6 +1,6 @@
 //! Has a coding agent repair a draft. Only the project file and its Compose file are taken from its session, and a new proof judges them.
 
-use stratavore_proposal::{COMPOSE_FILE, Form, OMISSIONS_HEADING, Proposal, Suite};
+use stratavore_proposal::{COMPOSE_FILE, OMISSIONS_HEADING, Proposal, Suite};
 use stratavore_proto::REPAIR_VARIABLE;
 use stratavore_proto::v1::Session;
 use stratavore_settings::project::NAME;
@@ -20,18 +20,6 @@ const ROUNDS: usize = 2;
 const REMOVE_SOURCES: &str =
     "git ls-files -z -- . ':!.stratavore.yaml' ':!*.gitignore' ':!*compose*' | xargs -0 rm -rf --";
 
-/// The most that a repair may cost, in millionths of a dollar. Clusters below version 9 have no such limits.
-pub(super) fn cost_limit(args: &InitArgs, proposal: &Proposal) -> Option<u64> {
-    (proposal.form != Form::Release040).then_some(args.repair_limit)
-}
-
-pub(super) fn describe_cost(limit: Option<u64>) -> String {
-    limit.map_or_else(
-        || "That costs tokens.".into(),
-        |limit| format!("That costs tokens, up to {}.", format_cost(limit)),
-    )
-}
-
 /// One repair, of up to [`ROUNDS`] tasks.
 pub(super) struct Repair<'a> {
     args: &'a InitArgs,
@@ -39,8 +27,8 @@ pub(super) struct Repair<'a> {
     original: &'a Draft,
     suites: Vec<Suite>,
     known: KnownFailures,
-    /// What remains of the [`cost_limit`].
-    budget: Option<u64>,
+    /// What the repair may still cost, in millionths of a dollar.
+    budget: u64,
 }
 
 impl<'a> Repair<'a> {
@@ -52,14 +40,7 @@ impl<'a> Repair<'a> {
     ) -> Self {
         let suites =
             proposal.suites_of(&original.checks, &|check| suites::may_test(prover.repository, check));
-        Self {
-            args,
-            proposal,
-            original,
-            suites,
-            known: KnownFailures::default(),
-            budget: cost_limit(args, proposal),
-        }
+        Self { args, proposal, original, suites, known: KnownFailures::default(), budget: args.repair_limit }
     }
 
     /// Returns the last draft with its proof, which may have failed.
@@ -71,7 +52,7 @@ impl<'a> Repair<'a> {
         // A draft whose checks work is never given up for its preview.
         let mut usable: Option<(Draft, Proof)> = None;
         for _ in 0..ROUNDS {
-            if self.budget == Some(0) {
+            if self.budget == 0 {
                 say("the repair has reached its cost limit, which --repair-limit raises");
                 break;
             }
@@ -124,14 +105,11 @@ impl<'a> Repair<'a> {
         };
         let mut launch = prover.launch_args("repair");
         launch.session.task = Some(facts.task());
-        launch.session.max_cost = self.budget;
+        launch.session.max_cost = Some(self.budget);
         launch.env.push((REPAIR_VARIABLE.into(), "1".into()));
-        // A host of an earlier release runs the checks of the broken file.
-        launch.session.check_rounds = Some(0);
         preflight::complete(prover.app, &mut launch).await?;
-        let limit =
-            self.budget.map(|limit| format!(", for at most {}", format_cost(limit))).unwrap_or_default();
-        say(&format!("{} is repairing the file{limit}", launch.name.as_deref().unwrap_or_default()));
+        let name = launch.name.as_deref().unwrap_or_default();
+        say(&format!("{name} is repairing the file, for at most {}", format_cost(self.budget)));
         let session = Box::pin(prover.run(launch, draft)).await?;
         if let Some(report) = session
             .result
@@ -147,7 +125,7 @@ impl<'a> Repair<'a> {
             ));
         }
         say(&format!("cost: {}", report::gather(prover.app, &session, &[&session]).await.cost_text()));
-        self.budget = self.budget.map(|left| left.saturating_sub(session.cost_micro_usd.unwrap_or(0)));
+        self.budget = self.budget.saturating_sub(session.cost_micro_usd.unwrap_or(0));
         Ok(session)
     }
 
@@ -207,9 +185,6 @@ impl<'a> Repair<'a> {
             let Draft { mut project, workspace, checks, preview, .. } = draft.clone();
             // A new limit lifts nothing.
             project.cost_per_task.take_if(|_| old.text.is_empty());
-            project.needs_test_reports = false;
-            project.needs_check_port = false;
-            project.needs_services = false;
             let secrets = (workspace.secrets, preview.map(|preview| preview.secrets).unwrap_or_default());
             let excuses = (checks.protect, checks.tests, checks.known_failures);
             (project, workspace.registries, workspace.ca_file, workspace.carry, secrets, excuses)
@@ -267,7 +242,7 @@ fn dropped(suite: &Suite) -> String {
     format!("no check named \"{}\" runs any test, and `checks.not_run` does not list that suite", suite.name)
 }
 
-/// On a host of an earlier release, the checks of the broken file have judged the session, so it would be listed as a failure.
+/// A session that has ended early, such as at its cost limit, would be listed as a failure although its file works.
 async fn accept(prover: &Prover<'_>, repair: &Session) {
     if repair.result.as_ref().is_some_and(|result| result.succeeded) {
         return;

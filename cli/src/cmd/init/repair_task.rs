@@ -1,6 +1,6 @@
 //! Writes the task for the coding agent that repairs a draft.
 
-use stratavore_proposal::{COMPOSE_FILE, Form, Proposal, Suite};
+use stratavore_proposal::{COMPOSE_FILE, Proposal, Suite};
 
 use super::preview::Trial;
 use super::proof::Proof;
@@ -63,18 +63,13 @@ fn list(heading: &str, items: impl IntoIterator<Item = String>) -> Option<String
 
 impl Facts<'_> {
     pub(super) fn task(&self) -> String {
-        let is_current = self.proposal.form == Form::Current;
-        let mut keys = vec![GOAL.to_owned()];
-        keys.extend(is_current.then(|| SERVERS.to_owned()));
+        let mut keys = vec![GOAL.to_owned(), SERVERS.to_owned()];
         keys.push(match self.has_docker {
             true => format!("- `workspace.services.file` names a Compose file for other services. You may write {COMPOSE_FILE}, which is kept too."),
             false => "- No host offers Docker, so Compose files and containers cannot run.".into(),
         });
-        let mut parts = vec![keys.join("\n")];
-        parts.extend(is_current.then(|| TRYING.to_owned()));
-        parts.extend(is_current.then(|| PREVIEW.to_owned()));
-        parts.push(RULES.into());
-        parts.extend(self.suites(is_current));
+        let mut parts = vec![keys.join("\n"), TRYING.into(), PREVIEW.into(), RULES.into()];
+        parts.extend(self.suites());
         parts.extend(list("The CI files:", self.proposal.ci_files.iter().cloned()));
         parts.extend(list(
             "What the draft leaves out of them:",
@@ -85,21 +80,15 @@ impl Facts<'_> {
         parts.join("\n\n")
     }
 
-    fn suites(&self, can_list: bool) -> Option<String> {
-        let otherwise = if can_list {
-            " If one cannot run here, list it under `checks.not_run` as `{suite: NAME, reason: WHY}` instead."
-        } else {
-            ""
-        };
-        let heading = format!(
-            "Account for each of these test suites. Give the check that runs it the suite's exact name as its `name`, and remove the \
-             suite from `not_run`. If several checks run it, add a part in square brackets to each name.{otherwise}"
-        );
+    fn suites(&self) -> Option<String> {
+        let heading = "Account for each of these test suites. Give the check that runs it the suite's exact name as its `name`, and remove the \
+             suite from `not_run`. If several checks run it, add a part in square brackets to each name. If one cannot run here, list it \
+             under `checks.not_run` as `{suite: NAME, reason: WHY}` instead.";
         let line = |suite: &Suite| match &suite.command {
             Some(command) => format!("\"{}\", now run by `{}`", suite.name, command.replace('\n', "; ")),
             None => format!("\"{}\", now not run", suite.name),
         };
-        list(&heading, self.suites.iter().map(line))
+        list(heading, self.suites.iter().map(line))
     }
 
     fn last_try(&self) -> String {

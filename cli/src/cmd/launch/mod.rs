@@ -238,9 +238,6 @@ async fn build_request_with(
     args: &LaunchArgs,
     uploads: &mut session_args::Uploads,
 ) -> Result<LaunchRunnersRequest> {
-    if args.session.max_cost.is_some() {
-        Box::pin(tuning::require_cost_limits(app)).await?;
-    }
     let window = raw::window_size().filter(|_| will_attach(app, args) && args.has_terminal());
     let mut spec = build_spec(args, window.unwrap_or_default())?;
     // `--god=REASON` lets an operator exceed quotas and budgets. `spec.god` holds the reason, and is empty without that option.
@@ -303,28 +300,7 @@ pub(crate) async fn send(
     };
     let response = Box::pin(app.client()?.mutate(operation, user_request_id, call)).await?;
     tuning::print_notes(&response.notes);
-    // A node that runs Stratavore's first release does not know the isolation and placement options, and silently ignores them.
-    // Detect that by comparing the request with the runners that the node returned.
-    let ignored_option = |runner: &v1::Runner| {
-        let (asked, got) = (request.spec.as_ref()?, runner.spec.as_ref()?);
-        let lacks_isolation = asked.isolation() >= v1::Isolation::User && got.isolation < asked.isolation;
-        let lacks_constraints = asked.constraints.is_some() && got.constraints.is_none();
-        [
-            (lacks_isolation, "isolation"),
-            (asked.unattended && !got.unattended, "--unattended"),
-            (lacks_constraints, "the requested resources and placement conditions"),
-        ]
-        .into_iter()
-        .find(|(is_missing, _)| *is_missing)
-    };
-    match response.runners.iter().find_map(|runner| Some((&runner.name, ignored_option(runner)?.1))) {
-        None => Ok(response),
-        Some((name, option)) => {
-            Err(Failure::new(crate::errors::Exit::Generic, format!("{name} was launched without {option}"))
-                .cause("the node runs a release that does not know these options")
-                .advise(format!("run `stratavore kill {name}`, then update the nodes")))
-        }
-    }
+    Ok(response)
 }
 
 /// Prints the launched runners, or attaches to the only one if `should_attach` is set.

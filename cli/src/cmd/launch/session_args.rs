@@ -8,8 +8,7 @@ use stratavore_adapter::{AgentChoice, Kind, Project};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
 use stratavore_launch::{
-    ANY_AGENT, Refusal, asks_for_session, attempts, complete, is_plain_anywhere, is_workflow, kind_of,
-    with_profile,
+    ANY_AGENT, Refusal, attempts, complete, is_plain_anywhere, is_workflow, kind_of, with_profile,
 };
 use stratavore_proto::v1::{self, LaunchChoices, RunnerSpec, SessionOrigin};
 use stratavore_settings::project::ProjectFile;
@@ -21,7 +20,7 @@ use crate::app::App;
 use crate::args::value;
 use crate::cmd::new;
 use crate::command_line::help::heading;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Failure, Result};
 use crate::session::store::{Operation, Store, has_settings, preview_settings, upload_settings};
 use crate::session::tree;
 use crate::{cluster_reads, view};
@@ -119,14 +118,11 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
     let project = project.filter(|project| project.repository.is_none());
     let dir = args.from.as_deref().or_else(|| project.map(|project| Path::new(&project.path)));
     let file = dir.and_then(|dir| ProjectFile::read(dir).ok());
-    let files = || args.repository_file.as_deref().into_iter().chain(&file);
-    let of_file = files().find_map(|file| file.cost_per_task);
+    let of_file =
+        args.repository_file.as_deref().into_iter().chain(&file).find_map(|file| file.cost_per_task);
     let ceiling = args.cost_ceiling.map(|limit| limit.min(of_file.unwrap_or(u64::MAX)));
     let chosen = args.max_cost.or(ceiling);
     let cost_limit = chosen.or(of_file);
-    let needs_test_reports = files().any(|file| file.needs_test_reports);
-    let needs_check_port = files().any(|file| file.needs_check_port);
-    let needs_services = files().any(|file| file.needs_services);
     let file = file.filter(|_| launch.command.is_empty());
     LaunchChoices {
         agent: args.agent.map_or(unnamed, AgentChoice::name).into(),
@@ -136,9 +132,6 @@ pub(super) fn choices(launch: &LaunchArgs, project: Option<&v1::Project>) -> Lau
         task: args.task.clone(),
         task_if_checked: args.task_if_checked,
         waits_for_busy_host: args.waits_for_busy_host,
-        needs_test_reports,
-        needs_check_port,
-        needs_services,
         plan: args.plan,
         cost_limit: cost_limit.map(|micro_usd| v1::CostLimit {
             micro_usd,
@@ -203,13 +196,6 @@ impl Uploads {
     }
 }
 
-/// An older node would drop what it does not know, and the task would count as done without it.
-pub(crate) fn needs_version_7(what: &str) -> Failure {
-    Failure::new(Exit::Conflict, format!("{what} cannot be used yet"))
-        .cause("that needs cluster version 7")
-        .advise("update the nodes, and run `stratavore cluster finalize`")
-}
-
 /// The spec of each attempt, as the node will make it of these choices. A profile that is unknown here is the node's to refuse.
 pub(super) async fn expected_specs(
     app: &App,
@@ -242,7 +228,7 @@ pub(super) async fn expected_specs(
 }
 
 /// Uploads the person's settings for the coding agent and the `--from` directory, and returns the spec and the choices of the
-/// request. Unless the cluster has said that every node understands choices, they are applied to the spec here.
+/// request.
 pub(super) async fn prepare_session(
     app: &App,
     launch: &LaunchArgs,
@@ -258,22 +244,13 @@ pub(super) async fn prepare_session(
         new::create_project_if_missing(app, &launch.project, from, launch.count, launch.session.agent)
             .await?;
     }
-    let mut listed = cluster_reads::list_project_for_launch(app, &launch.project).await?;
+    let found = cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
     // With `--from`, only a dry run can lack the project. Otherwise the node reports that it is missing.
-    let Some(project) = listed.projects.pop().or_else(|| from.as_ref().map(|_| v1::Project::default()))
-    else {
+    let Some(project) = found.or_else(|| from.as_ref().map(|_| v1::Project::default())) else {
         return Ok((Some(spec), Some(without_project)));
     };
-    if launch.session.branch.is_some() && !listed.completes_launches {
-        new::check_has_repositories(app, &launch.project).await?;
-    }
     let mut choices = choices(launch, Some(&project));
     let needs_choices = !choices.profile.is_empty() || is_workflow(&choices);
-    if (choices.checks.is_some() || choices.pull_request) && !listed.completes_launches {
-        return Err(needs_version_7("--check and --pr"));
-    } else if needs_choices && !listed.completes_launches {
-        return Err(needs_version_7("--profile, --after and --attempts"));
-    }
     let specs = Box::pin(expected_specs(app, &spec, &choices, &project)).await?;
     let mut expected = specs.first().cloned().unwrap_or_default();
     // A profile can ask for the pull request too.
@@ -291,39 +268,23 @@ pub(super) async fn prepare_session(
             Some(dir) => Some(Project { dir, uploaded: None }),
             None => local_project(&project.path),
         };
-        match uploads.provide(app, launch, kind_of(of_attempt), local).await {
-            Ok(Uploaded { home, origin, inputs }) => {
-                *choices.attempts.get_mut(number).map_or(&mut choices.home, |attempt| &mut attempt.home) =
-                    home;
-                (choices.origin, choices.inputs) = (origin, inputs);
-            }
-            // The nodes are too old for sessions, or `cluster finalize` has not enabled them yet.
-            Err(failure)
-                if !asks_for_session(&choices)
-                    && matches!(failure.reason(), "not_finalized" | "unknown_method") =>
-            {
-                view::print_message(
-                    "this cluster's version has no sessions, so the coding agent runs as a plain command; next: stratavore cluster finalize",
-                );
-                let plain = LaunchChoices { agent: Kind::Command.name().into(), task: None, ..choices };
-                let spec = RunnerSpec { command: expected.command, ..spec };
-                return Ok((Some(complete(spec, plain, (&project).into())?), None));
-            }
-            Err(failure) => return Err(failure),
-        }
+        let Uploaded { home, origin, inputs } =
+            uploads.provide(app, launch, kind_of(of_attempt), local).await?;
+        *choices.attempts.get_mut(number).map_or(&mut choices.home, |attempt| &mut attempt.home) = home;
+        (choices.origin, choices.inputs) = (origin, inputs);
     }
     // A dry run has uploaded no files, so its choices would not say that the session has files of its own.
     let lacks_files = launch.dry_run && launch.session.from.is_some();
     if lacks_files && needs_choices {
         choices.set_workspace(v1::Workspace::Worktree);
     }
-    if listed.completes_launches && (!lacks_files || needs_choices) {
+    if !lacks_files || needs_choices {
         return Ok((Some(spec), Some(choices)));
     }
     if let Some(session) = &mut expected.session {
         (session.home, session.origin, session.inputs) = (choices.home, choices.origin, choices.inputs);
         // Without an origin, the dry run would be that of a launch from the repository.
-        if launch.dry_run && launch.session.from.is_some() && project.repository.is_some() {
+        if project.repository.is_some() {
             session.set_workspace(v1::Workspace::Scratch);
         }
     }

@@ -101,14 +101,3 @@ pub(super) fn repeat_warnings() {
         view::print_message(&filter::one_line(warning));
     }
 }
-
-/// A node of an earlier release would ignore the limit.
-pub(super) async fn require_cost_limits(app: &crate::app::App) -> Result<()> {
-    let version = crate::cluster_reads::fetch_cluster_version(app).await?;
-    if version >= 9 {
-        return Ok(());
-    }
-    Err(Failure::usage("the cost limit cannot be enforced")
-        .cause(format!("it needs cluster version 9, and this cluster is at {version}"))
-        .advise("update every node, then run `stratavore cluster finalize`"))
-}

@@ -114,7 +114,7 @@ impl Poller {
                 Exit::Permission
             });
             let answer: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
-            // An earlier release answers 401.
+            // A 401 comes from a server that does not know this request.
             match ["message", "next_step"]
                 .map(|field| answer["error"][field].as_str().filter(|_| status != 401))
             {

@@ -28,8 +28,6 @@ use crate::view::session::BriefSessionJson;
 
 /// The maximum size of an answer, a conversation or a patch in a result. More would fill the calling model's context window.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
-/// The cluster version from which a limit can yield to that of the repository.
-const LIMITS_VERSION: u32 = 10;
 /// The bounds of the poll interval while a tool waits for a session.
 const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
@@ -206,14 +204,6 @@ impl<'a> Tools<'a> {
                 Some(limit.map_err(|hint| invalid(&format!("invalid `max_cost`: {hint}")))?);
         }
         args.session.plan = arguments.plan == Some(true);
-        if args.session.plan || args.session.cost_ceiling.is_some() {
-            crate::cluster_reads::require_version(
-                self.app,
-                LIMITS_VERSION,
-                "start a session with `max_cost` or `plan`",
-            )
-            .await?;
-        }
         if let Some(name) = arguments.agent {
             let kind = AgentChoice::parse(&name)
                 .ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;

@@ -14,9 +14,8 @@ use super::litellm::{self, BYTES_MAX, Unusable};
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::term::prompt::{Usually, offer};
-use crate::{cluster_reads, view};
+use crate::view;
 
-const IMPORT_VERSION: u32 = 10;
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_mins(2);
 const REDIRECTS_MAX: usize = 5;
 
@@ -46,8 +45,6 @@ pub(super) async fn run(app: &App, args: &ImportArgs) -> Result<ExitCode> {
         .await
         .map_err(|error| unusable(stratavore_settings::format_error_chain(&error)))?;
     let models = litellm::convert(&text).map_err(|why| unusable(why.to_string()))?;
-    // A node of an earlier release would take the request for a replacement of the whole list.
-    cluster_reads::require_version(app, IMPORT_VERSION, "import a price list").await?;
     let text = serde_json::json!({"date": super::today(), "models": models}).to_string();
     let request = SetPricesRequest { text, is_public: true, overwrite: args.overwrite, ..Default::default() };
     let before = super::get(app).await?;

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use stratavore_proto::v1::{AnswerQuestionRequest, ListQuestionsRequest, ResumeChoices, Session};
 
-use super::{RunArgs, plan};
+use super::RunArgs;
 use crate::app::App;
 use crate::errors::{Exit, Failure, Result};
-use crate::{client, cluster_reads, view};
-
-const RESUME_CHOICES_VERSION: u32 = 10;
+use crate::{client, view};
 
 #[derive(Debug, Default)]
 pub(super) struct Changes {
@@ -47,18 +45,6 @@ impl Changes {
         Err(Failure::usage(format!("{} has already finished", session.name))
             .cause("a new cost limit applies to further work")
             .advise("add a message that says what to do next"))
-    }
-
-    /// A node of an earlier release would ignore them.
-    pub(super) async fn check_cluster_version(&self, app: &App) -> Result<()> {
-        if self.choices().is_some() {
-            let action = "change a task's model, cost limit or conversation";
-            cluster_reads::require_version(app, RESUME_CHOICES_VERSION, action).await
-        } else if self.plan {
-            plan::check_cluster_version(app).await
-        } else {
-            Ok(())
-        }
     }
 
     /// Puts what the spec itself can say into that of a session that is about to be resumed.

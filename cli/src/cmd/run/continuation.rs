@@ -33,7 +33,6 @@ pub(super) async fn begin(
     }
     preflight::offer_local_cluster(app).await?;
     let mut sessions = find(app, name).await?;
-    Box::pin(changes.check_cluster_version(app)).await?;
     let starts_again = prompt.is_some() || changes.needs_new_run();
     if changes.max_runtime.is_some() && (!starts_again || sessions.iter().any(|session| session.live)) {
         return Err(Failure::usage("cannot change the time limit")

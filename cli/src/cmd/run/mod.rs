@@ -227,9 +227,6 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     };
     let lacks_checks = repository.as_ref().map(checks::read).transpose()?.is_some_and(|all| all.is_empty());
     preflight::offer_local_cluster(app).await?;
-    if args.plan {
-        Box::pin(plan::check_cluster_version(app)).await?;
-    }
     let project = match (&args.project, &repository) {
         (None, Some(repository)) => repository.project(app).await?,
         (named, _) => named.clone().unwrap_or_default(),

@@ -8,20 +8,11 @@ use crate::cmd::launch::is_interactive_output;
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{chat, preflight};
 use crate::errors::Result;
+use crate::session;
 use crate::term::prompt::{ask_for_text, can_ask};
-use crate::{cluster_reads, session};
-
-const PLANS_VERSION: u32 = 9;
-
-/// A node of an earlier release would ignore the request for a plan, and start the work.
-pub(super) async fn check_cluster_version(app: &App) -> Result<()> {
-    cluster_reads::require_version(app, PLANS_VERSION, "plan first").await
-}
 
 pub(super) async fn approve(app: &App, name: &str, id: &str, changes: &Changes) -> Result<Followed> {
     preflight::offer_local_cluster(app).await?;
-    check_cluster_version(app).await?;
-    changes.check_cluster_version(app).await?;
     let mut followed = Followed::from_now_on(app, session::get(app, name).await?).await?;
     if let Some(own) = followed.session.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
         own.approves_plan = Some(id.into());

@@ -4,7 +4,6 @@ use clap::Args;
 use stratavore_proto::v1::Session;
 
 use crate::app::App;
-use crate::cluster_reads::{self, CHANGES_VERSION};
 use crate::errors::Result;
 use crate::filter::one_line;
 use crate::{complete, session, view};
@@ -36,7 +35,6 @@ pub(super) async fn run(app: &App, args: AcceptArgs) -> Result<()> {
 }
 
 async fn dismiss(app: &App, session: &Session) -> Result<()> {
-    cluster_reads::require_version(app, CHANGES_VERSION, "dismiss warnings").await?;
     let warnings = view::change::warnings(session);
     if warnings.is_empty() {
         view::print_message(&format!("{} has no open warning", session.name));

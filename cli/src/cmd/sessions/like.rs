@@ -3,7 +3,7 @@
 use stratavore_proto::v1::ListSessionsRequest;
 
 use crate::app::App;
-use crate::errors::{Exit, Failure, Result};
+use crate::errors::{Failure, Result};
 use crate::filter::one_line;
 use crate::{client, session, view};
 
@@ -28,12 +28,7 @@ pub(super) async fn run(app: &App, like: &str, mut request: ListSessionsRequest)
     app.client()?.be_patient();
     let call = async |channel| client::sessions(channel).list_sessions(request.clone()).await;
     let found = app.client()?.read("find similar sessions", call).await?;
-    // An older node ignores the fields, and lists every session.
-    let ranking = found.ranking.ok_or_else(|| {
-        Failure::new(Exit::Conflict, "cannot find similar sessions")
-            .cause("the node runs an earlier release")
-            .advise("upgrade the nodes; `stratavore sessions --search WORDS` works meanwhile")
-    })?;
+    let ranking = found.ranking.unwrap_or_default();
     view::session::print_similar(app.output(), &found.sessions, &ranking)?;
     // A mistyped name is taken as a text, so say which it was.
     let subject =

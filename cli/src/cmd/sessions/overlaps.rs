@@ -70,9 +70,7 @@ pub(super) async fn run(app: &App, args: OverlapsArgs, project_flag: Option<Stri
     };
     let mut notes: Vec<_> =
         status.nodes.into_iter().flat_map(|node| node.alarms).filter(is_asked_for).collect();
-    if status.cluster_version < 7 {
-        notes.push("this cluster's version does not look for overlaps; update every node, then run `stratavore cluster finalize`".into());
-    } else if pairs.is_empty() && notes.is_empty() && app.output() == Output::Table {
+    if pairs.is_empty() && notes.is_empty() && app.output() == Output::Table {
         notes.push("no changes of live sessions conflict".into());
     }
     notes.iter().for_each(|note| view::print_message(&one_line(note)));

@@ -12,7 +12,6 @@ use stratavore_proto::v1::{ChangeAction, FetchedBranch, Session, UploadedBranch}
 use uuid::Uuid;
 
 use crate::app::App;
-use crate::cluster_reads::{self, CHANGES_VERSION};
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{chat, preflight};
 use crate::cmd::{resume, run};
@@ -68,7 +67,6 @@ pub(super) async fn update(app: &App, args: UpdateArgs) -> Result<ExitCode> {
 
 async fn find_resting(app: &App, name: &str) -> Result<Session> {
     preflight::offer_local_cluster(app).await?;
-    cluster_reads::require_version(app, CHANGES_VERSION, "check or update a session").await?;
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
     if session.live {
         return Err(Failure::new(Exit::Conflict, format!("{} is still running", session.name))

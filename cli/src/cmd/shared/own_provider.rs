@@ -41,10 +41,6 @@ pub(super) async fn offer_to_store(app: &App, resolved: &ResolveLaunchResponse) 
     };
     let origin = url.origin().ascii_serialization();
     let found = format!("{file} points {} at {origin}", agent.label);
-    // A node of an earlier release does not say whether an endpoint is stored.
-    if !resolved.has_providers {
-        return Ok(false);
-    }
     if let Some(stored) = &resolved.endpoint {
         if !stored.starts_with(&origin) {
             view::print_message(&format!("{found}, but this task uses the stored endpoint {stored}"));

@@ -42,7 +42,7 @@ pub(crate) async fn changes(app: &App, session: &Session) -> Result<GetDiffRespo
     await_diff(app, session, request).await
 }
 
-/// `None` if the session has stored no files yet, or the node is of an earlier release.
+/// `None` if the session has stored no files yet.
 pub(crate) async fn uncommitted_at_start(app: &App, session: &Session) -> Result<Option<UncommittedWork>> {
     let request = GetDiffRequest {
         session: session.id.clone(),

@@ -75,7 +75,7 @@ put_text() {
   place "$1.stratavore-new" "$1"
 }
 
-# A node of release 0.3.0 needs no account.
+# A node whose installed unit has a dynamic user needs no account.
 is_missing() {
   [ ! -s "$1" ] && ! { [ "${1##*/}" = stratavore-node.conf ] && grep -qs ^DynamicUser /etc/systemd/system/stratavored.service; }
 }
@@ -140,7 +140,7 @@ install_file() {
 
 make_account() {
   if id "$account" >/dev/null 2>&1; then return; fi
-  # The node of release 0.3.0 has no fixed account.
+  # A node with a dynamic user has no fixed account.
   [ -e "/etc/sysusers.d/$account.conf" ] || [ -e "/usr/lib/sysusers.d/$account.conf" ] || return 0
   if [ "$program" = stratavored ]; then shell=/sbin/nologin; else shell=/bin/bash; fi
   if has systemd-sysusers; then

@@ -29,7 +29,7 @@ provide_package() {
 }
 
 prepare_isolation() {
-  # It has arrived as a text. The package of an older release has no such script.
+  # It has arrived as a text.
   [ ! -f "$setup" ] || [ -x "$setup" ] || chmod 755 "$setup" || :
   # An upgrade adds no package.
   if [ "$scope" = user ] || [ -n "$restarts" ]; then adds_packages=; else adds_packages=yes; fi

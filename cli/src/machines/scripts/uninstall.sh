@@ -30,7 +30,7 @@ remove_programs() {
 }
 
 delete_data() {
-  # Where releases up to 0.3.0 had it.
+  # Where a unit with a dynamic user has it.
   [ "$scope.$program" != system.stratavored ] || remove /var/lib/private/stratavore
   if [ -d "$data" ]; then
     # Caches such as Go's have read-only directories.

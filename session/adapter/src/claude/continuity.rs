@@ -126,7 +126,7 @@ pub(super) fn restore(start: &mut Start, host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// The transcript of a conversation. Release 0.2.0 stored a second one when it moved to a worktree's folder; the older is removed here.
+/// The transcript of a conversation. A journal can have a second one, from a move to a worktree's folder; the older is removed here.
 fn only_transcript(dir: &Path, transcripts: &[String], id: &str) -> Option<std::path::PathBuf> {
     let is_main = |file: &&String| file.split('/').count() == 3 && Claude.conversation_key(file) == id;
     let mut paths: Vec<_> = transcripts.iter().filter(is_main).map(|file| dir.join(file)).collect();

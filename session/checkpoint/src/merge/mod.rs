@@ -6,6 +6,7 @@
 pub(crate) mod conflicts;
 mod files;
 mod graph;
+mod migration;
 mod plan;
 mod repository;
 mod source;
@@ -16,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::conflicts::{CONFLICT_LIST, Conflict, record_conflicts, unresolved_conflicts};
 use self::graph::Graph;
-pub use self::plan::{MergePlan, Side, TaskRun, Tip};
+pub use self::migration::Side;
+pub use self::plan::{MergePlan, TaskRun, Tip};
 use self::source::Source;
 use crate::error::{Result, damaged_error};
 use crate::git::{is_object_id, join_terminated, lossy_string};

@@ -36,14 +36,6 @@ pub struct Tip {
     pub at: usize,
 }
 
-/// The work of one task as hosts of release 0.3.0 merge it: what has changed from `base` to `work`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Side {
-    pub name: String,
-    pub base: Checkpoint,
-    pub work: Checkpoint,
-}
-
 /// The history that git does not have: the uncommitted work of a task's predecessors, and that which they share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -84,20 +76,6 @@ impl MergePlan {
         plan
     }
 
-    /// The plan for what a node of release 0.3.0 has prepared.
-    #[must_use]
-    pub fn from_sides(name: &str, first: &Checkpoint, sides: &[Side]) -> Self {
-        let mut plan = Self::default();
-        let bases = Vec::from_iter(sides.iter().map(|side| plan.add_root(&side.base)));
-        let at = plan.add(first, bases.iter().copied().collect());
-        plan.tips.push(Tip { name: name.into(), at });
-        for (side, base) in sides.iter().zip(bases) {
-            let at = plan.add(&side.work, [base].into());
-            plan.tips.push(Tip { name: side.name.clone(), at });
-        }
-        plan
-    }
-
     /// The position of the first predecessor that no other builds on. The successor has its settings and branches.
     #[must_use]
     pub fn first(&self) -> usize {
@@ -122,12 +100,12 @@ impl MergePlan {
             && self.snapshots.iter().enumerate().all(|(at, snapshot)| snapshot.parents.last() < Some(&at))
     }
 
-    fn add(&mut self, checkpoint: &Checkpoint, parents: BTreeSet<usize>) -> usize {
+    pub(super) fn add(&mut self, checkpoint: &Checkpoint, parents: BTreeSet<usize>) -> usize {
         self.snapshots.push(Snapshot { checkpoint: checkpoint.clone(), parents, is_root: false });
         self.snapshots.len() - 1
     }
 
-    fn add_root(&mut self, checkpoint: &Checkpoint) -> usize {
+    pub(super) fn add_root(&mut self, checkpoint: &Checkpoint) -> usize {
         let is_same = |known: &Snapshot| known.is_root && known.checkpoint.commit == checkpoint.commit;
         self.snapshots.iter().position(is_same).unwrap_or_else(|| {
             let at = self.add(checkpoint, BTreeSet::new());
@@ -137,11 +115,7 @@ impl MergePlan {
     }
 
     fn ancestors_of_tips(&self) -> BTreeSet<usize> {
-        self.ancestors(self.tips.iter().map(|tip| tip.at))
-    }
-
-    fn ancestors(&self, of: impl IntoIterator<Item = usize>) -> BTreeSet<usize> {
-        let mut open = Vec::from_iter(of);
+        let mut open = Vec::from_iter(self.tips.iter().map(|tip| tip.at));
         let mut found = BTreeSet::new();
         while let Some(at) = open.pop() {
             open.extend(self.snapshots[at].parents.iter().filter(|parent| found.insert(**parent)));

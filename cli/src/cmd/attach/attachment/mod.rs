@@ -49,11 +49,6 @@ const DETACH_KEY_TIMEOUT: Duration = Duration::from_secs(1);
 /// On detach, how long to wait for earlier input to be delivered. Typing the detach keys again ends the wait.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Hosts and nodes of older releases do not acknowledge input, so a dead connection can lose input unnoticed. Input counts as
-/// possibly lost if it was sent less than this long before the connection was found dead. Noticing a dead connection takes a
-/// while, so the window is long.
-const INPUT_LOSS_WINDOW: Duration = Duration::from_secs(15);
-
 /// How an attachment ends.
 #[derive(Debug)]
 pub(crate) enum End {
@@ -94,10 +89,6 @@ pub(crate) struct Attachment<'a> {
     questions: Questions,
     /// Set while there is undelivered input and its delivery makes no progress.
     stalled_input: Option<StalledInput>,
-    /// When input was last sent to a host or node of an older release, which does not acknowledge input.
-    unacknowledged_at: Option<Instant>,
-    /// Whether some unacknowledged input might have been lost. If so, the user is warned after the reconnect.
-    may_have_lost_input: bool,
     /// Set once the user has typed the detach keys. It is the deadline for delivering the remaining input.
     detach_deadline: Option<Instant>,
 }
@@ -138,8 +129,6 @@ impl<'a> Attachment<'a> {
             notice: None,
             questions,
             stalled_input: None,
-            unacknowledged_at: None,
-            may_have_lost_input: false,
             detach_deadline: None,
         })
     }
@@ -330,7 +319,7 @@ impl<'a> Attachment<'a> {
     fn report_lost_input(&mut self, lost_input: LostInput) {
         let text = match lost_input {
             LostInput::Unconfirmed => {
-                "what you typed last may be missing: the host or node is too old to confirm input".to_owned()
+                "what you typed last may be missing: the host has not confirmed it".to_owned()
             }
             // Stdin is a pipe or a file, and has not been read to its end.
             LostInput::DriverReplaced { by, .. } if self.key_parser.is_none() && !self.is_input_closed => {
@@ -368,9 +357,6 @@ impl<'a> Attachment<'a> {
             && self.progress.request_snapshot()
         {
             self.wire.reopen();
-        }
-        if std::mem::take(&mut self.may_have_lost_input) {
-            self.report_lost_input(LostInput::Unconfirmed);
         }
         if self.options.raw || !ready.tty || self.screen.is_lent() {
             return Ok(());
@@ -439,10 +425,6 @@ impl<'a> Attachment<'a> {
 
     /// Sends the new window size and the queued input, as far as the stream has capacity.
     fn send_pending(&mut self) {
-        if let (Some(lost_at), Some(sent_at)) = (self.wire.lost_at(), self.unacknowledged_at) {
-            self.unacknowledged_at = None;
-            self.may_have_lost_input |= lost_at.saturating_duration_since(sent_at) < INPUT_LOSS_WINDOW;
-        }
         let Some(request_sender) = self.wire.requests() else {
             self.stalled_input = None;
             return;
@@ -455,10 +437,6 @@ impl<'a> Attachment<'a> {
             let Some(message) = resize.or_else(|| self.progress.next_input()).or_else(answered) else {
                 break;
             };
-            // `Input` is the message for older releases, which do not acknowledge it. Newer ones get input in another message.
-            if matches!(message, attach_request::Message::Input(_)) {
-                self.unacknowledged_at = Some(Instant::now());
-            }
             permit.send(AttachRequest { message: Some(message) });
         }
         if self.undelivered_bytes() == 0 || self.key_parser.is_none() {
