@@ -34,7 +34,7 @@ impl Contribution {
             self.drive(facts, setting, &mut orders);
         }
         if self.is_open() {
-            self.show(facts, setting, &orders);
+            self.show(facts, &orders);
             self.ask_for_reviews(setting);
         } else {
             self.wind_up(facts, &mut orders);
@@ -382,12 +382,12 @@ impl Contribution {
         .then(|| login.to_lowercase())
     }
 
-    fn show(&mut self, facts: &Facts, setting: &Setting, orders: &Orders) {
-        use ContributionState::{Draft, Ready, Stuck, Working};
+    fn show(&mut self, facts: &Facts, orders: &Orders) {
+        use ContributionState::{Draft, Ready, Resting, Stuck, Working};
         let (notes, session) = (&self.notes, facts.session.as_ref());
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
         if let Some(Rest::StoppedBy(login)) = &notes.rest {
-            self.status.state = ContributionState::Resting;
+            self.status.state = Resting;
             self.status.detail = format!("the work was stopped by {login}");
             return;
         }
@@ -402,8 +402,8 @@ impl Contribution {
             (_, Some(Activity::Working)) => (Working, ""),
             _ if is_examining && session.is_some_and(Session::is_checking) => (Working, messages::CHECKS_RUN),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
-            _ if notes.shown_plan.is_some() => (resting, messages::PLAN_WAITS),
-            _ if self.status.pushed.is_empty() && notes.rest.is_some() => (resting, messages::ANSWERED),
+            _ if notes.shown_plan.is_some() => (Resting, messages::PLAN_WAITS),
+            _ if self.status.pushed.is_empty() && notes.rest.is_some() => (Resting, messages::ANSWERED),
             _ if self.status.pushed.is_empty() => (Working, messages::NOTHING_YET),
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),

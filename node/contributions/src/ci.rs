@@ -7,7 +7,6 @@ use stratavore_forge::{CiJob, CiState, JobKey, Update};
 use stratavore_model::forge::{CiSummary, ForgeRules};
 
 use crate::contribution::{Cause, Contribution, ObstacleKind};
-use crate::facts::Setting;
 use crate::marker::digest;
 use crate::messages::{self, for_forge, for_model};
 use crate::outbox::Write;

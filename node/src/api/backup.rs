@@ -2,7 +2,6 @@
 //! A backup contains the private key of the cluster's CA, so the node keeps no copy.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use stratavore_model::Actor;

@@ -114,7 +114,7 @@ impl Filter {
         let omitted = u32::try_from(records.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
         records.truncate(LISTED_MAX);
         records.sort_by_key(|record| record.asked_at);
-        (records.into_iter().map(|record| inbox::question_to_proto(record, state)).collect(), omitted)
+        (records.into_iter().map(inbox::question_to_proto).collect(), omitted)
     }
 }
 
@@ -209,7 +209,7 @@ impl Api {
             Err(problem) => (String::new(), String::new(), problem),
         };
         Ok(v1::GetQuestionResponse {
-            question: Some(self.raft.read(|state| inbox::question_to_proto(&record, state))),
+            question: Some(inbox::question_to_proto(&record)),
             full_text,
             input_json,
             problem,
@@ -261,9 +261,7 @@ impl Api {
         let through = if through.is_empty() { "api".into() } else { through };
         let command = Command::AnswerQuestion(AnswerQuestion { id: id.clone(), choice, text, through });
         let respond = |state: &State, _: &_| {
-            Some(v1::AnswerQuestionResponse {
-                question: state.question(&id).map(|record| inbox::question_to_proto(record, state)),
-            })
+            Some(v1::AnswerQuestionResponse { question: state.question(&id).map(inbox::question_to_proto) })
         };
         self.propose_and_respond(&caller, &request_id, Ok(command), respond).await
     }

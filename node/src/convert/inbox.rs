@@ -6,7 +6,7 @@ use stratavore_proto::v1;
 
 use crate::convert::id;
 
-pub(crate) fn question_to_proto(record: &QuestionRecord, state: &State) -> v1::Question {
+pub(crate) fn question_to_proto(record: &QuestionRecord) -> v1::Question {
     let (asked, answer) = (record.asked.clone(), record.answer.as_ref());
     v1::Question {
         id: record.id.clone(),

@@ -11,7 +11,7 @@ use stratavore_model::runner::{
     Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec, RunnerState, ShownState,
 };
 use stratavore_model::state::query::{ResolvedFilter, RunnerFilter};
-use stratavore_model::{Actor, Epoch, HostId, PastStart, ProjectName, Rejected, RunnerId, State};
+use stratavore_model::{Actor, Epoch, PastStart, ProjectName, Rejected, RunnerId, State};
 use stratavore_proto::v1;
 
 use super::credentials::Run;

@@ -155,7 +155,7 @@ pub(in crate::notify) async fn listen(
     let destination = &channel.destination;
     let client = listener.notifier.client(destination).await?;
     let url = super::parse_url(destination)?;
-    // An earlier release did not check this when the channel was added, and the server's settings can change.
+    // The server's settings can change after the channel was added.
     if has_short_name(destination) && is_open_to_strangers(client, destination).await == Some(true) {
         return Err(ServiceError::new(
             "strangers can read this topic, so its buttons do not count; deny them access, or use a long random topic",
