@@ -49,8 +49,7 @@ async fn fill(farm: &LocalFarm) -> anyhow::Result<Swarm> {
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
     let hosts = join::hosts(&context, &servers, "agent", HOSTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
-    let swarm =
-        Swarm::start(hosts, &nodes, Behaviour::Runs, Settings { node: None, pauses: true }, SET_UP).await?;
+    let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, Settings { node: None }, SET_UP).await?;
     let channel = api::connect(&context).await?;
     launch::project(&channel, "/tmp").await?;
     launch::submit(&channel, RUNNERS, BATCH).await;

@@ -70,7 +70,7 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
     sleep(SETTLE).await;
     let [_, without_agents] = cpu_percent(farm, SETTLE).await?;
     let before = resident_kib(farm);
-    let settings = Settings { node: None, pauses: true };
+    let settings = Settings { node: None };
     let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, settings, BOUND).await?;
     sleep(FIRST_RESYNC).await;
     let (agents, counters) = (count(AGENTS as u64), &swarm.counters);
@@ -91,10 +91,6 @@ async fn measure(farm: &LocalFarm, span: Duration) -> anyhow::Result<Vec<Figure>
     let channel = api::connect(&context).await?;
     figures.extend(change_leader(&channel, &swarm).await?);
     figures.push(first_orders(&channel, &swarm).await?);
-    swarm.set_settings(Settings { pauses: false, ..settings });
-    sleep(SETTLE).await;
-    let [leader, _] = cpu_percent(farm, span / 3).await?;
-    figures.push(Figure::new("agents_of_first_release_cpu_leader", leader, "% of a core", ""));
     Ok(figures)
 }
 

@@ -62,7 +62,7 @@ async fn measure(farm: &LocalFarm, total: u32, timed: Timed) -> anyhow::Result<(
     let ids: Vec<String> = hosts.iter().map(|host| host.id.clone()).collect();
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
     let behaviour = if timed == Timed::Placement { Behaviour::Runs } else { Behaviour::Ends };
-    let swarm = Swarm::start(hosts, &nodes, behaviour, Settings { node: None, pauses: true }, SET_UP).await?;
+    let swarm = Swarm::start(hosts, &nodes, behaviour, Settings { node: None }, SET_UP).await?;
     let channel = api::connect(&context).await?;
     launch::project(&channel, "/tmp").await?;
     if timed == Timed::Placement {

@@ -62,7 +62,7 @@ async fn moves(farm: &LocalFarm, followers: &[usize]) -> anyhow::Result<Moves> {
     let servers: Vec<String> = farm.nodes.iter().map(Node::join_server).collect();
     let hosts = join::hosts(&farm.admin_context(), &servers, "agent", AGENTS, SLOTS).await?;
     let nodes: Vec<_> = farm.nodes.iter().map(Node::quic).collect();
-    let settings = |at: usize| Settings { node: Some(followers[at % followers.len()]), pauses: true };
+    let settings = |at: usize| Settings { node: Some(followers[at % followers.len()]) };
     let swarm = Swarm::start(hosts, &nodes, Behaviour::Runs, settings(0), SET_UP).await?;
     let (mut times, mut handshakes, mut cpu) = (Vec::new(), Samples::default(), Duration::ZERO);
     let refused = Counters::read(&swarm.counters.refused);

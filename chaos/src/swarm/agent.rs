@@ -74,8 +74,8 @@ impl Due {
         Self { renewal: now + random_fraction(span), load: now, resync, renewed: now, idle_until: now }
     }
 
-    fn next(&self, pauses: bool) -> Instant {
-        if pauses { self.renewal.max(self.idle_until) } else { self.renewal }
+    fn next(&self, is_idle: bool) -> Instant {
+        if is_idle { self.renewal.max(self.idle_until) } else { self.renewal }
     }
 
     fn granted(&mut self, grant: &v1::Grant) {
@@ -143,7 +143,7 @@ impl Agent {
                     }
                     self.take(&mut link, message, state).await?;
                 }
-                () = sleep_until(due.next(settings.pauses && state.runners.is_empty())) => {
+                () = sleep_until(due.next(state.runners.is_empty())) => {
                     self.send_periodic(&mut link, &mut due, state).await?;
                 }
                 Ok(()) = settings_updates.changed() => {

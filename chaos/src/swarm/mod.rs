@@ -107,8 +107,6 @@ impl Counters {
 pub struct Settings {
     /// The index of the node to connect to. `None` spreads the agents evenly over the nodes.
     pub node: Option<usize>,
-    /// Whether agents without runners renew less often when their grants allow it. Agents of the first release do not.
-    pub pauses: bool,
 }
 
 /// A set of running agents. Dropping it stops them.
