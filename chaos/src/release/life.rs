@@ -1,7 +1,7 @@
 //! A scenario that performs each kind of user action once. Compatibility tests record what a release stores, sends and
 //! prints during it, and check later versions against that record. This file has what the first release offered;
-//! [`super::sessions`] has what the second added, [`super::automation`] the third, [`super::team`] the fourth and
-//! [`super::unattended`] the fifth. A later release adds steps, and takes none away.
+//! [`super::sessions`] has what the second added, [`super::automation`] the third, [`super::team`] the fourth,
+//! [`super::unattended`] the fifth and [`super::changes`] the sixth. A later release adds steps, and takes none away.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

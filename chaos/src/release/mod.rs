@@ -3,6 +3,7 @@
 //! check all those directories.
 
 pub mod automation;
+pub mod changes;
 pub mod life;
 pub mod programs;
 pub mod promises;
@@ -34,34 +35,46 @@ pub fn all() -> Vec<PathBuf> {
     found
 }
 
+/// The directory of the newest release. Only it has a record of the interface.
+#[must_use]
+pub fn newest() -> PathBuf {
+    all().pop().unwrap_or_default()
+}
+
 /// The directories of the releases that have sessions, which came with the second.
 #[must_use]
 pub fn with_sessions() -> Vec<PathBuf> {
-    let found = all().split_off(1);
-    assert!(!found.is_empty(), "chaos/releases contains only the first release");
-    found
+    all().split_off(1)
 }
 
-/// The records of the scenario in [`automation`], which came with the third release.
+/// The records of the scenario in [`automation`].
 #[must_use]
 pub fn automation_records() -> Vec<PathBuf> {
-    let found = Vec::from_iter(all().iter().skip(2).map(|release| release.join(automation::DIRECTORY)));
-    assert!(!found.is_empty(), "chaos/releases lacks the third release");
-    found
+    records_named(automation::DIRECTORY)
 }
 
-/// The records of the scenario in [`team`], which came with the fourth release.
+/// The records of the scenario in [`team`].
 #[must_use]
 pub fn team_records() -> Vec<PathBuf> {
-    let found = Vec::from_iter(all().iter().skip(3).map(|release| release.join(team::DIRECTORY)));
-    assert!(!found.is_empty(), "chaos/releases lacks the fourth release");
-    found
+    records_named(team::DIRECTORY)
 }
 
-/// The records of the scenario in [`unattended`], which came with the fifth release.
+/// The records of the scenario in [`unattended`].
 #[must_use]
 pub fn unattended_records() -> Vec<PathBuf> {
-    let found = Vec::from_iter(all().iter().skip(4).map(|release| release.join(unattended::DIRECTORY)));
-    assert!(!found.is_empty(), "chaos/releases lacks the fifth release");
+    records_named(unattended::DIRECTORY)
+}
+
+/// The records of the scenario in [`changes`].
+#[must_use]
+pub fn changes_records() -> Vec<PathBuf> {
+    records_named(changes::DIRECTORY)
+}
+
+/// Every release has the record, from the one that added its scenario on.
+fn records_named(name: &str) -> Vec<PathBuf> {
+    let records = all().into_iter().map(|release| release.join(name));
+    let found = Vec::from_iter(records.skip_while(|record| !record.exists()));
+    assert!(!found.is_empty(), "no release in chaos/releases has the record {name}");
     found
 }

@@ -14,7 +14,7 @@ use crate::services::{Consumer, Postgres, Rabbitmq};
 use super::automation::{self, Scenario, pools, pulls};
 use super::life::{self, Life};
 use super::promises::Promises;
-use super::{stored, team, unattended};
+use super::{changes, stored, team, unattended};
 
 /// Files omitted from the record: locks, sockets, the database's diagnostic files, the file that reserves disk
 /// space, and the examples that git puts into a repository.
@@ -33,9 +33,15 @@ pub fn record(programs: &Binaries, into: &Path) {
     fs::create_dir_all(into).expect("make the release's directory");
     // Make the path absolute, because the programs have different working directories.
     let into = &into.canonicalize().expect("find the release's directory");
-    let farm = unattended::found(programs);
+    let farm = changes::found(programs);
     assert!(automation::offers_sandboxes(&farm), "recording needs bubblewrap");
-    save(unattended::run(farm), &unattended::SHOWN, &[], &into.join(unattended::DIRECTORY));
+    save(changes::run(farm), &changes::SHOWN, &[], &into.join(changes::DIRECTORY));
+    save(
+        unattended::run(unattended::found(programs)),
+        &unattended::SHOWN,
+        &[],
+        &into.join(unattended::DIRECTORY),
+    );
     save(team::run(team::found(programs)), &team::SHOWN, &team::FILES, &into.join(team::DIRECTORY));
     let scenario = Scenario::run(automation::found(programs));
     await_archive(&scenario.farm);

@@ -20,7 +20,8 @@ fn meaning(content: &[u8]) -> Value {
     let workspace = Settings::read(tree.path()).unwrap();
     let checks = CheckSettings::parse(content).unwrap();
     let preview = PreviewSettings::parse(content).unwrap();
-    let added = added_in_fifth_release(&project, &workspace, &checks, preview);
+    let mut added = added_in_fifth_release(&project, &workspace, &checks, preview.as_ref());
+    added.extend(added_in_sixth_release(&workspace, &checks, preview.as_ref()));
     let mut meaning = json!({
         "project": {"name": project.name, "description": project.description},
         "quotas": {
@@ -53,7 +54,7 @@ fn added_in_fifth_release(
     project: &ProjectFile,
     workspace: &Settings,
     checks: &CheckSettings,
-    preview: Option<PreviewSettings>,
+    preview: Option<&PreviewSettings>,
 ) -> Vec<(&'static str, &'static str, Value)> {
     let tools = workspace.tools.iter().map(|(tool, requirement)| {
         let installs = requirement.to_install(*tool).map(|version| version.to_string());
@@ -89,6 +90,40 @@ fn added_in_fifth_release(
             ("preview", "secrets", json!(preview.secrets)),
             ("preview", "idle_seconds", json!(preview.idle().as_secs())),
             ("preview", "timeout_seconds", json!(preview.timeout().as_secs())),
+        ]);
+    }
+    keys
+}
+
+/// Returns the section, name and value of each key that release 0.6.0 added.
+fn added_in_sixth_release(
+    workspace: &Settings,
+    checks: &CheckSettings,
+    preview: Option<&PreviewSettings>,
+) -> Vec<(&'static str, &'static str, Value)> {
+    let databases = workspace.servers.iter().map(|(&engine, server)| {
+        let meaning = json!({
+            "version": server.version.as_ref().map(ToString::to_string), "port": server.port(engine), "user": server.user(engine),
+            "password": server.password, "root_password": server.root_password, "databases": server.databases(engine),
+            "extensions": server.extensions, "options": server.options,
+        });
+        (engine.key(), meaning)
+    });
+    let not_run = checks.not_run.iter().map(|entry| json!({"suite": entry.suite, "reason": entry.reason}));
+    let mut keys = vec![
+        ("workspace", "databases", databases.collect()),
+        ("checks", "not_run", not_run.collect()),
+        ("checks", "waived", checks.waived_suites().map(|entry| entry.suite.as_str()).collect()),
+        ("checks", "port", json!(checks.port)),
+    ];
+    if let Some(preview) = preview {
+        let servers = preview.servers.iter().map(|server| {
+            json!({"name": server.name, "command": server.command, "dir": server.dir, "port": server.port, "host": server.host})
+        });
+        keys.extend([
+            ("preview", "servers", servers.collect()),
+            ("preview", "prepare", json!(preview.prepare)),
+            ("preview", "note", json!(preview.note)),
         ]);
     }
     keys
