@@ -222,7 +222,7 @@ chaos: build ## sessions, workflows, a pool and pull requests under overlapping 
 	@$(RELEASE_BUILD) $(CHAOS) --bin stratavore-scripted
 	@"$(CARGO_TARGET_DIR)/release/stratavore-chaos" trial $(CHAOS_FLAGS)
 
-record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.6.0
+record: packages cargo ## keep what a release promises and stores, for the tests of later ones: make record RELEASE=0.7.0
 	@chaos/tools/packages.sh test && chaos/tools/github.sh
 	$(DEV_BUILD) --bins
 	"$(DEV_DIR)/stratavore-chaos" record --programs "$(DEV_DIR)" chaos/releases/$(or $(RELEASE),$(error RELEASE is missing))

@@ -4,7 +4,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use stratavore_certs::{Credentials, tls};
+use stratavore_proto::frame::{self, FrameReader};
+use stratavore_proto::v1::{self, agent_message, node_message};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -73,9 +76,7 @@ async fn send_and_await_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, b
 /// # Errors
 /// The socket or the TLS configuration cannot be created.
 pub async fn quic(port: u16, credentials: &Credentials, bytes: &[u8]) -> anyhow::Result<Fate> {
-    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls::quic_client(credentials, None)?)?;
-    let mut endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
-    endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(crypto)));
+    let endpoint = quic_endpoint(credentials)?;
     let connection = match endpoint.connect(loopback(port), tls::SERVER_NAME)?.await {
         Ok(connection) => connection,
         Err(error) => return Ok(Fate::Refused(error.to_string())),
@@ -89,4 +90,29 @@ pub async fn quic(port: u16, credentials: &Credentials, bytes: &[u8]) -> anyhow:
         return Ok(Fate::Kept);
     }
     Ok(Fate::Closed(Vec::new()))
+}
+
+/// Sends `hello` as a host agent does, and returns the node's first answer.
+///
+/// # Errors
+/// The connection fails, or the node closes it without an answer.
+pub async fn hello(
+    port: u16,
+    credentials: &Credentials,
+    hello: v1::Hello,
+) -> anyhow::Result<node_message::Message> {
+    let endpoint = quic_endpoint(credentials)?;
+    let connection = endpoint.connect(loopback(port), tls::SERVER_NAME)?.await?;
+    let (mut send, receive) = connection.open_bi().await?;
+    frame::write(&mut send, &v1::AgentMessage { message: Some(agent_message::Message::Hello(hello)) })
+        .await?;
+    let answer: Option<v1::NodeMessage> = timeout(TIMEOUT, FrameReader::new(receive).next()).await??;
+    answer.and_then(|answer| answer.message).context("the node has not answered")
+}
+
+fn quic_endpoint(credentials: &Credentials) -> anyhow::Result<quinn::Endpoint> {
+    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls::quic_client(credentials, None)?)?;
+    let mut endpoint = quinn::Endpoint::client(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))?;
+    endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(crypto)));
+    Ok(endpoint)
 }

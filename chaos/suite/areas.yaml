@@ -183,6 +183,10 @@ releases:
     - "sim/project_files::"
   rest:
     - "programs/releases::automation::earlier::"
+    - "programs/releases::changes::earlier::"
+    - "programs/releases::migration::the_state_of_every_release_opens_after"
+    - "programs/releases::migration::the_state_of_every_single_node"
+    - "programs/releases::migration::two_of_three"
     - "programs/releases::sessions::after_years"
     - "programs/releases::sessions::earlier::"
     - "programs/releases::stored::a_stored_cluster_resumes_after_"

@@ -138,8 +138,8 @@ impl LocalFarm {
         &self.binaries
     }
 
-    /// Uses `binaries` for programs started from now on. It also restores the default heartbeat interval, because all
-    /// nodes need the same one and the first release cannot change it.
+    /// Uses `binaries` for programs started from now on. It also restores the default heartbeat interval, because
+    /// they need not be debug builds.
     pub fn use_programs(&mut self, binaries: &Binaries) {
         self.environment.retain(|(name, _)| name != SLOW_HEARTBEATS.0);
         self.binaries = binaries.clone();

@@ -99,18 +99,12 @@ impl Promises {
             let now = today.0.get(kind).unwrap_or(&none);
             let fields = now.iter().filter_map(|line| line.rsplit_once(": ")).collect();
             let kept = |line: &String| {
-                now.contains(&corrected(line)) || (SHAPES.contains(&kind.as_str()) && is_kept(line, &fields))
+                now.contains(line) || (SHAPES.contains(&kind.as_str()) && is_kept(line, &fields))
             };
             broken.extend(lines.iter().filter(|line| !kept(line)).map(|line| format!("{kind}: {line}")));
         }
         broken
     }
-}
-
-/// Corrects a known error in a recorded line: the first release printed empty passwords as if they were set.
-#[must_use]
-pub fn corrected(line: &str) -> String {
-    line.replace(r#".password = "...""#, r#".password = """#)
 }
 
 fn commands(farm: &LocalFarm) -> BTreeSet<String> {

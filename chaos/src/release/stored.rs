@@ -16,6 +16,7 @@ use crate::ran::run;
 use crate::sessions::SessionFarm;
 
 use super::life::{self, HOSTS};
+use super::programs::PREVIOUS_CLUSTER_VERSION;
 
 /// The archive of all the data. The database files are many and similar, so they compress well together.
 const ARCHIVE: &str = "stored.tar.xz";
@@ -45,6 +46,30 @@ pub const SHOWN_WITH_SESSIONS: [(&str, &[&str]); 12] = [
 
 /// The file with the URL of the stored webhook channel and its signing secret, one on each line.
 pub const WEBHOOK: &str = "webhook";
+
+/// Returns the state of a record, as its release exported it.
+///
+/// # Panics
+/// When the record lacks it.
+#[must_use]
+pub fn recorded_export(record: &Path) -> Value {
+    fs::read_to_string(record.join("export.json")).expect("read the export").parse().expect("JSON")
+}
+
+/// Returns the cluster version in the output of `cluster export`.
+///
+/// # Panics
+/// When it has none.
+#[must_use]
+pub fn version_of(export: &Value) -> u64 {
+    export["cluster_version"].as_u64().expect("a cluster version")
+}
+
+/// Whether today's programs migrate the data of `record` when they open it.
+#[must_use]
+pub fn needs_migration(record: &Path) -> bool {
+    version_of(&recorded_export(record)) < PREVIOUS_CLUSTER_VERSION
+}
 
 /// A test cluster made from a release's recorded data, with no process started yet.
 #[derive(Debug)]
@@ -87,7 +112,7 @@ impl Stored {
     }
 
     /// Starts node `at`. Metrics use a shared address, so their port differs from the recorded one.
-    fn spawn_node(&mut self, at: usize) {
+    pub fn spawn_node(&mut self, at: usize) {
         let metrics = self.farm.nodes[at].ports.metrics.to_string();
         self.farm.spawn_node_with(at, &["--metrics-port".to_owned(), metrics]);
     }
@@ -97,12 +122,19 @@ impl Stored {
     pub fn start_nodes(&mut self, sections: &str) {
         life::configure(&self.farm, sections);
         let count = self.farm.nodes.len();
-        (0..count).for_each(|at| self.spawn_node(at));
-        (0..count).for_each(|at| self.farm.await_node_at(at));
+        self.start_only(&Vec::from_iter(0..count));
         self.farm.await_voters(count);
     }
 
-    /// Starts only the first node and exports its state. Without a quorum, the node cannot change that state.
+    /// Starts these nodes, and waits until they serve. With those that already run, they must be a majority.
+    #[track_caller]
+    pub fn start_only(&mut self, nodes: &[usize]) {
+        nodes.iter().for_each(|at| self.spawn_node(*at));
+        nodes.iter().for_each(|at| self.farm.await_node_at(*at));
+    }
+
+    /// Starts only the first node and exports its state. Without a quorum, the node cannot change that state. It answers
+    /// only if its data needs no migration.
     ///
     /// # Panics
     /// When the node cannot open the stored data.

@@ -24,17 +24,12 @@ const MORE_LINES: usize = 100;
 const PASTED_LINES: usize = 35_000;
 
 /// Formats a line so that loss, duplication, truncation and reordering can be detected.
-pub(crate) fn line(number: usize) -> String {
+fn line(number: usize) -> String {
     format!("line {number} of what was typed")
 }
 
-/// The number of a complete line.
-pub(crate) fn number(text: &str) -> Option<usize> {
-    text.strip_prefix("line ")?.strip_suffix(" of what was typed")?.parse().ok()
-}
-
 /// Starts a runner that copies its input to a file, and returns its id and the file.
-pub(crate) fn copying(farm: &LocalFarm, flags: &[&str], prepare: &str) -> (String, PathBuf) {
+fn copying(farm: &LocalFarm, flags: &[&str], prepare: &str) -> (String, PathBuf) {
     farm.project("demo");
     let file = farm.path("typed.txt");
     let script = format!("{prepare} cat >> {}", file.display());
@@ -66,7 +61,7 @@ fn ends_with_all(farm: &LocalFarm, (runner, file, mut client): (String, PathBuf,
 }
 
 /// A thread that keeps typing numbered lines.
-pub(crate) struct Typist {
+struct Typist {
     client: Arc<Terminal>,
     typed: Arc<AtomicUsize>,
     over: Arc<AtomicBool>,
@@ -74,7 +69,7 @@ pub(crate) struct Typist {
 }
 
 impl Typist {
-    pub(crate) fn start(client: Terminal) -> Self {
+    fn start(client: Terminal) -> Self {
         let (client, typed, over) = (Arc::new(client), Arc::<AtomicUsize>::default(), Arc::default());
         let (keyboard, count, stop) =
             (Arc::clone(&client), Arc::clone(&typed), Arc::<AtomicBool>::clone(&over));
@@ -88,7 +83,7 @@ impl Typist {
         Self { client, typed, over, hands }
     }
 
-    pub(crate) fn types_more(&self) {
+    fn types_more(&self) {
         let before = self.typed.load(Ordering::Acquire);
         eventually_true("more lines to be typed", SOON, || {
             self.typed.load(Ordering::Acquire) > before + MORE_LINES
@@ -96,7 +91,7 @@ impl Typist {
     }
 
     /// Stops typing, and returns the number of typed lines and the terminal.
-    pub(crate) fn stop(self) -> (usize, Terminal) {
+    fn stop(self) -> (usize, Terminal) {
         self.over.store(true, Ordering::Release);
         self.hands.join().expect("the typist");
         (self.typed.load(Ordering::Acquire), Arc::into_inner(self.client).expect("nobody else types"))

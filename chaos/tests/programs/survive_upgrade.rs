@@ -1,8 +1,9 @@
-//! Tests a rolling upgrade from the first release to the current one, while a user works with the old CLI. No runner
+//! Tests a rolling upgrade from the previous release to the current one, while a user works with the old CLI. No runner
 //! ends, no command fails, no output is lost, and all nodes have the same state at every step. Each step can be rolled
-//! back until `cluster finalize`. [`sessions`] takes the same steps from the later releases.
+//! back until `cluster finalize`. [`sessions`] takes the same steps under sessions, and [`unfinalized`] starts from older data.
 
 mod sessions;
+mod unfinalized;
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,15 +14,23 @@ use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::{Flood, LocalFarm, Plan, Viewer, text};
 use stratavore_chaos::processes::is_alive;
 use stratavore_chaos::ran::{Ran, run};
-use stratavore_chaos::release::programs;
+use stratavore_chaos::release::programs::{self, CURRENT_CLUSTER_VERSION, PREVIOUS_CLUSTER_VERSION};
+use stratavore_chaos::release::stored::version_of;
 use stratavore_chaos::survival;
-
-use crate::survive_typing::{Typist, copying, line, number};
 
 const LINES_PER_SECOND: u32 = 500;
 
 /// The pause between two rounds of the user's commands.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
+
+/// Copies a command of the farm, for a thread that cannot borrow the farm.
+fn copy_of(template: &Command) -> Command {
+    let mut command = Command::new(template.get_program());
+    command.args(template.get_args()).env_clear();
+    command.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    command.current_dir(template.get_current_dir().expect("a work directory"));
+    command
+}
 
 /// A user who works with one release's command line, whatever happens to the farm meanwhile.
 struct Person {
@@ -41,11 +50,7 @@ impl Person {
 
     /// Runs a command that has to succeed.
     fn does(&mut self, arguments: &[&str]) -> Option<Ran> {
-        let template = &self.template;
-        let mut command = Command::new(template.get_program());
-        command.args(template.get_args()).args(arguments).env_clear();
-        command.envs(template.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let ran = run(command.current_dir(template.get_current_dir().expect("a work directory")));
+        let ran = run(copy_of(&self.template).args(arguments));
         if ran.code == Some(0) {
             return Some(ran);
         }
@@ -160,8 +165,8 @@ fn agent_with(farm: &mut LocalFarm, at: usize, programs: &Binaries) {
 }
 
 #[test]
-fn p22_a_live_cluster_of_the_first_release_becomes_todays() {
-    let old = programs::first();
+fn p22_a_live_cluster_of_the_previous_release_becomes_todays() {
+    let old = programs::previous();
     survival::each_round(|| upgrade(&old));
 }
 
@@ -180,26 +185,43 @@ fn upgrade(old: &Binaries) {
     early.has_never_failed();
 
     beside(&mut person, |at_work| {
-        for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new), (2, &new)] {
-            node_with(&mut farm, at, programs);
-            survivors.assert_alive("a node was changed");
-            agree(&farm, at_work);
+        // A host may also be upgraded first.
+        for programs in [&new, old] {
+            agent_with(&mut farm, 1, programs);
+            survivors.assert_alive("an agent was changed before the nodes");
         }
-        for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new)] {
-            agent_with(&mut farm, at, programs);
+        // All nodes are upgraded, rolled back, and upgraded again.
+        for programs in [&new, old, &new] {
+            for at in 0..3 {
+                node_with(&mut farm, at, programs);
+                survivors.assert_alive("a node was changed");
+                agree(&farm, at_work);
+            }
+            assert_eq!(version(&farm), PREVIOUS_CLUSTER_VERSION);
+        }
+        for programs in [&new, old, &new] {
+            agent_with(&mut farm, 0, programs);
             survivors.assert_alive("an agent was changed");
             agree(&farm, at_work);
         }
-        let before = version(&farm);
+        assert_eq!(version(&farm), PREVIOUS_CLUSTER_VERSION);
         // Retried, because the last node may not have reported its supported version yet.
         farm.cli_until_ok(&["cluster", "finalize"]);
-        assert!(version(&farm) > before, "the cluster is still at version {before}");
+        assert_eq!(version(&farm), CURRENT_CLUSTER_VERSION);
         survivors.assert_alive("the cluster was finalized");
         agree(&farm, at_work);
     });
     person.has_never_failed();
+
+    // The old CLI and the old host also work with a finalized cluster.
     person.works();
     person.has_never_failed();
+    for programs in [old, &new] {
+        agent_with(&mut farm, 1, programs);
+        let runner = farm.launch("demo", &["--host", "host-1"], &["true"]);
+        farm.await_runner(&text(&runner, "id"), "terminated");
+        survivors.assert_alive("an agent was restarted after finalizing");
+    }
 
     // From here there is no way back, and the old program says so instead of misreading what is stored.
     farm.stop_node_at(2);
@@ -215,54 +237,5 @@ fn upgrade(old: &Binaries) {
 /// The cluster's version: which commands are in force.
 #[track_caller]
 fn version(farm: &LocalFarm) -> u64 {
-    let export = farm.cli(&["cluster", "export"]).ok().json();
-    export["cluster_version"].as_u64().unwrap_or_else(|| panic!("no version: {export}"))
-}
-
-/// Which part still runs the first release while a user types.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Old {
-    Shim,
-    Node,
-}
-
-#[test]
-fn if_an_old_program_does_not_acknowledge_input_the_client_warns_and_nothing_is_duplicated() {
-    let old = programs::first();
-    [Old::Shim, Old::Node].into_iter().for_each(|part| assert_input_loss_is_reported(&old, part));
-}
-
-fn assert_input_loss_is_reported(old: &Binaries, part: Old) {
-    let new = Binaries::locate();
-    let mut farm = Plan::default().programs(old).start();
-    if part == Old::Node {
-        agent_with(&mut farm, 0, &new);
-    }
-    let (runner, file) = copying(&farm, &[], "stty -echo; echo ready;");
-    if part == Old::Shim {
-        farm.stop_node_at(0);
-        farm.use_programs(&new);
-        farm.start_node_at(0);
-        agent_with(&mut farm, 0, &new);
-    }
-    let client = farm.terminal(&["attach", &runner], 24, 80);
-    client.shows("ready");
-    let typist = Typist::start(client);
-    typist.types_more();
-    farm.kill_agent(0);
-    typist.types_more();
-    farm.start_agent(0);
-    typist.types_more();
-    let (lines, mut client) = typist.stop();
-    client.receives("what you typed last may be missing");
-    // From here on input arrives again, after the end of a line that may have been cut.
-    client.type_bytes(format!("\r{}\r\x04", line(lines)).as_bytes());
-    assert!(client.wait().success(), "{}", client.grid());
-    farm.await_runner(&runner, "terminated");
-    let got = std::fs::read_to_string(&file).expect("read what arrived");
-    // Where input is missing, halves of two lines form one line, which `number` may reject.
-    let numbers: Vec<usize> = got.lines().filter_map(number).collect();
-    let wrong = numbers.windows(2).find(|pair| pair[0] >= pair[1]);
-    let ends = (numbers.first(), numbers.last());
-    assert_eq!((wrong, ends), (None, (Some(&0), Some(&lines))), "old {part:?}, {lines} lines");
+    version_of(&farm.cli_until_ok(&["cluster", "export"]).json())
 }

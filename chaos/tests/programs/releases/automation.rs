@@ -2,7 +2,7 @@
 //! field of the pulls' notes.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::Value;
 use stratavore_chaos::binaries::Binaries;
@@ -72,20 +72,13 @@ fn everything_that_a_release_has_promised_of_its_automation_is_there() {
     if !has_sandboxes(&farm) {
         return;
     }
-    assert_promises_kept(Scenario::run(farm), &release::automation_records());
+    assert_promises_kept(Scenario::run(farm), automation::DIRECTORY);
 }
 
-pub(super) fn assert_promises_kept(scenario: Scenario, records: &[PathBuf]) {
+/// Compares with the newest release's record called `name`.
+pub(super) fn assert_promises_kept(scenario: Scenario, name: &str) {
     let today = Promises::observed(&scenario.farm, scenario.seen);
-    for record in records {
-        let broken = Promises::load(record).broken(&today);
-        assert!(
-            broken.is_empty(),
-            "{} promised, and today's programs lack:\n{}",
-            record.display(),
-            broken.join("\n")
-        );
-    }
+    super::promises::assert_promises_kept(&release::newest().join(name), &today);
 }
 
 #[test]

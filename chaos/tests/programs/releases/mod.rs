@@ -1,6 +1,8 @@
-//! Tests the current programs against the recorded interface and stored data of every release.
+//! Tests the current programs against the recorded interface of the newest release, and the stored data of every release.
 
 mod automation;
+mod changes;
+pub(crate) mod migration;
 mod promises;
 mod sessions;
 mod stored;

@@ -2,6 +2,7 @@
 //! messages, metrics and tables are unchanged. Additions are allowed.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::eventually::{SOON, eventually};
@@ -11,6 +12,10 @@ use stratavore_chaos::release;
 use stratavore_chaos::release::life::{self, Life};
 use stratavore_chaos::release::promises::Promises;
 use stratavore_chaos::services::{Consumer, Postgres, Rabbitmq};
+
+/// The commands of the first release. No project can have one of these names.
+const FIRST_COMMANDS: &str = "attach audit cluster completion context contexts describe doctor down events explain health help history \
+    host hosts kill launch login logs new project projects ps quotas restart runners screen send status test token up version wait watch";
 
 #[test]
 fn everything_that_a_release_has_promised_is_there() {
@@ -23,15 +28,20 @@ fn everything_that_a_release_has_promised_is_there() {
         if messages >= events { Ok(()) } else { Err(format!("{messages} of {events}")) }
     });
     let today = Promises::of(&farm, seen, &consumer.seen(), &postgres);
-    for release in release::all() {
-        let broken = Promises::load(&release).broken(&today);
-        assert!(
-            broken.is_empty(),
-            "{} promised, and today's programs lack:\n{}",
-            release.display(),
-            broken.join("\n")
-        );
-    }
+    assert_promises_kept(&release::newest(), &today);
+}
+
+#[track_caller]
+pub(super) fn assert_promises_kept(record: &Path, today: &Promises) {
+    let promised = Promises::load(record);
+    assert!(!promised.0.is_empty(), "{} has no record of the interface", record.display());
+    let broken = promised.broken(today);
+    assert!(
+        broken.is_empty(),
+        "{} promised, and today's programs lack:\n{}",
+        record.display(),
+        broken.join("\n")
+    );
 }
 
 #[test]
@@ -46,8 +56,9 @@ fn a_configuration_file_of_a_release_is_valid_and_means_the_same() {
         let now = node(&["config", "show", "--config", &file]);
         let now: BTreeSet<&str> = now.lines().collect();
         let then = std::fs::read_to_string(release.join("stratavore.means")).unwrap();
-        let other: Vec<_> =
-            then.lines().filter(|line| !now.contains(release::promises::corrected(line).as_str())).collect();
+        // The first release printed empty passwords as if they were set.
+        let then = then.replace(r#".password = "...""#, r#".password = """#);
+        let other: Vec<_> = then.lines().filter(|line| !now.contains(line)).collect();
         assert!(other.is_empty(), "{file} meant something else: {other:?}");
     }
 }
@@ -56,11 +67,9 @@ fn a_configuration_file_of_a_release_is_valid_and_means_the_same() {
 #[test]
 fn a_project_that_is_called_like_a_later_command_is_reached_by_launch() {
     let farm = Plan::default().start();
-    let first = Promises::load(&release::all()[0]).0.remove("commands").unwrap();
     let listed = farm.bare(&["--help"]).ok().stdout;
     let names = release::grammar::commands(&listed).into_iter();
-    // `help` comes with every parser, and is in no list.
-    let later = names.filter(|name| name != "help" && !first.contains(&format!("stratavore {name}")));
+    let later = names.filter(|name| !FIRST_COMMANDS.split(' ').any(|first| first == name));
     for name in later.chain(life::LIKE_COMMANDS.map(str::to_owned)).collect::<BTreeSet<_>>() {
         // These two were announced, and have become subcommands instead.
         let verb = if ["config", "export"].contains(&name.as_str()) { "" } else { "launch " };

@@ -10,10 +10,12 @@ use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::release;
 use stratavore_chaos::release::life::{HOSTS, LIKE_COMMANDS};
-use stratavore_chaos::release::stored::{SHOWN, Stored};
+use stratavore_chaos::release::stored::{SHOWN, Stored, needs_migration, recorded_export};
 use stratavore_chaos::services::Postgres;
 use stratavore_chaos::sessions::SessionFarm;
 use stratavore_chaos::wall_clock;
+
+use super::migration::assert_opened;
 
 super::record_tests! {
     all:
@@ -26,7 +28,7 @@ const YEAR_S: i64 = 365 * 24 * 3600;
 pub(super) const YEARS_LATER_S: i64 = 3 * YEAR_S;
 
 /// By then the certificate of the cluster's own CA has expired too.
-const AGES_LATER_S: i64 = 30 * YEAR_S;
+pub(super) const AGES_LATER_S: i64 = 30 * YEAR_S;
 
 /// Requested with `--hold`; the default would be twice as long.
 const HELD: Duration = Duration::from_secs(60);
@@ -62,7 +64,7 @@ pub(super) fn is_kept(then: &Value, now: &Value, what: &str) {
 
 /// Each of `then` is among `now`, by its id.
 #[track_caller]
-fn are_kept<'a>(then: impl IntoIterator<Item = &'a Value>, now: &[Value], what: &str) {
+pub(super) fn are_kept<'a>(then: impl IntoIterator<Item = &'a Value>, now: &[Value], what: &str) {
     for one in then {
         let same = now.iter().find(|other| other["id"] == one["id"]);
         is_kept(one, same.unwrap_or(&Value::Null), what);
@@ -83,21 +85,19 @@ pub(super) fn use_stub(farm: &SessionFarm) {
     farm.secret("ANTHROPIC_BASE_URL", &farm.stub.url());
 }
 
+/// [`super::migration`] compares the state that is migrated.
 #[test]
-fn the_state_is_the_same_whenever_it_is_opened() {
-    for release in release::all() {
-        let then = fs::read_to_string(release.join("export.json")).unwrap();
-        let then: Value = serde_json::from_str(&then).unwrap();
-        for later_s in [0, YEARS_LATER_S, AGES_LATER_S] {
-            is_kept(&then, &open(&release, later_s).export(), "the export");
-        }
+fn the_state_of_the_newest_release_is_the_same_whenever_it_is_opened() {
+    let release = release::newest();
+    for later_s in [0, YEARS_LATER_S, AGES_LATER_S] {
+        is_kept(&recorded_export(&release), &open(&release, later_s).export(), "the export");
     }
 }
 
 /// The gate runs only this one of the three, because its cost does not grow with each release.
 #[test]
 fn the_cluster_of_the_newest_release_resumes() {
-    assert_cluster_resumes(release::all().last().unwrap(), 0);
+    assert_cluster_resumes(&release::newest(), 0);
 }
 
 #[test]
@@ -173,7 +173,13 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
     });
     farm.cli(&["audit", "verify"]).ok();
     farm.cli(&["health", "database"]).ok();
-    assert_eq!(schema(), recorded_schema, "the release may lead again until the cluster is finalized");
+    if needs_migration(release) {
+        let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("../migrations").read_dir().unwrap().count();
+        assert_eq!(schema(), files as u64, "a migrated cluster has the newest tables");
+    } else {
+        assert_eq!(schema(), recorded_schema, "the release may lead again until the cluster is finalized");
+    }
+    assert_opened(farm, release);
     if release::with_sessions().iter().any(|other| other == release) {
         use_stub(farm);
     } else {
@@ -222,5 +228,6 @@ fn a_backup_is_restored_today_and_after_years(release: &Path) {
         let projects = farm.cli(&["projects", "-o", "json"]).ok().items("ProjectList");
         assert!(LIKE_COMMANDS.iter().all(|name| projects.iter().any(|project| project["name"] == *name)));
         farm.cli(&["audit", "verify"]).ok();
+        assert_opened(farm, release);
     }
 }

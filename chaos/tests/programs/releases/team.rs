@@ -10,11 +10,11 @@ use stratavore_chaos::farm::{LocalFarm, text};
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::ran::run;
 use stratavore_chaos::release::automation::pulls::{FORGE, PROJECT};
+use stratavore_chaos::release::life;
 use stratavore_chaos::release::team::merge_requests::READY;
 use stratavore_chaos::release::team::sign_on::{CONTEXTS, COOKIES, LEAVER, MEMBER, Site, await_suspension};
 use stratavore_chaos::release::team::tasks::{ANSWER, FAILED, FIXED};
 use stratavore_chaos::release::team::{self, SHOWN, SNAPSHOT};
-use stratavore_chaos::release::{self, life};
 use stratavore_test_forge::TestForge;
 
 use super::automation::{assert_promises_kept, has_sandboxes};
@@ -44,7 +44,7 @@ fn users(farm: &LocalFarm) -> Vec<Value> {
 fn everything_that_a_release_has_promised_to_teams_is_there() {
     let farm = team::found(&Binaries::locate());
     if has_sandboxes(&farm) {
-        assert_promises_kept(team::run(farm), &release::team_records());
+        assert_promises_kept(team::run(farm), team::DIRECTORY);
     }
 }
 

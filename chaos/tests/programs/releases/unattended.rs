@@ -5,7 +5,6 @@ use std::path::Path;
 use serde_json::json;
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::text;
-use stratavore_chaos::release;
 use stratavore_chaos::release::stored::Stored;
 use stratavore_chaos::release::unattended::{
     self, BROKEN, EXCUSED, EXPENSIVE, EXPENSIVE_PROMPT, MODEL, PLAN, PLANNED, PROVIDER_KEY, SHOWN, SUCCESSOR,
@@ -28,7 +27,7 @@ super::record_tests! {
 fn everything_that_a_release_has_promised_of_unattended_tasks_is_there() {
     let farm = unattended::found(&Binaries::locate());
     if has_sandboxes(&farm) {
-        assert_promises_kept(unattended::run(farm), &release::unattended_records());
+        assert_promises_kept(unattended::run(farm), unattended::DIRECTORY);
     }
 }
 

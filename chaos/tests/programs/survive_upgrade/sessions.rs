@@ -1,4 +1,4 @@
-//! Upgrades a cluster of the second or third release while its sessions work and a question is open.
+//! Upgrades a cluster of the previous release while a task is in mid-turn, chats work, and a question is open.
 
 use std::sync::Mutex;
 
@@ -6,12 +6,10 @@ use rustix::process::Signal;
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
-use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::processes::signal;
-use stratavore_chaos::release::programs;
+use stratavore_chaos::release::programs::{self, CURRENT_CLUSTER_VERSION, PREVIOUS_CLUSTER_VERSION};
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use stratavore_chaos::survival;
-use stratavore_test_forge::{Kind, TestForge};
 
 use super::{agree, node_with, version};
 
@@ -74,56 +72,9 @@ impl Installation {
 }
 
 #[test]
-fn p22_sessions_of_the_second_release_work_through_an_upgrade_and_its_open_question_is_answered() {
-    let old = programs::second();
+fn p22_sessions_of_the_previous_release_work_through_an_upgrade_and_its_open_question_is_answered() {
+    let old = programs::previous();
     survival::each_round(|| upgrade(&old));
-}
-
-#[test]
-fn p22_sessions_of_the_third_release_work_through_an_upgrade_and_its_open_question_is_answered() {
-    let old = programs::third();
-    survival::each_round(|| upgrade(&old));
-}
-
-#[test]
-fn p22_sessions_of_the_fourth_release_work_through_an_upgrade_and_its_open_question_is_answered() {
-    let old = programs::fourth();
-    survival::each_round(|| upgrade(&old));
-}
-
-#[test]
-fn p22_sessions_of_the_fifth_release_work_through_an_upgrade_and_its_open_question_is_answered() {
-    let old = programs::fifth();
-    survival::each_round(|| upgrade(&old));
-}
-
-#[test]
-fn g9_unchecked_files_are_a_draft_until_a_host_of_this_release_can_check_them() {
-    let mut farm = SessionFarm::start(Plan::default(), 0);
-    let _old_host = Installation::add_host(&mut farm, &programs::fifth());
-    farm.use_programs(&Binaries::locate());
-    let files = [(".stratavore.yaml", "checks: test ! -e bad\n")];
-    let mut farm = ForgeFarm::start(farm, TestForge::start(Kind::Gitea), &files);
-    for name in ["checked", "edited"] {
-        farm.cli(&["run", "--project", "web", "--name", name, "run: touch good"]).ok();
-        let change = &farm.session(name)["change"];
-        assert!(change["checks"] == "passed" && change["has_gap"] == true, "{change}");
-    }
-    farm.line("pr checked");
-    farm.await_ready("checked");
-
-    farm.line("resume edited --chat -d");
-    farm.await_session("edited", "idle", |session| session["state"] == "idle");
-    farm.turn("edited", "run: touch more");
-    farm.line("pr edited");
-    let number = farm.await_pull("edited", "draft", "no host can run them")["number"].as_u64().unwrap();
-    assert!(farm.repo.pull(number).is_draft && farm.repo.pull(number).body.contains("no host can run them"));
-    farm.rest("edited");
-
-    farm.farm.add_host();
-    farm.line("pr edited");
-    farm.await_ready("edited");
-    assert_eq!(farm.session("edited")["change"]["has_gap"], true);
 }
 
 fn upgrade(old: &Binaries) {
@@ -146,9 +97,9 @@ fn upgrade(old: &Binaries) {
     for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new)] {
         talkers.during(&mut farm, |farm| hosts[at].change(farm, at, programs));
     }
-    let before = version(&farm);
+    assert_eq!(version(&farm), PREVIOUS_CLUSTER_VERSION);
     talkers.during(&mut farm, |farm| drop(farm.cli_until_ok(&["cluster", "finalize"])));
-    assert!(version(&farm) > before, "the cluster is still at version {before}");
+    assert_eq!(version(&farm), CURRENT_CLUSTER_VERSION);
     // These messages go to runners that the old release has started.
     talkers.during(&mut farm, |_| {});
     assert!(farm.runners().iter().all(|runner| runner["restarts"] == 0), "{:?}", farm.runners());
