@@ -14,12 +14,13 @@ use crate::apply::dedup::{DedupRecord, StoredReply, uuid_creation_time};
 use crate::apply::entry::{Entry, LogPosition};
 use crate::apply::reply::{Code, Outcome, Rejected, Reply};
 use crate::apply::tx::{Counters, Tx};
-use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success, VERSION_6};
+use crate::command::{BATCH_MAX, Command, NEWEST_CLUSTER_VERSION, Success};
 use crate::event::EventKind;
 use crate::event::audit;
 use crate::event::history;
 use crate::host::HostState;
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::state::State;
 use crate::state::canonical::Format;
 use crate::state::row::Row;
@@ -53,8 +54,7 @@ pub fn apply(state: &mut State, changes: &mut Changes, position: LogPosition, en
     let mut replies = Vec::with_capacity(entries.len());
     for part in entries {
         // Use the leader's timestamp on the batch, because a part might come from a machine whose clock is wrong (rule P4).
-        // Before cluster version 6, each part's timestamp is used instead.
-        let time = if state.is_version_at_least(VERSION_6) { entry.at } else { part.at };
+        let time = if state.has_old_rule(OldRule::PartsKeepTheirTime) { part.at } else { entry.at };
         let outcome = transact_catching_panics(
             state,
             changes,
@@ -185,10 +185,11 @@ fn check_term(tx: &Tx<'_>, entry: &Entry) -> Result<(), Rejected> {
 /// Refuses a command that is newer than the cluster version, because some node might be unable to apply it (rule P22).
 fn check_version(tx: &Tx<'_>, command: &Command) -> Result<(), Rejected> {
     let version = tx.state().cluster().map_or(NEWEST_CLUSTER_VERSION, |cluster| cluster.version);
-    if command.min_cluster_version() <= version {
+    let required = command.min_cluster_version().max(crate::migration::commands::first_version(command));
+    if required <= version {
         return Ok(());
     }
-    let (name, required) = (command.name(), command.min_cluster_version());
+    let name = command.name();
     let message = format!("{name} needs cluster version {required}, and this cluster is at {version}");
     let advice = "update every node, then run `stratavore cluster finalize`";
     Err(Rejected::new(Code::NotFinalized, message, advice))

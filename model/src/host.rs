@@ -233,7 +233,7 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    /// With this many busy tasks, the host gets no further one. Agents of earlier releases name no limit.
+    /// With this many busy tasks, the host gets no further one.
     #[must_use]
     pub fn busy_tasks_max(&self) -> Option<u32> {
         self.features.iter().find_map(|feature| feature.strip_prefix("busy-tasks:")?.parse().ok())

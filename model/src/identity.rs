@@ -17,6 +17,7 @@ use serde::Serialize;
 use crate::id::{HostId, IdError, NodeId, TokenId, UserName};
 use crate::identity::bearer::Bearer;
 use crate::identity::role::Roles;
+use crate::migration::OldRule;
 use crate::state::State;
 use crate::time::Millis;
 
@@ -110,7 +111,7 @@ pub struct UserRecord {
     pub name: UserName,
     pub created_at: Millis,
     pub removed: bool,
-    /// `None` is how cluster versions before 8 have stored an admin. Call [`Self::roles`] instead of reading this field.
+    /// `None` stands for an admin. Call [`Self::roles`] instead of reading this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
     /// How many times rights were taken away from this user. Nodes close the user's connections each time.
@@ -141,8 +142,7 @@ impl UserRecord {
     /// The cluster's founder, or somebody whose join token names no roles.
     pub(crate) fn admin(state: &State, name: UserName, created_at: Millis) -> Self {
         let mut user = Self::new(name, created_at, Arc::new(role::ADMIN.clone()));
-        // Nodes of earlier releases must store the same row.
-        user.roles.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
+        user.roles.take_if(|_| state.has_old_rule(OldRule::ImplicitAdmins));
         user
     }
 }

@@ -25,6 +25,7 @@ mod id;
 pub mod identity;
 pub mod inbox; // Questions that coding agents ask people.
 pub mod limits;
+pub mod migration;
 pub mod pool;
 pub mod profile;
 pub mod project;
@@ -47,7 +48,7 @@ pub use apply::reply::{
 pub use cluster::{
     ClockRecord, ClusterRecord, FormerCa, LeaseSettings, Maintenance, NodeAddresses, NodeRecord, SecretBytes,
 };
-pub use command::{Command, NEWEST_CLUSTER_VERSION, VERSION_6, VERSION_7, VERSION_8, VERSION_9, VERSION_10};
+pub use command::{Command, NEWEST_CLUSTER_VERSION, OLDEST_CLUSTER_VERSION};
 pub use event::audit::{AuditRecord, CHAIN_START, ChainRecord, Link};
 pub use event::history::{Backlog, ExportRecord, Held, RelayCursor};
 pub use event::{EventKind, RecordedEvent, SegmentRecord};

@@ -1,12 +1,9 @@
 //! The size limits for the replicated state and for the requests that change it, and the functions that check those limits.
-//!
-//! Some limits are higher from cluster version 6 on. Until then the lower limits apply, so that old and new nodes accept the same
-//! Raft log entries (rule P22 in docs/internals/protocol.md).
 
 use crate::apply::reply::{Code, Rejected};
 use crate::cluster::ClusterRecord;
-use crate::command::VERSION_6;
 use crate::host::Labels;
+use crate::migration::{self, OldRule};
 use crate::runner::queue::PRIORITY_MAX;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerSpec};
 use crate::state::State;
@@ -18,9 +15,6 @@ pub const SPEC_BYTES_MAX: usize = 512 * 1024;
 /// The maximum number of arguments in a command line, and also of environment variables. The number is limited separately from
 /// the size because encoding adds a few bytes to each item.
 pub const ARGV_MAX: usize = 16 * 1024;
-
-/// [`SPEC_BYTES_MAX`] and [`ARGV_MAX`] before cluster version 6.
-const SPEC_LIMITS_BEFORE_VERSION_6: (usize, usize) = (48 * 1024, 256);
 
 /// The maximum length of one argument, and of one `NAME=VALUE`. This is Linux's MAX_ARG_STRLEN without the terminating NUL byte.
 const ARGUMENT_BYTES_MAX: usize = 128 * 1024 - 1;
@@ -47,12 +41,9 @@ pub const SLOTS_MAX: u32 = 100_000;
 /// largest intended cluster runs at once.
 pub const RUNNERS_LIVE_MAX: usize = 1_200_000;
 
-/// [`RUNNERS_LIVE_MAX`] before cluster version 6.
-pub const RUNNERS_LIVE_MAX_BEFORE_VERSION_6: usize = 200_000;
-
 /// The maximum number of runners that one log entry kills. While a node applies an entry, it can neither answer reads nor apply
 /// other entries, so no entry may take long.
-pub const KILLED_MAX: usize = RUNNERS_LIVE_MAX_BEFORE_VERSION_6;
+pub const KILLED_MAX: usize = 200_000;
 
 /// The maximum number of projects. Each project's name becomes a label value in the metrics.
 pub const PROJECTS_MAX: usize = 10_000;
@@ -73,9 +64,6 @@ pub const TOKENS_MAX: usize = 2 * HOSTS_MAX;
 /// bytes per user, a full table takes 100 MB.
 pub const USERS_MAX: usize = 200_000;
 
-/// [`USERS_MAX`] before cluster version 6.
-pub const USERS_MAX_BEFORE_VERSION_6: usize = 10_000;
-
 /// The maximum length of free text that a host or a person puts into the state, such as a reason or a version string.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
@@ -83,21 +71,16 @@ pub const TEXT_BYTES_MAX: usize = 1024;
 pub const LAUNCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// [`USERS_MAX`], or its equivalent for the cluster's version.
-pub(crate) fn users_max(cluster: Option<&ClusterRecord>) -> usize {
-    match cluster {
-        Some(cluster) if cluster.version >= VERSION_6 => USERS_MAX,
-        _ => USERS_MAX_BEFORE_VERSION_6,
-    }
+pub(crate) fn users_max(state: &State) -> usize {
+    if state.has_old_rule(OldRule::FirstLimits) { migration::limits::USERS_MAX } else { USERS_MAX }
 }
 
 /// Checks that a total of `runners` live runners is within the limit.
 pub(crate) fn check_live_runner_count(state: &State, runners: usize) -> Result<(), Rejected> {
-    let (max, advice) = match state.is_version_at_least(VERSION_6) {
-        true => (RUNNERS_LIVE_MAX, "wait until some runners end"),
-        false => (
-            RUNNERS_LIVE_MAX_BEFORE_VERSION_6,
-            "wait until some runners end; the limit rises after `stratavore cluster finalize`",
-        ),
+    let max = if state.has_old_rule(OldRule::FirstLimits) {
+        migration::limits::RUNNERS_LIVE_MAX
+    } else {
+        RUNNERS_LIVE_MAX
     };
     if runners <= max {
         return Ok(());
@@ -105,7 +88,7 @@ pub(crate) fn check_live_runner_count(state: &State, runners: usize) -> Result<(
     Err(Rejected::new(
         Code::TooMany,
         format!("a cluster holds at most {max} runners that have not ended"),
-        advice,
+        "wait until some runners end",
     ))
 }
 
@@ -133,7 +116,7 @@ pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> R
     let advice = "give a program and its arguments after --";
     let reject = |message: String| Err(Rejected::bad_argument(field, message, advice));
     let (bytes_max, count_max) = spec_limits(state);
-    check_size(state, field, "the number of arguments", command.len(), count_max)?;
+    check_size(field, "the number of arguments", command.len(), count_max)?;
     if command.first().is_some_and(String::is_empty) {
         return reject("the program's name is empty".into());
     }
@@ -141,36 +124,25 @@ pub(crate) fn check_command(state: &State, field: &str, command: &[String]) -> R
         return reject("an argument holds a NUL byte".into());
     }
     let lengths = || command.iter().map(String::len);
-    check_size(state, field, "the command's length in bytes", lengths().sum(), bytes_max)?;
-    check_size(
-        state,
-        field,
-        "an argument's length in bytes",
-        lengths().max().unwrap_or(0),
-        ARGUMENT_BYTES_MAX,
-    )
+    check_size(field, "the command's length in bytes", lengths().sum(), bytes_max)?;
+    check_size(field, "an argument's length in bytes", lengths().max().unwrap_or(0), ARGUMENT_BYTES_MAX)
 }
 
 /// [`SPEC_BYTES_MAX`] and [`ARGV_MAX`], or their equivalents for the cluster's version.
 fn spec_limits(state: &State) -> (usize, usize) {
-    if state.is_version_at_least(VERSION_6) {
-        (SPEC_BYTES_MAX, ARGV_MAX)
+    if state.has_old_rule(OldRule::FirstLimits) {
+        (migration::limits::SPEC_BYTES_MAX, migration::limits::ARGV_MAX)
     } else {
-        SPEC_LIMITS_BEFORE_VERSION_6
+        (SPEC_BYTES_MAX, ARGV_MAX)
     }
 }
 
 /// Refuses a `size` above `max`. `field` names the request's field, and `quantity` tells the user what was measured.
-fn check_size(state: &State, field: &str, quantity: &str, size: usize, max: usize) -> Result<(), Rejected> {
+fn check_size(field: &str, quantity: &str, size: usize, max: usize) -> Result<(), Rejected> {
     if size <= max {
         return Ok(());
     }
-    let upgrade_hint = if state.is_version_at_least(VERSION_6) {
-        ""
-    } else {
-        "; the limit rises after `stratavore cluster finalize`"
-    };
-    let advice = format!("put large input into a file, and pass its name{upgrade_hint}");
+    let advice = "put large input into a file, and pass its name";
     Err(Rejected::bad_argument(field, format!("{quantity} is {size}, more than {max}"), advice))
 }
 
@@ -226,15 +198,14 @@ pub(crate) fn check_spec(state: &State, spec: &RunnerSpec) -> Result<(), Rejecte
     check_command(state, "spec.command", &spec.command)?;
     check_env(&spec.env)?;
     check_size(
-        state,
         "spec.env",
         "the length of command and environment in bytes",
         spec_bytes(spec),
         spec_limits(state).0,
     )?;
-    check_size(state, "spec.env", "the number of variables", spec.env.len(), ARGV_MAX)?;
+    check_size("spec.env", "the number of variables", spec.env.len(), ARGV_MAX)?;
     let longest = spec.env.iter().map(|(name, value)| name.len() + 1 + value.len()).max();
-    check_size(state, "spec.env", "a variable's length in bytes", longest.unwrap_or(0), ARGUMENT_BYTES_MAX)?;
+    check_size("spec.env", "a variable's length in bytes", longest.unwrap_or(0), ARGUMENT_BYTES_MAX)?;
     check_path("spec.workdir", &spec.workdir)?;
     check_labels("spec.labels", &spec.labels)?;
     if spec.slots > SLOTS_MAX {
@@ -326,7 +297,7 @@ mod tests {
 
     #[test]
     fn p22_the_limit_on_live_runners_rises_in_version_6() {
-        for (version, max) in [(crate::command::FIRST_RELEASE, 200_000), (VERSION_6, 1_200_000)] {
+        for (version, max) in [(5, 200_000), (6, 1_200_000)] {
             let state = &crate::lab::lab_at_cluster_version(version).state;
             assert_eq!(check_live_runner_count(state, max), Ok(()));
             assert_eq!(check_live_runner_count(state, max + 1).unwrap_err().code, Code::TooMany);

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::VERSION_8;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
 use crate::event::EventKind;
 use crate::host::{HostFacts, HostRecord, HostState, Labels};
 use crate::id::{HostId, HostName, NAME_BYTES_MAX, TokenId};
+use crate::migration::OldRule;
 use crate::session::SessionRecord;
 use crate::session::start::ENVIRONMENT_FEATURE_PREFIX;
 use crate::state::State;
@@ -275,7 +275,7 @@ pub enum HostUse {
 
 /// After a recovery, nothing is known of a host until it has reported, even when the cluster has stopped waiting for that.
 fn is_silent(state: &State, host: &HostRecord) -> bool {
-    state.is_version_at_least(VERSION_8)
+    !state.has_old_rule(OldRule::NoHostReplacement)
         && host.state == HostState::Unreachable
         && !host.is_runner_list_missing
         && host
@@ -285,7 +285,7 @@ fn is_silent(state: &State, host: &HostRecord) -> bool {
 }
 
 pub(crate) fn is_replaced_by_pool(state: &State, host: HostId) -> bool {
-    state.is_version_at_least(VERSION_8) && state.orders().any(|order| order.host == Some(host))
+    !state.has_old_rule(OldRule::NoHostReplacement) && state.orders().any(|order| order.host == Some(host))
 }
 
 /// How long a runner waits after its pool's machine has shut down under it. That host counts as ready until its lease is over, and would get
@@ -326,10 +326,10 @@ pub(crate) fn forget_unsaved_runs(tx: &mut Tx<'_>, host: HostId, is_settled: imp
 pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
     let state = tx.state();
     let Some(point) = session.resume_point else { return };
-    if state.is_version_at_least(VERSION_8) && !session.deleted && !is_stored(session) {
+    if !state.has_old_rule(OldRule::NoHostReplacement) && !session.deleted && !is_stored(session) {
         let order = state.orders().find(|order| order.host == Some(point.host)).cloned();
         let has_room = |host: &&HostRecord| {
-            state.is_version_at_least(crate::VERSION_10)
+            !state.has_old_rule(OldRule::OneUnsavedRun)
                 && (order.is_some() || state.is_in_fleet(host.id))
                 && host.unsaved_runs.len() < UNSAVED_RUNS_MAX
         };
@@ -341,8 +341,9 @@ pub(crate) fn record_departure(tx: &mut Tx<'_>, session: &SessionRecord) {
             });
             return tx.put_host(host);
         }
-        let is_recorded_in_host =
-            order.is_none() && state.is_version_at_least(crate::VERSION_9) && state.is_in_fleet(point.host);
+        let is_recorded_in_host = order.is_none()
+            && !state.has_old_rule(OldRule::FleetsForgetUnsavedWork)
+            && state.is_in_fleet(point.host);
         if let Some(host) = state.host(point.host).filter(|_| is_recorded_in_host).cloned() {
             tx.put_host(HostRecord { unsaved_session: Some(session.name.to_string()), ..host });
         }

@@ -73,13 +73,11 @@ pub struct ProjectRecord {
     /// The profile that gives them a second opinion.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reviewer: Option<String>,
-    /// One of its sessions has needed this of its host. Later tasks do too, because not every launch can read the project's file.
+    /// Like the next two, it matters only to [`crate::migration`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_test_reports: bool,
-    /// Likewise for [`crate::session::checks::CHECK_PORT_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_check_port: bool,
-    /// Likewise for [`crate::session::checks::SERVICES_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_services: bool,
 }

@@ -12,8 +12,6 @@ use crate::runner::RunnerSpec;
 use crate::session::{SessionSpec, Workspace};
 use crate::state::State;
 
-/// The feature of a host that can fetch a session's repository.
-pub const REPOSITORIES_FEATURE: &str = "repositories";
 /// With the project's name, the `workdir` of a session that has no directory on the hosts. An empty one would mean the home.
 const NO_DIRECTORY: &str = "/nonexistent/";
 const KEEP_WARM_MAX: u32 = 100;
@@ -44,7 +42,7 @@ pub struct SessionRepository {
     pub url: String,
     pub branch: String,
     pub base_branch: String,
-    /// The session is a successor whose own launch has named `branch`. Since version 9.
+    /// The session is a successor whose own launch has named `branch`.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_named: bool,
 }

@@ -151,7 +151,7 @@ pub struct Exit {
     pub max_rss_bytes: u64,
     /// The runner's processes that could not be killed. While any remain, the runner is not restarted (rule P15).
     pub leftovers: Vec<String>,
-    /// A human-readable explanation of why the command did not start. Empty before cluster version 6.
+    /// A human-readable explanation of why the command did not start.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
@@ -275,11 +275,9 @@ pub struct RunnerRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "launched_in")]
     pub placed_in_incarnation: Option<u64>,
-    /// The runner's earlier starts, the newest last. At most [`crate::runner::restart::EARLIER_STARTS_MAX`] are kept. Empty before
-    /// cluster version 6.
+    /// The runner's earlier starts, the newest last. At most [`crate::runner::restart::EARLIER_STARTS_MAX`] are kept.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub earlier: Vec<PastStart>,
-    /// Empty before cluster version 6.
     #[serde(skip_serializing_if = "RunDetails::is_empty", rename = "marks")]
     pub run_details: RunDetails,
 }
@@ -341,8 +339,7 @@ pub struct EarlierBoot {
     /// maintenance (rule P13).
     #[serde(rename = "widened_ms")]
     pub max_extension_ms: u64,
-    /// Whether the runner might have had no deadline in that boot, whatever its own policy, as on a cluster's only host. It is
-    /// recorded from cluster version 8 on.
+    /// Whether the runner might have had no deadline in that boot, whatever its own policy, as on a cluster's only host.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub might_lack_deadline: bool,
 }

@@ -48,7 +48,7 @@ pub const SESSIONS_FEATURE: &str = "sessions";
 pub const STEP_CHECKPOINTS_FEATURE: &str = "step-checkpoints";
 /// The prefix of the features that name an installed coding agent, such as `program:claude`.
 pub const PROGRAM_FEATURE_PREFIX: &str = "program:";
-/// The feature of a host without git. It names the lack, because the agents of earlier releases say nothing of git.
+/// The feature of a host without git.
 pub const GIT_MISSING_FEATURE: &str = "program:no-git";
 /// The size limit for the short texts in a [`Summary`], such as the title.
 const SHORT_TEXT_BYTES_MAX: usize = 200;
@@ -119,7 +119,7 @@ pub struct SessionSpec {
     /// Its first files are those of other tasks. Only apply sets this.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_predecessors: bool,
-    /// `None` if it was launched before cluster version 8.
+    /// `None` if it was launched before modes were stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
     /// What a coding agent's task is to do.
@@ -134,13 +134,11 @@ pub struct SessionSpec {
     /// Keeps `no_queue` from being set.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub waits_for_busy_host: bool,
-    /// Its host must have [`checks::TEST_REPORTS_FEATURE`].
+    /// Like the next two, it matters only to [`crate::migration`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_test_reports: bool,
-    /// Its host must have [`checks::CHECK_PORT_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_check_port: bool,
-    /// Its host must have [`checks::SERVICES_FEATURE`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub needs_services: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
@@ -148,13 +146,13 @@ pub struct SessionSpec {
     pub cost_limit: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<plan::Plan>,
-    /// Holds for one runner only. Its host must have [`change::CHANGES_FEATURE`].
+    /// Holds for one runner only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<Box<change::ChangeAction>>,
     /// The launch named no hold, so a task can get the shorter one of [`crate::command::Assign`].
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_default_hold: bool,
-    /// Holds for one runner only, like the next. Its host must have [`resume::FRESH_FEATURE`].
+    /// Holds for one runner only, like the next.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_fresh: bool,
     /// This resume makes `cost_limit` the session's limit.
@@ -295,24 +293,7 @@ impl Summary {
         let [tree, problem, missing] =
             [&self.tree, &self.problem, &self.missing].map(|text| truncate_text(text));
         let mut copy = Self { tree, problem, missing, ..self.clone() };
-        // Nodes of the previous release do not know these fields.
-        if !state.is_version_at_least(crate::VERSION_7) {
-            (copy.takes_messages, copy.missing, copy.start, copy.checks) = Default::default();
-        }
-        copy.report.take_if(|_| !state.is_version_at_least(crate::VERSION_8));
-        if !state.is_version_at_least(crate::VERSION_9) {
-            copy.outage = None;
-            copy.steps = 0;
-            copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_9());
-            copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_9());
-            copy.report.iter_mut().for_each(|report| report.reset_fields_of_version_9());
-        }
-        if !state.is_version_at_least(crate::VERSION_10) {
-            copy.change = None;
-            copy.start.iter_mut().for_each(|start| start.reset_fields_of_version_10());
-            copy.report.iter_mut().for_each(|report| report.cause = None);
-            copy.checks.iter_mut().for_each(|checks| checks.reset_fields_of_version_10());
-        }
+        crate::migration::summaries::clear_unknown_fields(state, &mut copy);
         copy.change.iter_mut().for_each(|change| change.truncate());
         let problem = copy.report.as_mut().and_then(|report| report.problem.as_mut());
         let error = copy.outage.as_mut().map(|outage| &mut outage.error);
@@ -324,9 +305,6 @@ impl Summary {
         copy.report.iter_mut().for_each(|report| report.truncate());
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());
-        if !state.is_version_at_least(crate::VERSION_8) {
-            copy.withheld = 0;
-        }
         let Self { activity, own_id, title, model, last_sentence, checkpoint, left_out, .. } = &mut copy;
         left_out.truncate(LEFT_OUT_MAX);
         for text in [activity, own_id, title, model, last_sentence, checkpoint].into_iter().chain(left_out) {

@@ -65,7 +65,7 @@ fn steps_for(misfit: Misfit, host: &HostRecord, load: &HostLoad, need: &Need<'_>
             format!("set it up for --isolation {}, as `stratavore doctor` says", need.isolation.as_str())
         }
         Misfit::Isolation => "let its agent run as root, so that it can give each person an account".into(),
-        Misfit::Repository => "update its stratavore-agent and install git, or launch with --from DIR".into(),
+        Misfit::Repository => "update its stratavore-agent".into(),
         Misfit::Slots => {
             let [all, used, needed] = [host.slots, load.slots, need.slots].map(u64::from);
             capacity_advice("slots", "--slots ", [all, used, needed], |slots| slots.to_string())

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stratavore_model::command::PLACEMENTS_MAX;
-use stratavore_model::{HostId, Millis, Need, ProjectName, RunnerId, VERSION_6};
+use stratavore_model::{HostId, Millis, Need, ProjectName, RunnerId};
 
 use crate::batch;
 use crate::filter::Reason;
@@ -147,7 +147,7 @@ pub fn plan_entries(view: &View<'_>, now: Millis, entries: usize) -> Plan {
             Err(reasons) => plan.unplaced.push(Unplaced { runner: runner.id, reasons }),
         }
     }
-    if !(plan.full || plan.more) && view.state.is_version_at_least(VERSION_6) {
+    if !(plan.full || plan.more) {
         lend_quota_places(&mut planner, &mut plan, now);
     }
     plan

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use stratavore_model::constraints::{Amounts, adjust_amounts};
 use stratavore_model::runner::queue::RunnersInStartOrder;
-use stratavore_model::{HostState, Millis, Need, QueuePlace, RunnerRecord, State, VERSION_6};
+use stratavore_model::{HostState, Millis, Need, QueuePlace, RunnerRecord, State};
 
 use crate::plan::QUOTA_WAITERS_MAX;
 use crate::reservation::RESERVE_AFTER_MS;
@@ -69,7 +69,7 @@ impl<'a> Queue<'a> {
     pub(crate) fn of(state: &'a State, now: Millis) -> Self {
         let projects = state.queues().filter_map(|(name, placed, rest)| {
             let project = state.project(name)?;
-            let served_at = if state.is_version_at_least(VERSION_6) { project.served_at } else { now };
+            let served_at = project.served_at;
             let (named_resources, infeasible_counts) = (state.resources_held(name).clone(), BTreeMap::new());
             Some(Project {
                 head: None,

@@ -5,7 +5,7 @@
 #[path = "../../model/tests/lab/mod.rs"]
 mod lab;
 
-use lab::{Lab, lab_at_cluster_version};
+use lab::Lab;
 use stratavore_model::command::RecordPrograms;
 use stratavore_model::constraints::Constraints;
 use stratavore_model::session::GIT_MISSING_FEATURE;
@@ -17,7 +17,7 @@ const FEATURES: [&str; 4] = ["pidns", "sessions", "isolation:sandbox", "reposito
 
 /// Returns a host without the environment, and one with it.
 fn cluster(slots: u32, features: &[&str]) -> (Lab, [HostId; 2]) {
-    let mut lab = lab_at_cluster_version(7);
+    let mut lab = Lab::new();
     lab.create_project("web", 100).unwrap();
     lab.set_repository("web", Some("/srv/web.git"), None).unwrap();
     let hosts = ["cold", "warm"].map(|name| lab.add_connected_host(name, slots));

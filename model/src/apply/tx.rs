@@ -19,6 +19,7 @@ use crate::id::{Epoch, EventId, HostId, ProjectName, RunnerId};
 use crate::identity::Actor;
 use crate::inbox::QuestionRecord;
 use crate::limits::truncate_text;
+use crate::migration::OldRule;
 use crate::runner::{QueuePlace, RunnerRecord};
 use crate::session::SessionRecord;
 use crate::state::State;
@@ -254,7 +255,7 @@ impl<'a> Tx<'a> {
 
     pub(crate) fn emit_runner_event(&mut self, kind: EventKind, runner: &RunnerRecord, reason: &str) {
         let carries_exit = matches!(kind, EventKind::RunnerStopped | EventKind::RunnerFailed)
-            && self.state.is_version_at_least(crate::VERSION_7);
+            && !self.state.has_old_rule(OldRule::EventsWithoutExit);
         let host_name = runner.host.and_then(|id| self.state.host(id)).map(|host| host.name.clone());
         self.emit(kind, reason, |event| {
             event.project = Some(runner.project.clone());
@@ -356,9 +357,7 @@ impl<'a> Tx<'a> {
             let (command, project) = (self.command, self.command.project());
             self.emit(kind, command.name(), |event| event.project = project.cloned());
         }
-        // The record shows where long arguments were cut off, but only from cluster version 6 on. At a lower version, some nodes
-        // might run an older release that does not show this, and all nodes must write the same record.
-        let mark_truncation = self.state().is_version_at_least(crate::command::VERSION_6);
+        let mark_truncation = !self.state().has_old_rule(OldRule::UnmarkedAuditCuts);
         let record = AuditRecord::from_command(self.command, self.outcome, mark_truncation);
         if let Some(first) = self.events.first_mut() {
             Arc::make_mut(first).audit = Some(Box::new(record));

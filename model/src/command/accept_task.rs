@@ -3,13 +3,13 @@
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::VERSION_10;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::forge::{ContributionRecord, ContributionState};
+use crate::migration::OldRule;
 use crate::session::require_session;
 use crate::session::result::{Acceptance, Outcome, TaskResult};
 use crate::state::canonical::Format;
@@ -29,7 +29,6 @@ pub struct AcceptTask {
 impl CommandHandler for AcceptTask {
     const NAME: &'static str = "accept_task";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)
@@ -84,7 +83,7 @@ impl CommandHandler for AcceptTask {
         tx.emit_session_event(EventKind::TaskAccepted, &session);
         // Until the leader has looked at the acceptance, nobody must take the failure for the pull request's state.
         let is_stuck = |pull: &&ContributionRecord| {
-            pull.status.state == ContributionState::Stuck && tx.state().is_version_at_least(VERSION_10)
+            pull.status.state == ContributionState::Stuck && !tx.state().has_old_rule(OldRule::NoChanges)
         };
         if let Some(mut pull) = tx.state().contribution_of(&session).filter(is_stuck).cloned() {
             pull.status.state = ContributionState::Working;

@@ -3,7 +3,7 @@
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::id::{EventId, UserName};
 use crate::identity::Actor;
@@ -34,8 +34,6 @@ pub struct AddChannel {
 impl CommandHandler for AddChannel {
     const NAME: &'static str = "add_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is accepted only after the whole cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The hash leaves out the secrets. `stratavore cluster export` prints the hash, and a short secret could be guessed from its
     /// hash. `destination.shown` is a description of the destination that contains no secrets.

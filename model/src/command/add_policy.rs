@@ -4,9 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
@@ -37,8 +35,6 @@ pub struct AddPolicy {
 impl CommandHandler for AddPolicy {
     const NAME: &'static str = "add_policy";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

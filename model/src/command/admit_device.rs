@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::identity::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, short_id};
@@ -30,8 +30,6 @@ pub struct AdmitDevice {
 impl CommandHandler for AdmitDevice {
     const NAME: &'static str = "admit_device";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The cluster refuses this command until all its nodes have been upgraded and the cluster version has been raised to 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

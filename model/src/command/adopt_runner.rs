@@ -9,12 +9,11 @@ use super::host_connect::ORPHANED;
 use crate::apply::dedup::StoredReply;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::{ProjectName, RunnerName};
+use crate::migration::OldRule;
 use crate::runner::RunnerRecord;
 use crate::runner::lifecycle::admit_waiting;
 use crate::session::{SessionRecord, session_of_runner};
@@ -54,10 +53,10 @@ impl CommandHandler for AdoptRunner {
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let runner = resolve_runner(tx.state(), &self.runner)?.clone();
         let id = runner.id;
-        let is_version_7 = tx.state().is_version_at_least(VERSION_7);
+        let is_old = tx.state().has_old_rule(OldRule::FirstRecoveries);
         // The cluster adopts an orphan that runs a session by itself. A person who does so too gets the same result.
         let session = session_of_runner(tx.state(), &runner).cloned().filter(|_| {
-            is_version_7
+            !is_old
                 && runner.is_live()
                 && runner.placed_in_incarnation.is_none()
                 && runner.epoch.is_some()
@@ -80,7 +79,7 @@ impl CommandHandler for AdoptRunner {
         let runner = RunnerRecord { project: self.project.clone(), name, reason: String::new(), ..runner };
         tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "");
         tx.put_runner(runner);
-        if is_version_7 {
+        if !is_old {
             admit_waiting(tx, &former_project);
         }
         // Nothing is restarted. Adoption reuses the `Restarted` reply, because that reply holds only the id of the runner.

@@ -9,12 +9,11 @@ use std::sync::Arc;
 use super::host_connect::ORPHANED;
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, CreateProject, Senders, Success, VERSION_6, VERSION_7,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, CreateProject, Senders, Success};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::limits::check_spec;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{OnDisconnect, RestartPolicy, RunnerRecord, RunnerSpec};
 use crate::session::change::Change;
@@ -23,7 +22,7 @@ use crate::session::{SessionRecord, Summary};
 use crate::state::State;
 
 /// Creates the session's row. An existing row is updated if the session store knows a later epoch of the session than the row does.
-/// From cluster version 7 on it also takes a later state of the same epoch, and makes an orphan that runs the session its owner.
+/// It also takes a later state of the same epoch, and makes an orphan that runs the session its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdoptSession {
     /// The session as a node has read it from the session store.
@@ -33,7 +32,6 @@ pub struct AdoptSession {
 impl CommandHandler for AdoptSession {
     const NAME: &'static str = "adopt_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     /// The command is refused while too many events are waiting to be exported from the cluster.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
@@ -48,7 +46,7 @@ impl CommandHandler for AdoptSession {
             SessionRecord { summary: self.session.summary.truncated(tx.state()), ..self.session.clone() };
         // A `SessionRecord` holds only the resume point of its newest epoch.
         let newest_epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);
-        let is_version_7 = tx.state().is_version_at_least(VERSION_7);
+        let is_old = tx.state().has_old_rule(OldRule::FirstRecoveries);
         let row = tx.state().session(from_store.id).cloned();
         let mut session = match &row {
             None => SessionRecord { active_at: tx.now(), ..from_store.clone() },
@@ -67,12 +65,12 @@ impl CommandHandler for AdoptSession {
                     ..row.clone()
                 }
             }
-            Some(row) if is_version_7 && newest_epoch(row) == newest_epoch(&from_store) => {
+            Some(row) if !is_old && newest_epoch(row) == newest_epoch(&from_store) => {
                 SessionRecord { summary: later_summary(&row.summary, &from_store.summary), ..row.clone() }
             }
             Some(_) => return Ok(Success::done(Reply::Done)),
         };
-        if is_version_7 && let Some(orphan) = Self::orphan_of(tx.state(), &from_store).cloned() {
+        if !is_old && let Some(orphan) = Self::orphan_of(tx.state(), &from_store).cloned() {
             connect(tx, &mut session, &from_store, orphan)?;
         }
         if from_store.spec.is_guarded() {

@@ -3,9 +3,7 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    CommandHandler, CommandResult, CordonHost, RemoveHost, RevokeToken, Senders, Success, VERSION_7,
-};
+use crate::command::{CommandHandler, CommandResult, CordonHost, RemoveHost, RevokeToken, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::TokenId;
@@ -31,7 +29,7 @@ pub enum OrderStep {
     NotRemoved,
     /// A machine has presented the order's token, which was used, revoked or too old.
     Stray,
-    /// Like `Retire`, for a host that lacks the software for waiting work. From cluster version 8 on.
+    /// Like `Retire`, for a host that lacks the software for waiting work.
     Unfit,
 }
 
@@ -72,7 +70,6 @@ pub struct AdvanceOrder {
 impl CommandHandler for AdvanceOrder {
     const NAME: &'static str = "advance_order";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         match tx.state().order(self.id).cloned() {

@@ -7,7 +7,6 @@ use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{
     BacklogRefusal, Command, CommandHandler, CommandResult, Kill, Launch, Selector, Senders, Success,
-    VERSION_7,
 };
 use crate::event::EventKind;
 use crate::forge::outcome::{self, Measures};
@@ -40,7 +39,7 @@ pub struct AdvancePull {
     /// Whether its question is closed, which happens before `asks`.
     pub withdraws: bool,
     pub asks: Option<QuestionContent>,
-    /// The leader sends them from cluster version 8 on. Without them, the contribution is not among the outcomes.
+    ///  Without them, the contribution is not among the outcomes.
     pub measures: Option<Measures>,
 }
 
@@ -64,7 +63,6 @@ impl AdvancePull {
 impl CommandHandler for AdvancePull {
     const NAME: &'static str = "advance_pull";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
     const NEEDS_TERM: bool = true;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

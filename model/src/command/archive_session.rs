@@ -3,7 +3,6 @@
 use serde::Serialize;
 use uuid::Uuid;
 
-use crate::VERSION_10;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
@@ -21,7 +20,6 @@ pub struct ArchiveSession {
 impl CommandHandler for ArchiveSession {
     const NAME: &'static str = "archive_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_10;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

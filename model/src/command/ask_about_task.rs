@@ -5,7 +5,7 @@ use crate::apply::tx::Tx;
 use crate::inbox::concern::{self, Concern};
 use crate::inbox::{OPTIONS, QuestionContent};
 use crate::session::session_of_runner;
-use crate::{Reply, RunnerId, VERSION_9};
+use crate::{Reply, RunnerId};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AskAboutTask {
@@ -17,7 +17,6 @@ pub struct AskAboutTask {
 impl CommandHandler for AskAboutTask {
     const NAME: &'static str = "ask_about_task";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_9;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();

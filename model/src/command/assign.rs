@@ -4,20 +4,18 @@
 //! A runner that counts towards its project's limit on runners is `admitted`: it has a quota place. It can get its quota place
 //! while it is still pending. Other quotas, such as those on CPU and memory, count only the runners that have been placed on a
 //! host.
-//!
-//! Behaviour that is new in `VERSION_6` stays off until the cluster version is 6, so that old and new nodes apply log entries
-//! identically.
 
 use std::collections::BTreeMap;
 
 use crate::apply::reply::{Code, RefusedPlacement, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_9};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::fit::{Need, first_misfit_reason, fits_nowhere};
 use crate::host::lease::{hold_at_placement, policy_at_placement, task_hold_at_placement};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId};
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::project::ProjectRecord;
 use crate::quota::{self, Usage};
 use crate::runner::lifecycle::{EpochEnd, admit_waiting, record_end};
@@ -120,7 +118,7 @@ fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
     if let Some(project) = tx
         .state()
         .project(project)
-        .filter(|project| project.served_at != served_at && tx.state().is_version_at_least(VERSION_6))
+        .filter(|project| project.served_at != served_at && !tx.state().has_old_rule(OldRule::NoFairShares))
     {
         tx.put(ProjectRecord { served_at, ..project.clone() }.into());
     }
@@ -129,7 +127,7 @@ fn record_served_at(tx: &mut Tx<'_>, project: &ProjectName) {
 /// Every start needs a placement, so this also covers successors, restarts and moves.
 fn suspension_of_owner(state: &State, runner: &RunnerRecord) -> Option<String> {
     let Actor::User(name) = &runner.created_by else { return None };
-    (state.is_version_at_least(VERSION_9) && state.user(name)?.suspension.is_some())
+    (!state.has_old_rule(OldRule::SuspendedUsersRun) && state.user(name)?.suspension.is_some())
         .then(|| format!("suspended: {name} has lost access, so nothing starts with their keys; resume or launch it to use your own"))
 }
 
@@ -225,7 +223,7 @@ fn place(tx: &mut Tx<'_>, placement: &Placement, task_hold_ms: Option<u64>) -> R
 /// quota by itself. Another runner can use that quota place. The lender stays ahead of the other runners that wait for a quota
 /// place, so it gets the next free one.
 fn find_lender(state: &State, project: &ProjectName) -> Option<RunnerRecord> {
-    if !state.is_version_at_least(VERSION_6) {
+    if state.has_old_rule(OldRule::NoLending) {
         return None;
     }
     let is_pending_and_admitted =
@@ -365,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_runner_that_fits_no_host_lends_its_quota_place() {
-        for (version, lent) in [(5, false), (VERSION_6, true)] {
+        for (version, lent) in [(5, false), (6, true)] {
             let mut lab = crate::lab::lab_at_cluster_version(version);
             let host = lab.add_connected_host("a", 4);
             lab.create_project("web", 1).unwrap();

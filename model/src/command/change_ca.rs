@@ -7,13 +7,14 @@ use super::raise_incarnation::revoke_unused_tokens;
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, FormerCa, SecretBytes};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
+use crate::migration::OldRule;
 use crate::state::row::Row;
 
 /// The most former CAs that are kept. A peer that was offline while the CA was replaced still trusts only a former CA, so nodes
 /// need certificates from former CAs too. When the limit is exceeded, the second oldest CA is dropped. The oldest always stays,
-/// because binaries from Stratavore's first release trust only the cluster's original CA.
+/// because certificates from before any change are signed by it.
 pub const FORMER_CAS_MAX: usize = 16;
 
 /// The leader proposes this command once it no longer replicates to the removed node, so that the node never sees the new key.
@@ -33,7 +34,6 @@ pub struct ChangeCa {
 impl CommandHandler for ChangeCa {
     const NAME: &'static str = "change_ca";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 
@@ -73,10 +73,11 @@ impl CommandHandler for ChangeCa {
     }
 }
 
-/// Records that the current CA's key is known outside the cluster. Below cluster version 6 it records nothing, because the CA
-/// cannot be changed yet. The command `Finalize`, which raises the version, calls this function if a node was removed earlier.
-pub(super) fn mark_ca_exposed(tx: &mut Tx<'_>) {
-    let Some(cluster) = tx.state().cluster().filter(|cluster| cluster.version >= VERSION_6) else {
+/// Records that the current CA's key is known outside the cluster.
+pub(crate) fn mark_ca_exposed(tx: &mut Tx<'_>) {
+    let Some(cluster) =
+        tx.state().cluster().filter(|cluster| !OldRule::UnchangingCa.holds_at(cluster.version))
+    else {
         return;
     };
     let cluster = ClusterRecord { ca_exposed_at_index: tx.position.index, ..cluster.clone() };
@@ -171,12 +172,12 @@ mod tests {
 
     #[test]
     fn p22_removals_before_version_6_change_the_ca_after_finalize() {
-        let mut lab = lab_at_cluster_version(VERSION_6 - 1);
+        let mut lab = lab_at_cluster_version(6 - 1);
         let second = join_node(&mut lab);
         remove_node(&mut lab, second);
         assert_eq!(ca_exposed_at_index(&lab), 0);
         assert_eq!(change_ca(&mut lab, 0, 9).unwrap_err().code, Code::NotFinalized);
-        lab.apply_as_admin(Command::Finalize(Finalize { version: VERSION_6 })).unwrap();
+        lab.apply_as_admin(Command::Finalize(Finalize { version: 6 })).unwrap();
         let removal_index = ca_exposed_at_index(&lab);
         change_ca(&mut lab, removal_index, 9).unwrap();
     }

@@ -5,10 +5,11 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success, VERSION_6, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Kill, Selector, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::runner::Want;
 use crate::session::parking::{Parked, Reason, park};
 use crate::spending::cost_limit;
@@ -26,8 +27,6 @@ impl CommandHandler for ChargeUsage {
     const NAME: &'static str = "charge_usage";
     // `Custom` means that `is_allowed_for` decides.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    // The command is available once the cluster has been upgraded to feature version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
@@ -55,7 +54,7 @@ impl CommandHandler for ChargeUsage {
                 // Park only a runner that has not already been asked to stop.
                 && let Some(runner) = tx.state().runner(runner_id).filter(|runner| runner.want == Want::Run).cloned()
                 && tx.state().session(report.session).is_some_and(|session| {
-                    !session.summary.task || tx.state().is_version_at_least(VERSION_8)
+                    !session.summary.task || !tx.state().has_old_rule(OldRule::BudgetsSpareTasks)
                 })
             {
                 tx.emit_runner_event(EventKind::BudgetEnforced, &runner, &reason);

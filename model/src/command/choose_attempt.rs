@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::session::require_session;
 use crate::state::canonical::Format;
@@ -20,7 +20,6 @@ pub struct ChooseAttempt {
 impl CommandHandler for ChooseAttempt {
     const NAME: &'static str = "choose_attempt";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

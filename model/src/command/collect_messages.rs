@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
 use crate::session::mailbox::{self, Collection};
@@ -41,7 +41,6 @@ impl CollectMessages {
 impl CommandHandler for CollectMessages {
     const NAME: &'static str = "collect_messages";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

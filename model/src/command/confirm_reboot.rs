@@ -11,13 +11,14 @@
 use super::fence_host::check_runner_count;
 use crate::apply::reply::{Code, FenceRefusal, FencedRun, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::HostRecord;
 use crate::host::lease::{
     earlier_boot_epoch, earlier_boot_epochs, has_silence_outlasted, might_run_on_clone, reboot_hold_ms,
     runners_of_earlier_boots,
 };
 use crate::id::{Epoch, HostId};
+use crate::migration::OldRule;
 use crate::runner::RunnerRecord;
 use crate::runner::lifecycle::{HOST_REBOOTED, end_epoch_without_report};
 
@@ -69,13 +70,11 @@ impl CommandHandler for ConfirmReboot {
 impl ConfirmReboot {
     /// Whether `host` has an unconfirmed reboot that ended `self.host_epoch`.
     fn awaits_confirmation(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
-        // From cluster version 6 on, each runner records the boot under which it ran, so several reboots can be unconfirmed at
-        // once. Older clusters record only the latest reboot.
-        if tx.state().is_version_at_least(VERSION_6) {
-            return earlier_boot_epochs(tx.state(), host).contains(&self.host_epoch);
+        if tx.state().has_old_rule(OldRule::FirstHellos) {
+            return host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch);
         }
-        // `old` is the host epoch before the reboot.
-        host.rebooted.is_some_and(|reboot| reboot.old == self.host_epoch)
+        // Each runner records the boot under which it ran, so several reboots can be unconfirmed at once.
+        earlier_boot_epochs(tx.state(), host).contains(&self.host_epoch)
     }
 
     /// Returns the runner's record if this command is allowed to end the runner. Otherwise returns a code for the reason.
@@ -284,7 +283,7 @@ mod tests {
 
     #[test]
     fn p8_in_version_7_the_only_host_starts_an_unreported_runner_in_its_new_boot() {
-        let mut lab = crate::lab::lab_at_cluster_version(crate::VERSION_7);
+        let mut lab = crate::lab::lab_at_cluster_version(7);
         lab.create_project("web", 9).unwrap();
         let host = lab.add_connected_host("a", 4);
         let (runner, _) = lab.place_runner(host, Stop, false);

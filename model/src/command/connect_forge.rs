@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::forge::{ForgeLogin, ForgeRecord, ForgeRules};
@@ -31,7 +31,6 @@ pub struct ConnectForge {
 impl CommandHandler for ConnectForge {
     const NAME: &'static str = "connect_forge";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, &(&self.project, &self.login.name, &self.rules))

@@ -4,13 +4,12 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::limits::{PROJECTS_MAX, check_command, truncate_text};
+use crate::migration::OldRule;
 use crate::project::{MAX_RUNNERS_DEFAULT, MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::repository::{ProjectRepository, check_sources};
 use crate::state::canonical::Format;
@@ -30,13 +29,12 @@ pub struct CreateProject {
     /// `command`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub agent: String,
-    /// The memory quota, or 0 for none. Before cluster version 6 the API refuses this field and `time_zone`.
+    /// The memory quota, or 0 for none.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub max_memory_bytes: u64,
     /// The time zone of the project's spending budgets and scheduled launches.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub time_zone: String,
-    /// The API refuses this before cluster version 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<ProjectRepository>>,
 }
@@ -84,7 +82,7 @@ impl CommandHandler for CreateProject {
         check_max_runners(max_runners)?;
         crate::quota::check_amount(crate::quota::Resource::Memory, self.max_memory_bytes)?;
         let created_at = tx.now();
-        let gathers_evidence = tx.state().is_version_at_least(crate::VERSION_8);
+        let gathers_evidence = !tx.state().has_old_rule(OldRule::NoEvidence);
         let sandbox = crate::runner::sandbox::SandboxRules::of_new_project(tx.state());
         tx.put(Row::from(ProjectRecord {
             name: self.name.clone(),
@@ -112,12 +110,10 @@ impl CommandHandler for CreateProject {
             time_zone: truncate_text(&self.time_zone),
             // The content of the project's `.stratavore.yaml`, which is stored when a runner is launched.
             file: None,
-            // Nodes that run an older release would drop this field, and all nodes must store the same record. It is therefore
-            // stored only from cluster version 6 on (rule P22 in docs/internals/protocol.md).
-            agent: if tx.state().is_version_at_least(VERSION_6) {
-                truncate_text(&self.agent)
-            } else {
+            agent: if tx.state().has_old_rule(OldRule::FirstFields) {
                 String::new()
+            } else {
+                truncate_text(&self.agent)
             },
             repository: self.repository.clone(),
         }));

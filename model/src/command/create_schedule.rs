@@ -2,9 +2,7 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
@@ -35,8 +33,6 @@ pub struct CreateSchedule {
 impl CommandHandler for CreateSchedule {
     const NAME: &'static str = "create_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // This command is refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

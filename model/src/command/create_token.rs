@@ -16,6 +16,7 @@ use crate::identity::bearer::BearerKind;
 use crate::identity::role::Roles;
 use crate::identity::token::{TTL_MS_DEFAULT, TTL_MS_MAX, TokenRecord, TokenState, Uses};
 use crate::limits::{HOSTS_MAX, TOKENS_MAX, check_labels};
+use crate::migration::OldRule;
 use crate::state::canonical::Format;
 use crate::state::query::require_project;
 use crate::state::row::Row;
@@ -35,7 +36,7 @@ pub struct CreateToken {
     /// These are permissions, whereas the field `role` above is the kind of member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roles: Option<Arc<Roles>>,
-    /// How many hosts can join with a token for a fleet. `None` for a token that works once. Since cluster version 7.
+    /// How many hosts can join with a token for a fleet. `None` for a token that works once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uses: Option<u32>,
 }
@@ -93,7 +94,7 @@ impl CommandHandler for CreateToken {
         let mut expires_at = created_at.plus(ttl_ms);
         // What an API token has made ends with it.
         for bearer in tx.state().keys_of(tx.actor).filter_map(|key| key.bearer.as_ref()) {
-            if bearer.kind == BearerKind::Token && tx.state().is_version_at_least(crate::VERSION_7) {
+            if bearer.kind == BearerKind::Token && !tx.state().has_old_rule(OldRule::TokensOutliveBearers) {
                 expires_at = expires_at.min(bearer.expires_at);
             }
         }

@@ -4,7 +4,7 @@ use super::init_cluster::register_public_key;
 use super::set_roles::require_user;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::identity::bearer::{DEVICES_MAX, short_id};
@@ -25,7 +25,6 @@ pub struct DecideLogin {
 impl CommandHandler for DecideLogin {
     const NAME: &'static str = "decide_login";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn audit_arguments(&self, audit: &mut Arguments) {
         let step = match self.decision {

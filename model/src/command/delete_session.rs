@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::session::{SessionRecord, Summary, require_session};
@@ -22,7 +22,6 @@ pub struct DeleteSession {
 impl CommandHandler for DeleteSession {
     const NAME: &'static str = "delete_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// Lets the cluster check that a retry with the same request id has the same content.
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::forge::{remove_forge_of, require_forge};
@@ -20,7 +20,6 @@ pub struct DisconnectForge {
 impl CommandHandler for DisconnectForge {
     const NAME: &'static str = "disconnect_forge";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::session::SessionRecord;
 use crate::state::State;
 use crate::state::row::RowKey;
@@ -48,9 +48,6 @@ impl CommandHandler for DropSessions {
     const NAME: &'static str = "drop_sessions";
     // Only the cluster itself can send this command; users cannot.
     const ALLOWED_SENDERS: Senders = Senders::System;
-    // The cluster refuses this command until the cluster-wide version has been raised to 6, which requires all nodes to be
-    // upgraded.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();

@@ -1,21 +1,15 @@
 //! The replicated command `Finalize`, which implements `stratavore cluster finalize`. An operator runs it after upgrading all
 //! nodes. It raises the cluster version, a replicated number that says which commands and behaviour are in force (rule P22 in
-//! docs/internals/protocol.md). Release 0.1.0 has cluster version 5 (`FIRST_RELEASE`), and each later release has the next number.
-
-use std::sync::Arc;
+//! docs/internals/protocol.md).
 
 use serde::Serialize;
 
-use super::change_ca::mark_ca_exposed;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
-use crate::event::EventKind;
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
-use crate::runner::end::version_5;
+use crate::migration;
 use crate::state::canonical::Format;
-use crate::state::row::Row;
 
 /// Raises the cluster version. Afterwards, a release that does not support `version` refuses to open the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -36,7 +30,7 @@ impl CommandHandler for Finalize {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let Some(cluster) = tx.state().cluster().cloned() else {
+        let Some(cluster) = tx.state().cluster() else {
             return Err(Rejected::new(Code::NotInitialized, "there is no cluster here yet", ""));
         };
         let (current, wanted) = (cluster.version, self.version);
@@ -49,18 +43,7 @@ impl CommandHandler for Finalize {
             ));
         }
         self.check_all_nodes_support_version(tx)?;
-        if current < VERSION_6 && wanted >= VERSION_6 {
-            version_5::migrate_to_version_6(tx);
-        }
-        if wanted > current {
-            tx.emit_event(EventKind::ClusterFinalized, &format!("version {current} -> {wanted}"));
-            tx.put(Row::Cluster(Arc::new(ClusterRecord { version: wanted, ..cluster })));
-        }
-        if current < VERSION_6 && tx.state().nodes().any(|node| node.removed) {
-            // A removed node still knows the private key of the cluster's certificate authority (CA). Before version 6, removing
-            // a node did not replace the CA, so it must be replaced now.
-            mark_ca_exposed(tx);
-        }
+        migration::raise_version(tx, wanted);
         Ok(Success::done(Reply::Done))
     }
 }
@@ -96,7 +79,7 @@ pub(super) fn check_supports_cluster_version(version: u32, max_version: u32) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{FIRST_RELEASE, Joiner, RecordForgottenHost, SetNodeAddress};
+    use crate::command::{Joiner, RecordForgottenHost, SetNodeAddress};
     use crate::lab::{Lab, lab_at_cluster_version};
     use crate::{Command, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role};
 
@@ -120,39 +103,39 @@ mod tests {
 
     #[test]
     fn p22_finalize_needs_every_node_and_cannot_be_undone() {
-        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
-        join(&mut lab, FIRST_RELEASE).unwrap();
-        let refused = finalize(&mut lab, VERSION_6).unwrap_err();
+        let mut lab = lab_at_cluster_version(5);
+        join(&mut lab, 5).unwrap();
+        let refused = finalize(&mut lab, 6).unwrap_err();
         assert_eq!(refused.code, Code::VersionNotSupported);
         assert!(refused.message.contains("2 (at most 5)"), "{}", refused.message);
         lab.apply_as_admin(Command::RemoveNode(crate::command::RemoveNode { node: NodeId(2) })).unwrap();
-        finalize(&mut lab, VERSION_6).unwrap();
-        finalize(&mut lab, VERSION_6).unwrap();
-        assert_eq!(lab.events_of(EventKind::ClusterFinalized), 1);
-        assert_eq!(finalize(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::BadArgument);
+        finalize(&mut lab, 6).unwrap();
+        finalize(&mut lab, 6).unwrap();
+        assert_eq!(lab.events_of(crate::EventKind::ClusterFinalized), 1);
+        assert_eq!(finalize(&mut lab, 5).unwrap_err().code, Code::BadArgument);
         let newer = NEWEST_CLUSTER_VERSION + 1;
         assert_eq!(finalize(&mut lab, newer).unwrap_err().code, Code::VersionNotSupported);
     }
 
     #[test]
     fn p22_a_node_with_too_old_a_release_can_neither_join_nor_rejoin() {
-        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
-        report_max_version(&mut lab, FIRST_RELEASE).unwrap();
-        report_max_version(&mut lab, VERSION_6).unwrap();
-        finalize(&mut lab, VERSION_6).unwrap();
-        assert_eq!(join(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
-        assert_eq!(report_max_version(&mut lab, FIRST_RELEASE).unwrap_err().code, Code::VersionTooOld);
-        join(&mut lab, VERSION_6).unwrap();
+        let mut lab = lab_at_cluster_version(5);
+        report_max_version(&mut lab, 5).unwrap();
+        report_max_version(&mut lab, 6).unwrap();
+        finalize(&mut lab, 6).unwrap();
+        assert_eq!(join(&mut lab, 5).unwrap_err().code, Code::VersionTooOld);
+        assert_eq!(report_max_version(&mut lab, 5).unwrap_err().code, Code::VersionTooOld);
+        join(&mut lab, 6).unwrap();
     }
 
     #[test]
     fn p22_newer_commands_are_refused_until_the_version_is_finalized() {
-        let mut lab = lab_at_cluster_version(FIRST_RELEASE);
+        let mut lab = lab_at_cluster_version(5);
         // Any command that was added in version 6 would do; its content does not matter.
         let version_6_command =
             Command::RecordForgottenHost(RecordForgottenHost { host: lab.fresh_host_id(), spki: [90; 32] });
         assert_eq!(lab.as_node(version_6_command.clone()).unwrap_err().code, Code::NotFinalized);
-        finalize(&mut lab, VERSION_6).unwrap();
+        finalize(&mut lab, 6).unwrap();
         lab.as_node(version_6_command).unwrap();
     }
 

@@ -2,9 +2,7 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, Command, CommandHandler, CommandResult, LaunchTasks, Senders, Success, VERSION_6,
-};
+use crate::command::{BacklogRefusal, Command, CommandHandler, CommandResult, LaunchTasks, Senders, Success};
 use crate::event::EventKind;
 use crate::forge::ContributionRecord;
 use crate::id::RunnerId;
@@ -35,7 +33,6 @@ pub struct FireSchedule {
 impl CommandHandler for FireSchedule {
     const NAME: &'static str = "fire_schedule";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 

@@ -3,12 +3,8 @@
 //!
 //! `tx.epoch()` is the position of the entry that is being applied.
 //! After a recovery, each host's runner list counts as missing until the host sends it.
-//!
-//! Cluster version 6 fixed bugs of version 5. The old behaviour stays until an operator raises the cluster to version 6, so that
-//! old and new nodes apply entries identically.
 
 mod boots;
-mod version_5;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +13,14 @@ use super::host_reachable::with_maintenance_extension;
 use super::report::{ObserveResult, apply_observation, check_observation_count, require_member_host};
 use crate::apply::reply::{Code, ObservedKey, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Observation, Senders, Success};
 use crate::event::EventKind;
 use crate::host::lease::{hold_at_placement, policy_at_placement, runners_of_earlier_boots};
 use crate::host::{HostFacts, HostLease, HostRecord, HostState, LeaseBound, Reboot};
 use crate::id::{HostId, NodeId, ProjectName, StatePosition};
 use crate::identity::Actor;
 use crate::limits::{SLOTS_MAX, TEXT_BYTES_MAX};
+use crate::migration::{self, OldRule};
 use crate::project::{MAX_RUNNERS_LIMIT, ProjectRecord};
 use crate::runner::lifecycle::mark_lost;
 use crate::runner::{LostReason, OnDisconnect, RunDetails, RunnerRecord, RunnerSpec, RunnerState, Want};
@@ -56,8 +53,8 @@ impl CommandHandler for HostConnect {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let is_version_6 = tx.state().is_version_at_least(VERSION_6);
-        self.check_runner_count(is_version_6)?;
+        let is_old = tx.state().has_old_rule(OldRule::FirstHellos);
+        self.check_runner_count(tx)?;
         self.check_facts()?;
         let host = require_member_host(tx, self.host)?;
         let same_boot = host.boot_id == self.boot_id;
@@ -70,7 +67,7 @@ impl CommandHandler for HostConnect {
         }
         // The previous boot id is back, so two machines share this host's identity: one is a *clone*. The machine that is already
         // connected keeps the identity for as long as it responds.
-        if previous_boot_is_back && (!is_version_6 || host.state == HostState::Ready) {
+        if previous_boot_is_back && (is_old || host.state == HostState::Ready) {
             return Ok(Success::done(refuse_clone(tx, host)));
         }
         self.check_no_covered_runner_is_alive(&host)?;
@@ -86,20 +83,20 @@ impl CommandHandler for HostConnect {
             _ => begin_host_epoch(tx, host, rebooted),
         };
         let host_epoch = host.host_epoch.unwrap_or_else(|| tx.epoch());
-        let host = self.ready_host_record(tx, host, rebooted, is_version_6);
+        let host = self.ready_host_record(tx, host, rebooted);
         if becomes_ready {
             tx.emit_host_event(EventKind::HostReady, &host, if rebooted { "host_rebooted" } else { "" });
         }
         tx.put_host(host);
-        if is_version_6 && rebooted {
+        if rebooted && !is_old {
             // Note on each of the host's runners that it was started before this reboot.
             boots::mark_earlier_boot(tx, &old_record);
         }
         let acknowledged = self.apply_observations(tx);
-        if is_version_6 {
-            self.reconcile_list(tx)
+        if is_old {
+            self.reconcile_first_list(tx, rebooted)
         } else {
-            self.reconcile_list_version_5(tx, rebooted)
+            self.reconcile_list(tx)
         }
         if same_boot && old_record.host_epoch.is_none() {
             crate::session::losses::withdraw_fences_of(tx, &old_record);
@@ -113,13 +110,13 @@ impl HostConnect {
     /// Whether the hello is refused for being older than the host's newest connection. One from another boot might merely have been
     /// delayed. If that boot is alive, as a copy or with a restored disk, it retries with a higher connection number.
     fn is_stale(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
-        let is_version = |version| tx.state().is_version_at_least(version);
-        let is_previous_boot = is_version(VERSION_6) && host.previous_boot_id == self.boot_id;
+        let is_old = |rule| tx.state().has_old_rule(rule);
+        let is_previous_boot = !is_old(OldRule::FirstHellos) && host.previous_boot_id == self.boot_id;
         // Taking it for a reboot would start again what the connected boot is starting (rule P8).
-        let is_connected = is_version(crate::command::VERSION_7) && host.state == HostState::Ready;
-        // A silent boot might be starting something too. But an agent of the first release raises its number only by one with each
-        // attempt, so a restored disk would keep it out for hours.
-        let can_catch_up = is_version(crate::command::VERSION_8) && self.agent_version != FIRST_AGENT_VERSION;
+        let is_connected = !is_old(OldRule::TrustedBoots) && host.state == HostState::Ready;
+        // A silent boot might be starting something too.
+        let can_catch_up = !is_old(OldRule::TrustedBootsOfSilentHosts)
+            && migration::hosts::catches_up_with_connections(&self.agent_version);
         let is_comparable = host.boot_id == self.boot_id || is_previous_boot || is_connected || can_catch_up;
         !host.boot_id.is_empty() && is_comparable && self.connection < host.connection
     }
@@ -129,16 +126,16 @@ impl HostConnect {
     fn has_unknown_deadlines(&self, tx: &Tx<'_>, host: &HostRecord) -> bool {
         let mut live = self.observations.iter().filter(|observation| !observation.state.is_ended());
         if host.boot_id.is_empty() {
-            return tx.state().is_version_at_least(VERSION_6) && live.next().is_some();
+            return !tx.state().has_old_rule(OldRule::FirstHellos) && live.next().is_some();
         }
         // An order that was never started, whose `rev` is 0, also outlives a true reboot.
         host.boot_id != self.boot_id
-            && tx.state().is_version_at_least(crate::command::VERSION_7)
+            && !tx.state().has_old_rule(OldRule::TrustedBoots)
             && live.any(|observation| observation.rev > 0)
     }
 
-    fn check_runner_count(&self, is_version_6: bool) -> Result<(), Rejected> {
-        if !is_version_6 {
+    fn check_runner_count(&self, tx: &Tx<'_>) -> Result<(), Rejected> {
+        if tx.state().has_old_rule(OldRule::FirstLimits) {
             return check_observation_count(self.observations.len());
         }
         if self.observations.len() <= LISTED_MAX {
@@ -184,16 +181,10 @@ impl HostConnect {
     }
 
     /// Returns the host's record in the state `Ready`, with the facts of this hello.
-    fn ready_host_record(
-        &self,
-        tx: &Tx<'_>,
-        host: HostRecord,
-        rebooted: bool,
-        is_version_6: bool,
-    ) -> HostRecord {
+    fn ready_host_record(&self, tx: &Tx<'_>, host: HostRecord, rebooted: bool) -> HostRecord {
         // A delayed hello that `is_stale` lets through looks like a reboot. But the boot in `host.boot_id` is still running, so its
         // id must not be moved to `previous_boot_id`. Otherwise its next hello would seem to come from a clone.
-        let is_delayed = is_version_6 && self.connection < host.connection;
+        let is_delayed = !tx.state().has_old_rule(OldRule::FirstHellos) && self.connection < host.connection;
         let since = if host.state == HostState::Ready { host.since } else { tx.now() };
         HostRecord {
             state: HostState::Ready,
@@ -242,7 +233,7 @@ impl HostConnect {
 /// Marks a runner as lost because the host's list lacks it. The runner must stay lost until the host reports on it (rule P14). If
 /// the runner is already lost with the reason `HostUnreachable`, the host's next lease renewal would end that state. That reason
 /// is therefore replaced with `NotListed`.
-fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
+pub(crate) fn mark_not_listed(tx: &mut Tx<'_>, runner: RunnerRecord) {
     let lost = runner.lost.filter(|lost| *lost != LostReason::HostUnreachable);
     mark_lost(tx, RunnerRecord { lost, ..runner }, LostReason::NotListed);
 }
@@ -253,9 +244,6 @@ pub const LISTED_MAX: usize = 65_536;
 /// The most orphans (see [`ORPHANED`]) that are recorded for one host between two recoveries (rule P14). The limit leaves room
 /// for all runners that the lost log entries could have started on the host. Further orphans keep running, but are not shown.
 const UNKNOWN_RUNNERS_MAX: u32 = 8192;
-
-/// The version that the agents of the first two releases report.
-const FIRST_AGENT_VERSION: &str = "0.1.0";
 
 /// Maximum features per host.
 const FEATURES_MAX: usize = 64;
@@ -313,7 +301,7 @@ fn clear_reboot_if_resolved(tx: &mut Tx<'_>, host: HostId) {
 /// Cordons a host whose identity two machines share, so that it gets no new runners, and emits an alert (rule P8).
 fn mark_cloned(tx: &mut Tx<'_>, host: HostRecord) -> HostRecord {
     // The two machines take turns for as long as both run. Uncordoning the host clears the mark.
-    if !host.cloned || !tx.state().is_version_at_least(crate::command::VERSION_7) {
+    if !host.cloned || tx.state().has_old_rule(OldRule::TrustedBoots) {
         tx.emit_host_event(EventKind::SystemAlert, &host, &clone_message(&host));
     }
     if !host.cordoned {
@@ -340,11 +328,11 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     let state = tx.state();
     let (Some(runner), Some(host)) = (state.runner(observation.runner), state.host(host)) else { return };
     // A runner that waits for its next start has no epoch, so its last start says how far it had come.
-    let is_superseded = state.is_version_at_least(crate::command::VERSION_7)
+    let is_superseded = !state.has_old_rule(OldRule::FirstRecoveries)
         && runner.earlier.last().is_some_and(|start| start.epoch > observation.epoch);
     // The end of that last start is known. An old disk may report it again, and differently.
     let has_process = observation.rev > 0 && !observation.state.is_ended();
-    let is_known_end = state.is_version_at_least(crate::command::VERSION_8)
+    let is_known_end = !state.has_old_rule(OldRule::RepeatedEnds)
         && !has_process
         && runner.earlier.last().is_some_and(|start| start.epoch == observation.epoch);
     let is_newer = Some(observation.epoch) > runner.epoch && !is_superseded && !is_known_end;
@@ -359,14 +347,14 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
     if !is_newer || began_after_recovery || ended_on_both || is_outdated {
         return;
     }
-    let is_version_6 = state.is_version_at_least(VERSION_6);
+    let is_old = state.has_old_rule(OldRule::FirstHellos);
     // If another host has listed this runner since the recovery, the runner is alive there and stays there.
     let is_on_other_host = runner.host != Some(host.id) && runner.state.is_placed() && runner.lost.is_none();
-    if is_version_6 && is_on_other_host {
+    if is_on_other_host && !is_old {
         return;
     }
     // If a user has killed the runner since the recovery, the adopted epoch must be stopped too.
-    let was_killed = is_version_6 && runner.run_details.killed_in_incarnation == Some(tx.epoch().incarnation);
+    let was_killed = !is_old && runner.run_details.killed_in_incarnation == Some(tx.epoch().incarnation);
     // If another runner has taken this runner's name in the meantime, this runner gets a new name.
     let name_is_free = state.live_runner_named(&runner.name).is_none_or(|other| other.id == runner.id);
     let new_name = format!("{ORPHANED}-{}", runner.id).parse().ok().filter(|_| !name_is_free);
@@ -407,7 +395,7 @@ fn adopt_newer_epoch(tx: &mut Tx<'_>, host: HostId, observation: &Observation) {
 fn will_have_deadline(tx: &Tx<'_>, host: HostId, observation: &Observation) -> bool {
     let must_confirm =
         |host: &HostRecord| host.host_epoch == Some(tx.epoch()) && host.lease.bound != LeaseBound::Bounded;
-    tx.state().is_version_at_least(crate::command::VERSION_7)
+    !tx.state().has_old_rule(OldRule::FirstRecoveries)
         && observation.stops_after_ms > 0
         && tx.state().host(host).is_some_and(must_confirm)
 }
@@ -415,7 +403,7 @@ fn will_have_deadline(tx: &Tx<'_>, host: HostId, observation: &Observation) -> b
 /// Whether an unknown runner is an order that was never started, of a runner that has since ended and been deleted. No recovery
 /// can have lost an epoch of this incarnation. Without a record, the host discards the order (rule P14).
 fn is_obsolete_order(tx: &Tx<'_>, observation: &Observation) -> bool {
-    tx.state().is_version_at_least(crate::command::VERSION_7)
+    !tx.state().has_old_rule(OldRule::FirstRecoveries)
         && observation.rev == 0
         && observation.epoch.incarnation == tx.epoch().incarnation
 }
@@ -502,8 +490,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
     let alert = "a host has a runner that the cluster does not know";
     tx.emit_runner_event(EventKind::SystemAlert, &runner, alert);
     tx.put_runner(runner);
-    // Clusters before version 6 do not count unknown runners (rule P22).
-    tx.state().is_version_at_least(VERSION_6)
+    !tx.state().has_old_rule(OldRule::FirstHellos)
 }
 
 #[cfg(test)]

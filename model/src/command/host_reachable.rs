@@ -6,10 +6,11 @@
 use super::host_unreachable::host_with_epoch;
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::id::{Epoch, HostId};
+use crate::migration::OldRule;
 use crate::runner::LostReason;
 use crate::runner::lifecycle::clear_lost;
 
@@ -52,9 +53,7 @@ impl CommandHandler for HostReachable {
 /// A host that was unreachable when the maintenance began did not receive the extension. Its extension is recorded only once the
 /// host is reachable again, because recording it earlier would needlessly delay fencing the host.
 pub(super) fn with_maintenance_extension(tx: &Tx<'_>, lease: HostLease) -> HostLease {
-    // Older releases leave the lease unchanged. All nodes must compute the same state, so this node does the same until the
-    // cluster has been upgraded to version 6.
-    if !tx.state().is_version_at_least(VERSION_6) {
+    if tx.state().has_old_rule(OldRule::MaintenanceForAllHosts) {
         return lease;
     }
     let extension_ms = tx.state().cluster().map_or(0, |cluster| cluster.maintenance_extension_ms(tx.now()));

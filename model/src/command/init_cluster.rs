@@ -12,6 +12,7 @@ use crate::event::EventKind;
 use crate::id::{ClusterId, Incarnation, NodeId, TokenId, UserName};
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::limits::truncate_text;
+use crate::migration::OldRule;
 use crate::state::row::Row;
 use crate::time::Millis;
 
@@ -79,9 +80,8 @@ impl CommandHandler for InitCluster {
             // The session store, which holds the conversations and files of coding agents, has not been used yet.
             has_store: false,
             resources: Default::default(),
-            // User roles were introduced in cluster version 6.
-            began_with_roles: self.version >= crate::VERSION_6,
-            began_with_task_hold: self.wants_task_hold && self.version >= crate::VERSION_10,
+            began_with_roles: !OldRule::NoRoles.holds_at(self.version),
+            began_with_task_hold: self.wants_task_hold && !OldRule::NoTaskHold.holds_at(self.version),
             quotas: Default::default(),
             configured_quotas: String::new(),
         })));

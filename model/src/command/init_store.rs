@@ -4,7 +4,7 @@
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 
 /// A copy of the store can be empty because the store is new, or because the node has lost its data (rule S4 in docs/internals/protocol.md).
 /// This command succeeds only once in a cluster, so the node whose proposal succeeds knows that the store is new.
@@ -14,7 +14,6 @@ pub struct InitStore {}
 impl CommandHandler for InitStore {
     const NAME: &'static str = "open_store";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let Some(cluster) = tx.state().cluster().filter(|cluster| !cluster.has_store).cloned() else {

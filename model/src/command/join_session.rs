@@ -7,9 +7,9 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::{Epoch, HostId};
-use crate::session::mailbox;
+use crate::migration::OldRule;
 use crate::session::{JournalPosition, ResumePoint, SessionRecord, SessionState, require_session};
 
 /// Sets the resume point. Only the first command for an epoch has an effect.
@@ -28,20 +28,13 @@ impl JoinSession {
             crate::pool::record_departure(tx, session);
             session.leave_unsaved_work(tx.state());
         }
-        // An agent of an earlier release sends the launch's message from the spec, and would never confirm it.
-        if tx.state().host(host).is_some_and(|host| !mailbox::fetches_messages(&host.features))
-            && let Some(runner) = session.runner
-        {
-            session.summary.takes_messages = false;
-            mailbox::remove(tx, session.id, runner.as_str());
-        }
+        crate::migration::hosts::withdraw_launch_message(tx, session, host);
     }
 }
 
 impl CommandHandler for JoinSession {
     const NAME: &'static str = "join_session";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut session = require_session(tx.state(), self.session)?.clone();
@@ -52,7 +45,7 @@ impl CommandHandler for JoinSession {
             return Err(Rejected::new(Code::Fenced, format!("epoch {} is over", self.epoch), ""));
         };
         if session.resume_point.is_none_or(|point| point.epoch != self.epoch) {
-            if tx.state().is_version_at_least(VERSION_7) {
+            if !tx.state().has_old_rule(OldRule::NoUnsavedWork) {
                 Self::leave_previous_host(tx, &mut session, host);
             }
             session.resume_point =

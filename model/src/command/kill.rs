@@ -1,8 +1,5 @@
 //! The replicated command `Kill`, which implements `stratavore kill`. For a running runner, `Kill` only requests the stop; the
 //! runner is recorded as ended when its host reports the end (rule P15 in docs/internals/protocol.md).
-//!
-//! Cluster version 6 fixed bugs in this command. At a lower version the old behaviour stays, so that old and new nodes apply log
-//! entries identically.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +7,12 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::identity::role::{Roles, UserRole};
 use crate::limits::KILLED_MAX;
-use crate::runner::end::version_5;
+use crate::migration::{OldRule, first_ends};
 use crate::runner::lifecycle::{AfterStop, CLOSED_WHILE_LOST, EpochEnd, KILLED, ask_to_stop, end_epoch};
 use crate::runner::restart::Retry;
 use crate::runner::{RunDetails, RunnerRecord, RunnerState, Want};
@@ -115,8 +112,8 @@ impl Kill {
     }
 
     fn stop_runner(&self, tx: &mut Tx<'_>, runner: RunnerRecord) {
-        if !tx.state().is_version_at_least(VERSION_6) {
-            return version_5::kill(tx, runner, self.force);
+        if tx.state().has_old_rule(OldRule::FirstEnds) {
+            return first_ends::kill(tx, runner, self.force);
         }
         let end_as =
             |state, reason: &str, settled| EpochEnd { state, exit: None, reason: reason.into(), settled };
@@ -165,7 +162,7 @@ fn collect_killable<'a>(
     state: &State,
     runners: impl Iterator<Item = &'a RunnerRecord>,
 ) -> Result<Vec<RunnerRecord>, Rejected> {
-    let runners_max = if state.is_version_at_least(VERSION_6) { KILLED_MAX } else { usize::MAX };
+    let runners_max = if state.has_old_rule(OldRule::FirstLimits) { usize::MAX } else { KILLED_MAX };
     let mut runners = runners.filter(|runner| is_killable(runner));
     let killable: Vec<_> = runners.by_ref().take(runners_max).collect();
     if runners.next().is_some() {
@@ -173,7 +170,7 @@ fn collect_killable<'a>(
         // `KILLED_MAX` is far more than a cluster is meant to run at once, so most of these runners are pending. A pending runner
         // has no host yet, so a kill ends it at once, and the repeated request no longer selects it.
         let next_step = "reduce the number by killing the pending runners by id, in batches, then repeat this request; \
-                         the current release of `stratavore kill` does that automatically";
+                         `stratavore kill` does that automatically";
         return Err(Rejected::new(Code::TooMany, message, next_step));
     }
     Ok(killable.into_iter().cloned().collect())

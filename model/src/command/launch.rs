@@ -10,9 +10,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::host::KillMechanism;
@@ -21,6 +19,7 @@ use crate::host::room::{Capacity, count_fitting_after_queue, estimate_capacity, 
 use crate::id::{HostId, NAME_BYTES_MAX, ProjectName, RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::{LAUNCH_BYTES_MAX, check_hold, check_live_runner_count, check_spec, spec_bytes};
+use crate::migration::OldRule;
 use crate::project::ProjectRecord;
 use crate::runner::lifecycle::free_quota_places;
 use crate::runner::restart::Retry;
@@ -206,8 +205,7 @@ impl Launch {
         crate::repository::complete(tx.state(), &mut spec, project)?;
         spec.slots = spec.slots.max(1);
         spec.isolation = spec.isolation.max(project.isolation);
-        // Before cluster version 6, reset the newer fields, because older nodes would drop them (rule P22 in docs/internals/protocol.md).
-        if !tx.state().is_version_at_least(VERSION_6) {
+        if tx.state().has_old_rule(OldRule::FirstFields) {
             (spec.rows, spec.cols, spec.session) = (0, 0, None);
             spec.isolation = crate::Isolation::Process;
         }
@@ -221,13 +219,7 @@ impl Launch {
         crate::quota::check_launch(tx.state(), &self.project, &spec, self.ids.len())?;
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(session) = &mut spec.session {
-            session.needs_test_reports |= project.needs_test_reports && !session.resumes;
-            session.needs_check_port |= project.needs_check_port && !session.resumes;
-            session.needs_services |= project.needs_services && !session.resumes;
-            // Hosts learned about providers and test reports in the same release.
-            session.needs_test_reports |=
-                crate::identity::secret::stored_for(tx.state(), tx.actor, &self.project)
-                    .any(|row| row.provider.is_some());
+            crate::migration::hosts::add_needs_to_launch(tx, project, session);
             session.no_queue =
                 self.no_queue && !session.waits_for_busy_host && session.mode == Some(session::Mode::Task);
         }
@@ -412,8 +404,7 @@ pub(super) fn next_free_name(
 
 /// For `--no-queue`: checks that the hosts have room for `wanted` new runners, in addition to the runners already queued.
 fn check_all_fit(tx: &Tx<'_>, need: &Need<'_>, wanted: usize) -> Result<(), Rejected> {
-    // Older nodes lack this check, and every node must reach the same result (rule P22).
-    if !tx.state().is_version_at_least(VERSION_6) {
+    if tx.state().has_old_rule(OldRule::UncheckedRoom) {
         return Ok(());
     }
     let fitting = count_fitting_after_queue(tx.state(), need, wanted);
@@ -458,7 +449,7 @@ mod tests {
 
     #[test]
     fn p22_the_terminal_size_is_stored_from_version_6_on_and_not_hashed() {
-        for (version, stored_size) in [(crate::command::FIRST_RELEASE, (0, 0)), (VERSION_6, (24, 80))] {
+        for (version, stored_size) in [(5, (0, 0)), (6, (24, 80))] {
             let mut lab = crate::lab::lab_at_cluster_version(version);
             lab.create_project("web", 9).unwrap();
             launch(&mut lab, |launch| {

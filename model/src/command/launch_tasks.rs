@@ -7,14 +7,13 @@ use uuid::{Builder, Uuid};
 use super::launch::{LAUNCH_COUNT_MAX, next_free_name, numbered_name};
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, VERSION_7, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Launch, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::forge::{outcome, require_forge};
 use crate::id::{RunnerId, RunnerName};
 use crate::identity::Actor;
 use crate::limits::spec_bytes;
+use crate::migration::OldRule;
 use crate::runner::RunnerSpec;
 use crate::session::{SessionRecord, SessionSpec, Workspace};
 use crate::state::canonical::{self, Format};
@@ -38,7 +37,6 @@ type Known<'a> = BTreeMap<(&'a str, &'a str), Vec<Predecessor>>;
 impl CommandHandler for LaunchTasks {
     const NAME: &'static str = "launch_tasks";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
@@ -209,7 +207,7 @@ impl<'task> Launcher<'_, '_, 'task> {
         let keeps_workspace = spec
             .session
             .as_ref()
-            .is_some_and(|session| session.resumes || !state.is_version_at_least(crate::VERSION_8));
+            .is_some_and(|session| session.resumes || state.has_old_rule(OldRule::NoResults));
         if !has_own_tree && (!self.is_awaited || keeps_workspace) {
             return Ok(spec);
         }
@@ -220,8 +218,9 @@ impl<'task> Launcher<'_, '_, 'task> {
             session.workspace = Workspace::Worktree;
         }
         if let Some(asked) = &mut session.repository {
-            asked.is_named =
-                !after.is_empty() && !asked.branch.is_empty() && state.is_version_at_least(crate::VERSION_9);
+            asked.is_named = !after.is_empty()
+                && !asked.branch.is_empty()
+                && !state.has_old_rule(OldRule::UnnamedBranches);
         }
         for source in after.iter().flat_map(|predecessor| predecessor.sessions(state)) {
             if source.spec.isolation.is_sandboxed() && !is_sandboxed {

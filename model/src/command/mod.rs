@@ -123,6 +123,7 @@ use crate::apply::tx::Tx;
 use crate::event::audit::Arguments;
 use crate::id::{HostId, ProjectName, RunnerId, TokenId};
 use crate::identity::Actor;
+use crate::migration;
 use crate::state::canonical::Format;
 
 /// What every command implements. The behaviour of a released command must never change, since nodes replay old entries (rule
@@ -131,8 +132,8 @@ pub(crate) trait CommandHandler {
     /// The command's name in logs, metrics and the audit chain.
     const NAME: &'static str;
     const ALLOWED_SENDERS: Senders;
-    /// The lowest cluster version that allows the command (rule P22).
-    const MIN_CLUSTER_VERSION: u32 = FIRST_RELEASE;
+    /// The lowest cluster version that allows the command, if the previous release does not know it (rule P22).
+    const MIN_CLUSTER_VERSION: u32 = 0;
     /// Whether the command is a decision of the leader, and therefore valid only in the Raft term in which it was made (rule
     /// P7).
     const NEEDS_TERM: bool = false;
@@ -241,7 +242,7 @@ macro_rules! commands {
             pub const fn min_cluster_version(&self) -> u32 {
                 match self {
                     $(Self::$name(_) => $name::MIN_CLUSTER_VERSION,)*
-                    Self::Batch(_) => FIRST_RELEASE,
+                    Self::Batch(_) => 0,
                 }
             }
 
@@ -369,6 +370,7 @@ commands! {
     drain_host::DrainHost,
     remove_node::RemoveNode,
     finalize::Finalize,
+    migration::Migrate,
     set_maintenance::SetMaintenance,
     reserve_node::ReserveNode,
     // After a restore, revokes the public keys that had been revoked since the backup was made.
@@ -421,10 +423,11 @@ pub use advance_order::OrderStep;
 pub use advance_pull::{PullLaunch, PullMessage};
 pub use assign::{PLACEMENTS_MAX, Placement};
 pub use change_ca::FORMER_CAS_MAX;
+pub(crate) use change_ca::mark_ca_exposed;
 pub use host_connect::LISTED_MAX;
+pub(crate) use host_connect::mark_not_listed;
 pub use kill::Selector;
 pub use launch::LAUNCH_COUNT_MAX;
-pub use pause_runner::PAUSE_FEATURE;
 pub use record_account_check::AccountCheck;
 pub use record_node_event::NodeNote;
 pub use record_session_summaries::SessionNote;
@@ -436,27 +439,12 @@ pub use revoke_keys::REVOKE_KEYS_MAX;
 pub(crate) use set_roles::{revoke_unused_join_tokens, store_roles};
 pub use trim::{EventRetention, SETTLED_RUNNERS_MAX};
 
-/// The newest cluster version that this program supports (rule P22).
-pub const NEWEST_CLUSTER_VERSION: u32 = VERSION_10;
+/// The cluster version that is not released yet. The earlier ones are frozen, so every changed effect waits for this one (rule
+/// P22).
+pub const NEWEST_CLUSTER_VERSION: u32 = 11;
 
-/// The cluster version of Stratavore's first release. No released program has used a lower version.
-pub const FIRST_RELEASE: u32 = 5;
-
-/// The cluster version that fixes bugs of the first release. Until an operator raises a cluster to this version, commands keep
-/// their old behaviour, so that nodes that still run the first release apply entries in the same way as upgraded nodes.
-pub const VERSION_6: u32 = 6;
-
-/// The cluster version of release 0.3.0.
-pub const VERSION_7: u32 = 7;
-
-/// The cluster version of release 0.4.0.
-pub const VERSION_8: u32 = 8;
-
-/// The cluster version of release 0.5.0.
-pub const VERSION_9: u32 = 9;
-
-/// The cluster version that is not released yet. The earlier ones are frozen, so every changed effect waits for this one.
-pub const VERSION_10: u32 = 10;
+/// The cluster version of the previous release, and the oldest that a node serves. For earlier ones, see [`crate::migration`].
+pub const OLDEST_CLUSTER_VERSION: u32 = 10;
 
 /// The maximum number of commands in a batch. The changes of a batch go into one database write, which must not get too large.
 pub const BATCH_MAX: usize = 1024;

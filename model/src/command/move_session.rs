@@ -10,11 +10,10 @@ use uuid::Uuid;
 use super::restart::cancel_back_off;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::{AfterStop, ask_to_stop};
 use crate::runner::restart::Retry;
 use crate::runner::{RunnerRecord, Want};
@@ -36,8 +35,6 @@ pub struct MoveSession {
 impl CommandHandler for MoveSession {
     const NAME: &'static str = "move_session";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is also refused when too many of the cluster's events still wait for export to Postgres or RabbitMQ.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenNearlyFull;
 
@@ -103,7 +100,7 @@ impl CommandHandler for MoveSession {
         if runner.state.is_placed() {
             let force = false;
             ask_to_stop(tx, runner, force, AfterStop::Move);
-        } else if tx.state().is_version_at_least(VERSION_7) {
+        } else if !tx.state().has_old_rule(OldRule::FirstBackOff) {
             let retry = runner.retry.clone().map(Retry::reset_counts);
             cancel_back_off(tx, RunnerRecord { retry, ..runner });
         }

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{AnswerQuestion, Command, CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{AnswerQuestion, Command, CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
@@ -34,7 +34,6 @@ pub struct OpenQuestion {
 impl CommandHandler for OpenQuestion {
     const NAME: &'static str = "open_question";
     const ALLOWED_SENDERS: Senders = Senders::Custom; // `is_allowed_for` decides.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
@@ -77,7 +76,7 @@ impl CommandHandler for OpenQuestion {
             closed: None,
             concern: None,
         };
-        // Only a sandbox has an egress proxy. Earlier releases treat the kind as unknown, too (rule P22).
+        // Only a sandbox has an egress proxy.
         if question.asked.kind == NETWORK && !runner.spec.isolation.is_sandboxed() {
             question.asked.kind = OPTIONS.into();
         }

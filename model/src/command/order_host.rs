@@ -3,7 +3,7 @@
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, CreateToken, Senders, VERSION_7};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, CreateToken, Senders};
 use crate::event::EventKind;
 use crate::id::{HostName, TokenId};
 use crate::identity::Role;
@@ -19,7 +19,6 @@ pub struct OrderHost {
 impl CommandHandler for OrderHost {
     const NAME: &'static str = "order_host";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
     const NEEDS_TERM: bool = true;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::apply::dedup::StoredReply;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::identity::account::check_may_drive;
 use crate::runner::isolation::Isolation;
@@ -15,8 +15,6 @@ use crate::state::State;
 use crate::state::canonical::Format;
 use crate::state::query::resolve_runner;
 
-/// The feature of a host whose agent can pause runners.
-pub const PAUSE_FEATURE: &str = "pause";
 /// Docker's daemon starts a container, so its processes need not be among the runner's.
 const DOCKER_FEATURE: &str = "container:docker";
 
@@ -31,7 +29,6 @@ pub struct PauseRunner {
 impl CommandHandler for PauseRunner {
     const NAME: &'static str = "pause_runner";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)
@@ -68,12 +65,9 @@ fn check_can_pause(state: &State, runner: &RunnerRecord) -> Result<(), Rejected>
         let message = format!("runner {name} has not started, so it has no processes to pause");
         return Err(Rejected::new(Code::RunnerPending, message, format!("stratavore explain {name}")));
     };
-    let has = |feature| host.features.iter().any(|own| own == feature);
-    if !has(PAUSE_FEATURE) {
-        let message = format!("the agent of host {} is too old to pause runners", host.name);
-        return Err(Rejected::new(Code::VersionTooOld, message, "update stratavore-agent on that host"));
-    }
-    if runner.spec.isolation == Isolation::Container && has(DOCKER_FEATURE) {
+    crate::migration::hosts::check_can_pause(host)?;
+    if runner.spec.isolation == Isolation::Container && host.features.iter().any(|own| own == DOCKER_FEATURE)
+    {
         let message =
             format!("host {} runs containers with Docker, where a pause would not reach them", host.name);
         let next =
@@ -145,7 +139,7 @@ mod tests {
     fn the_host_is_told_unless_its_agent_would_ignore_it() {
         let (mut lab, runner, ..) = running(&[]);
         assert_eq!(set(&mut lab, runner, true), Err(Code::VersionTooOld));
-        let (mut lab, runner, _, [host, _]) = running(&[PAUSE_FEATURE]);
+        let (mut lab, runner, _, [host, _]) = running(&["pause"]);
         for paused in [true, true, false, false] {
             set(&mut lab, runner, paused).unwrap();
             assert_eq!(desired_set(&lab.state, host)[0].is_paused, paused);
@@ -157,7 +151,7 @@ mod tests {
     #[test]
     fn a_paused_runner_that_leaves_its_host_waits_for_unpause_or_restart() {
         for restarts in [false, true] {
-            let (mut lab, runner, epoch, [host, other]) = running(&[PAUSE_FEATURE]);
+            let (mut lab, runner, epoch, [host, other]) = running(&["pause"]);
             set(&mut lab, runner, true).unwrap();
             lab.apply_as_admin(Command::DrainHost(DrainHost { host: "a".into(), accept_loss: false }))
                 .unwrap();

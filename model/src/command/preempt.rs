@@ -6,7 +6,7 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success};
 use crate::id::{HostId, RunnerId};
 use crate::runner::RunnerState;
 use crate::session::parking::{Parked, Preemptibility, Reason, park};
@@ -25,8 +25,6 @@ pub struct Preempt {
 impl CommandHandler for Preempt {
     const NAME: &'static str = "preempt";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    // The command is accepted only after the whole cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // Commands record events, which the cluster keeps until they are exported to Postgres or RabbitMQ. This command is refused
     // while too many events are waiting for that export.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;

@@ -4,7 +4,7 @@ use super::set_roles::require_user;
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::UserName;
 use crate::identity::role::UserRole;
 use crate::identity::sign_on::{self, ProviderAccount};
@@ -18,7 +18,7 @@ pub enum AccountCheck {
     Refused(String),
     /// The provider has given no usable answer.
     Unanswered(String),
-    /// The provider wants a new sign-in. It is sent only from cluster version 9 on.
+    /// The provider wants a new sign-in.
     Expired(String),
 }
 
@@ -38,7 +38,6 @@ pub struct RecordAccountCheck {
 impl CommandHandler for RecordAccountCheck {
     const NAME: &'static str = "record_account_check";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let user = require_user(tx.state(), &self.user)?;

@@ -2,7 +2,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::identity::sign_on::{CommandLine, PendingLogin, pending_login};
 use crate::state::row::Row;
 
@@ -17,7 +17,6 @@ pub struct RecordCommandLine {
 impl CommandHandler for RecordCommandLine {
     const NAME: &'static str = "record_command_line";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         if let Some((user, login)) = pending_login(tx.state(), &self.code, tx.now())

@@ -3,7 +3,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::inbox::channel::{Cursor, Failure};
 
 /// Records a channel's progress. The command emits no event, because such an event would itself have to be delivered. Applying
@@ -25,7 +25,6 @@ pub struct RecordDelivery {
 impl CommandHandler for RecordDelivery {
     const NAME: &'static str = "note_delivery";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     /// The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 

@@ -3,7 +3,7 @@
 
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::host::lease::update_sole_host_lease;
@@ -24,8 +24,6 @@ pub struct RecordForgottenHost {
 impl CommandHandler for RecordForgottenHost {
     const NAME: &'static str = "note_forgotten";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    // Nodes of the previous release do not know this command, so it is refused until the cluster's upgrade is complete.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // The proposing node's state might have been out of date. Check again that the host is unknown, and that the limits on
@@ -68,7 +66,7 @@ mod tests {
     use crate::lab::{HOLD_EXPIRED_MS, Lab, lab_at_cluster_version};
     use crate::limits::FORGOTTEN_HOSTS_MAX;
     use crate::state::query::{Admission, check_admission};
-    use crate::{Actor, Code, Command, Epoch, OnDisconnect, Role, RunnerId, RunnerState, VERSION_6};
+    use crate::{Actor, Code, Command, Epoch, OnDisconnect, Role, RunnerId, RunnerState};
 
     /// The hash of the forgotten host's public key.
     const KEY: SpkiHash = [90; 32];
@@ -192,7 +190,7 @@ mod tests {
 
     #[test]
     fn p22_the_command_needs_cluster_version_6() {
-        let mut lab = lab_at_cluster_version(VERSION_6 - 1);
+        let mut lab = lab_at_cluster_version(6 - 1);
         simulate_restore(&mut lab);
         let host = lab.fresh_host_id();
         assert_eq!(record_forgotten(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);

@@ -4,7 +4,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::inbox::channel::Failure;
 use crate::limits::truncate_text;
 
@@ -22,8 +22,6 @@ pub struct RecordListenerProgress {
 impl CommandHandler for RecordListenerProgress {
     const NAME: &'static str = "note_listening";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    // The cluster version selects the features that are in force. Versions before 6 do not have this command.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is valid only in the Raft term in which the leader proposed it.
     const NEEDS_TERM: bool = true;
 

@@ -3,7 +3,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::id::HostId;
@@ -20,7 +20,6 @@ pub struct RecordMemoryPressure {
 impl CommandHandler for RecordMemoryPressure {
     const NAME: &'static str = "note_pressure";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

@@ -28,7 +28,7 @@ pub enum NodeNote {
     Rebuilt,
     /// Its clock differs from the clocks of the other voting nodes.
     ClockOff,
-    /// Something that it is in charge of, such as the backups, needs a person. Since cluster version 7.
+    /// Something that it is in charge of, such as the backups, needs a person.
     Alert,
 }
 

@@ -3,7 +3,7 @@
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::cluster::NodeRecord;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::NodeId;
 
@@ -17,7 +17,6 @@ pub struct RecordNodePresence {
 impl CommandHandler for RecordNodePresence {
     const NAME: &'static str = "record_node_presence";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let changed = tx

@@ -4,7 +4,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::session::overlap::Overlap;
 use crate::session::{SessionRecord, mailbox, require_session};
@@ -19,7 +19,6 @@ pub struct RecordOverlaps {
 impl CommandHandler for RecordOverlaps {
     const NAME: &'static str = "record_overlaps";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let session = require_session(tx.state(), self.session)?.clone();

@@ -3,7 +3,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::forge::require_forge;
 use crate::id::ProjectName;
@@ -24,7 +24,6 @@ pub struct RecordPoll {
 impl CommandHandler for RecordPoll {
     const NAME: &'static str = "record_poll";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let mut forge = require_forge(tx.state(), &self.project)?.clone();

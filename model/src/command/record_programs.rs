@@ -3,9 +3,10 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, VERSION_7};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::id::{HostId, NAME_BYTES_MAX};
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::session::PROGRAM_FEATURE_PREFIX;
 use crate::session::start::ENVIRONMENT_FEATURE_PREFIX;
 
@@ -15,7 +16,7 @@ const PROGRAMS_MAX: usize = 128;
 const ENVIRONMENTS_MAX: usize = 64;
 
 /// Replaces all of the host's `program:` features, such as `program:claude`, with those in `features`, and keeps the host's other
-/// features. From cluster version 7 on, it replaces the `environment:` features too.
+/// features. It replaces the `environment:` features too.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordPrograms {
     pub host: HostId,
@@ -26,8 +27,6 @@ impl CommandHandler for RecordPrograms {
     const NAME: &'static str = "note_programs";
     // `is_allowed_for` decides who can send this command.
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    // This command is refused until the cluster version is at least 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
@@ -44,10 +43,10 @@ impl CommandHandler for RecordPrograms {
                 host.features.extend(reported.take(max).cloned());
             };
             replace(PROGRAM_FEATURE_PREFIX, PROGRAMS_MAX);
-            if tx.state().is_version_at_least(VERSION_7) {
+            if !tx.state().has_old_rule(OldRule::NoEnvironments) {
                 replace(ENVIRONMENT_FEATURE_PREFIX, ENVIRONMENTS_MAX);
             }
-            if tx.state().is_version_at_least(crate::VERSION_9) {
+            if !tx.state().has_old_rule(OldRule::EveryTaskIsBusy) {
                 replace("finished-tasks:", 1);
             }
             tx.put_host(host);

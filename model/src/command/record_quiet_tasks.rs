@@ -2,7 +2,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::HostRecord;
 use crate::id::{HostId, RunnerId};
 use crate::identity::Actor;
@@ -33,7 +33,6 @@ impl RecordQuietTasks {
 impl CommandHandler for RecordQuietTasks {
     const NAME: &'static str = "record_quiet_tasks";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

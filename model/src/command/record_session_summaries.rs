@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
@@ -33,7 +33,6 @@ pub struct RecordSessionSummaries {
 impl CommandHandler for RecordSessionSummaries {
     const NAME: &'static str = "note_sessions";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)
@@ -130,31 +129,8 @@ impl RecordSessionSummaries {
                 service.describe_failure(),
             );
         }
-        note_needs_of_project(tx, &session);
+        crate::migration::hosts::add_needs_to_project(tx, &session);
         session.active_at = tx.now();
         tx.put(session.into());
-    }
-}
-
-fn note_needs_of_project(tx: &mut Tx<'_>, session: &crate::SessionRecord) {
-    let is_needed = session.spec.session.as_ref().is_some_and(|spec| spec.needs_test_reports)
-        || session.summary.checks.as_ref().is_some_and(|checks| checks.has_newer_keys());
-    if let Some(project) = tx
-        .state()
-        .project(&session.project)
-        .filter(|project| is_needed && !project.needs_test_reports)
-        .cloned()
-    {
-        tx.put(crate::ProjectRecord { needs_test_reports: true, ..project }.into());
-    }
-    if let Some((spec, project)) = session.spec.session.as_ref().zip(tx.state().project(&session.project)) {
-        let updated = crate::ProjectRecord {
-            needs_check_port: project.needs_check_port || spec.needs_check_port,
-            needs_services: project.needs_services || spec.needs_services,
-            ..project.clone()
-        };
-        if updated != *project {
-            tx.put(updated.into());
-        }
     }
 }

@@ -3,12 +3,11 @@
 
 use super::{CommandHandler, CommandResult, Senders, Success};
 use crate::apply::tx::Tx;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::requeue;
 use crate::session::result::Outcome;
 use crate::session::session_of_runner;
-use crate::{
-    Exit, HostId, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, VERSION_9, Want,
-};
+use crate::{Exit, HostId, HostState, Millis, OnDisconnect, Reply, RunnerId, SessionRecord, State, Want};
 
 /// With the reason `exited`, the next host would take the start for a restart, and begin the task again.
 const RESULT_LOST: &str = "result_lost";
@@ -23,7 +22,6 @@ pub struct RecoverTask {
 impl CommandHandler for RecoverTask {
     const NAME: &'static str = "recover_task";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_9;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let state = tx.state();
@@ -70,7 +68,7 @@ impl SessionRecord {
         let is_free = self.owning_runner(state).is_none()
             && !self.is_accepted()
             && state.live_runner_named(&runner.name).is_none();
-        (state.is_version_at_least(VERSION_9)
+        (!state.has_old_rule(OldRule::HostFaultsEndTasks)
             && can_move
             && is_free
             && state.now().since(self.active_at.plus(runner.hold_ms)) < AGE_MS_MAX)

@@ -19,7 +19,7 @@ use super::set_node_address::{Reach, check_addresses, find_node_with_other_reach
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, NodeAddresses, NodeRecord};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::lease::update_sole_host_lease;
 use crate::host::{HostRecord, HostState, Labels, SLOTS_DEFAULT};
@@ -27,6 +27,7 @@ use crate::id::{HostId, HostName, NodeId, TokenId, UserName};
 use crate::identity::token::{TokenRecord, TokenState, Uses};
 use crate::identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 use crate::limits::{HOSTS_MAX, SLOTS_MAX, check_labels, truncate_text, users_max};
+use crate::migration::OldRule;
 use crate::runner::RunnerRecord;
 use crate::state::row::Row;
 
@@ -213,7 +214,7 @@ impl RedeemToken {
         tx.emit_host_event(EventKind::HostJoined, &host, "");
         tx.put_host(host);
         crate::pool::record_join(tx, token.id, id);
-        if tx.state().is_version_at_least(VERSION_6) {
+        if !tx.state().has_old_rule(OldRule::NoRepinning) {
             repin_runners(tx, id, &name);
         }
         // If the cluster has only one host, the lease never expires, because the runners cannot be started elsewhere. So adding a
@@ -262,7 +263,7 @@ impl RedeemToken {
         token: &TokenRecord,
         name: Option<UserName>,
     ) -> Result<(Actor, String), Rejected> {
-        check_below_limit("users", tx.state().users().len(), users_max(tx.state().cluster()))?;
+        check_below_limit("users", tx.state().users().len(), users_max(tx.state()))?;
         let name = match name {
             Some(name) => name,
             None => {
@@ -341,7 +342,7 @@ mod tests {
     use super::*;
     use crate::identity::token::TTL_MS_DEFAULT;
     use crate::lab::Lab;
-    use crate::limits::{USERS_MAX, USERS_MAX_BEFORE_VERSION_6};
+    use crate::limits::USERS_MAX;
     use crate::{Command, NEWEST_CLUSTER_VERSION};
 
     #[test]
@@ -405,8 +406,8 @@ mod tests {
 
     #[test]
     fn p22_cluster_version_6_raises_the_limit_of_users() {
-        for (version, limit) in [(5, USERS_MAX_BEFORE_VERSION_6), (VERSION_6, USERS_MAX)] {
-            assert_eq!(users_max(crate::lab::lab_at_cluster_version(version).state.cluster()), limit);
+        for (version, limit) in [(5, 10_000), (6, USERS_MAX)] {
+            assert_eq!(users_max(&crate::lab::lab_at_cluster_version(version).state), limit);
         }
     }
 

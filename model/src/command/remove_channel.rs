@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::id::UserName;
 use crate::state::canonical::Format;
@@ -21,8 +21,6 @@ pub struct RemoveChannel {
 impl CommandHandler for RemoveChannel {
     const NAME: &'static str = "remove_channel";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // Nodes that support only earlier cluster versions do not know this command.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -8,14 +8,14 @@ use super::init_cluster::register_public_key;
 use super::recover_task::recover_tasks_of;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::host::lease::{awaits_reboot_confirmation, effective_policy, update_sole_host_lease};
 use crate::host::{HostRecord, HostState};
 use crate::identity::{Actor, KeyRecord};
+use crate::migration::{OldRule, first_ends};
 use crate::pool::{HostUse, host_uses, is_replaced_by_pool};
-use crate::runner::end::version_5;
 use crate::runner::lifecycle::{LOST_WITH_HOST, end_epoch_without_report, mark_lost};
 use crate::runner::restart::{BACKOFF_MAX_MS, RESTART_BACKOFF};
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
@@ -133,9 +133,8 @@ fn why_machine_must_stay(state: &State, host: &HostRecord) -> Option<String> {
 /// `keep` runner has a value for its hold.) If the host is disconnected, no delay is added: the removal counts as the operator's
 /// assurance that nothing runs there.
 fn release_from_removed_host(tx: &mut Tx<'_>, runner: RunnerRecord, is_disconnected: bool) {
-    // Until the cluster is upgraded to version 6, it keeps the previous release's behaviour, so that all nodes decide alike.
-    if !tx.state().is_version_at_least(VERSION_6) {
-        return version_5::release_from_removed_host(tx, runner);
+    if tx.state().has_old_rule(OldRule::FirstEnds) {
+        return first_ends::release_from_removed_host(tx, runner);
     }
     // Besides `stop` runners, a runner waits for the fence if the only evidence of its end is that its host has reported a
     // reboot. That report might come from a clone of the machine, while the original still runs the runner (rule P8).

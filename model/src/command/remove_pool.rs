@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::advance_order::{cordon, revoke_token};
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::HostName;
@@ -24,7 +24,6 @@ pub struct RemovePool {
 impl CommandHandler for RemovePool {
     const NAME: &'static str = "remove_pool";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

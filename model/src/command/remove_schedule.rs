@@ -2,7 +2,7 @@
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
@@ -18,8 +18,6 @@ pub struct RemoveSchedule {
 impl CommandHandler for RemoveSchedule {
     const NAME: &'static str = "remove_schedule";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // Schedules exist only from cluster version 6 on. The cluster version selects the features that are enabled.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     // The cluster compares this hash to tell a retry from a different request with the same request id (rule P25 in docs/internals/protocol.md).
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

@@ -5,15 +5,14 @@ use serde::Serialize;
 use super::set_roles::{require_user, store_roles};
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{
-    CommandHandler, CommandResult, RemoveSchedule, Senders, Success, VERSION_6, VERSION_8, hash_request,
-};
+use crate::command::{CommandHandler, CommandResult, RemoveSchedule, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::UserName;
 use crate::identity::role::Roles;
 use crate::identity::secret::holder_key;
 use crate::identity::{Actor, KeyRecord, UserRecord};
+use crate::migration::OldRule;
 use crate::state::canonical::Format;
 use crate::state::row::{Row, RowKey};
 
@@ -28,7 +27,6 @@ pub struct RemoveUser {
 impl CommandHandler for RemoveUser {
     const NAME: &'static str = "remove_user";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)
@@ -61,7 +59,7 @@ impl CommandHandler for RemoveUser {
         crate::session::variables::erase_values_of(tx, &actor);
         crate::profile::remove_all_of(tx, holder_key(&actor, None));
         crate::inbox::remove_policies_created_by(tx, &actor);
-        if tx.state().is_version_at_least(VERSION_8) {
+        if !tx.state().has_old_rule(OldRule::RemovalLeavesSchedules) {
             let schedules = tx.state().schedules().filter(|schedule| schedule.created_by == actor);
             for id in Vec::from_iter(schedules.map(|schedule| schedule.id.clone())) {
                 RemoveSchedule { id }.apply(tx)?;

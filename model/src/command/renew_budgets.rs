@@ -4,7 +4,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::spending::{Budget, Period, Spending, Window, budgets};
 
@@ -22,8 +22,6 @@ pub struct RenewBudgets {
 impl CommandHandler for RenewBudgets {
     const NAME: &'static str = "renew_budgets";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    // Nodes from before cluster version 6 do not know this command.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let now = tx.now();

@@ -3,20 +3,20 @@
 //! A host that seems to have rebooted might be a clone, with the original machine still running. Runners from before the reboot
 //! are therefore only marked as belonging to an earlier boot (`run_details.boot`). They count as ended once the original machine
 //! has been silent for long enough.
-//! Below cluster version 6 the old behaviour (partly in the module `version_5`) is kept, so that all nodes apply entries alike.
 
 use std::sync::Arc;
 
 use crate::apply::reply::{Code, ObservedKey, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::lease::{hold_at_placement, policy_at_placement};
 use crate::host::{HostRecord, HostState, KillMechanism};
 use crate::id::{Epoch, HostId, RunnerId};
 use crate::identity::Actor;
 use crate::limits::truncate_text;
-use crate::runner::end::{self, EndDecision, version_5};
+use crate::migration::{OldRule, first_ends};
+use crate::runner::end::{self, EndDecision};
 use crate::runner::lifecycle::{
     self, DECLARED_DEAD, EpochEnd, HOST_FENCED, HOST_REBOOTED, clear_lost, end_epoch,
 };
@@ -124,9 +124,8 @@ pub(super) enum ObserveResult {
 
 /// Applies one observation. Stale ones are ignored (rules P2, P15), except as described at `correct_assumed_end`.
 pub(super) fn apply_observation(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> ObserveResult {
-    let is_version_6 = tx.state().is_version_at_least(VERSION_6);
-    // Old nodes do not know `Exit::detail`, so it is stored only from cluster version 6 on (rule P22).
-    if let Some(exit) = observation.exit.as_ref().filter(|exit| !is_version_6 && !exit.detail.is_empty()) {
+    let is_old = tx.state().has_old_rule(OldRule::FirstEnds);
+    if let Some(exit) = observation.exit.as_ref().filter(|exit| is_old && !exit.detail.is_empty()) {
         let exit = Some(Exit { detail: String::new(), ..exit.clone() });
         return apply_observation(tx, host, &Observation { exit, ..observation.clone() });
     }
@@ -135,14 +134,14 @@ pub(super) fn apply_observation(tx: &mut Tx<'_>, host: HostId, observation: &Obs
         return if has_ended { ObserveResult::Acknowledge } else { ObserveResult::UnknownRunner };
     };
     if runner.epoch != Some(observation.epoch) || runner.host != Some(host) {
-        if is_version_6 && has_ended {
+        if has_ended && !is_old {
             correct_assumed_end(tx, host, runner, observation);
         }
         return ObserveResult::Acknowledge;
     }
     if has_ended && is_only_due_to_reboot(tx, host, &runner, observation) {
-        if !is_version_6 && runner.is_live() {
-            version_5::end_by_reboot(tx, runner);
+        if is_old && runner.is_live() {
+            first_ends::end_by_reboot(tx, runner);
         }
         return ObserveResult::Acknowledge;
     }
@@ -171,7 +170,7 @@ fn clear_lost_mark(
     observation: &Observation,
 ) -> RunnerRecord {
     let is_unreachable = tx.state().host(host).is_some_and(|host| host.state == HostState::Unreachable);
-    if is_unreachable && tx.state().is_version_at_least(VERSION_6) {
+    if is_unreachable && !tx.state().has_old_rule(OldRule::FirstEnds) {
         // Keep `HostRebooted`, because the cluster is still waiting to confirm the reboot.
         let lost = runner
             .lost
@@ -202,12 +201,11 @@ fn is_only_due_to_reboot(
 ) -> bool {
     let exit_reason = observation.exit.as_ref().map(|exit| exit.reason.as_str());
     let has_reason = |reason: &str| observation.reason == reason || exit_reason == Some(reason);
-    if tx.state().is_version_at_least(VERSION_6) {
-        return runner.run_details.boot.is_some()
-            && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason);
+    if tx.state().has_old_rule(OldRule::FirstHellos) {
+        let reboot = tx.state().host(host).and_then(|host| host.rebooted);
+        return has_reason(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at);
     }
-    let reboot = tx.state().host(host).and_then(|host| host.rebooted);
-    has_reason(HOST_REBOOTED) && reboot.is_some_and(|reboot| observation.epoch < reboot.at)
+    runner.run_details.boot.is_some() && [HOST_REBOOTED, NOT_WANTED, SHIM_LOST].into_iter().any(has_reason)
 }
 
 /// The reason that a host reports for a runner that the cluster told it to remove, such as a runner from before an apparent reboot.
@@ -226,10 +224,10 @@ fn apply_to_ended_runner(tx: &mut Tx<'_>, runner: RunnerRecord, observation: &Ob
     let exit = exit.or_else(|| runner.exit.clone());
     if no_leftovers {
         let runner = RunnerRecord { exit, rev: observation.rev, ..runner };
-        if tx.state().is_version_at_least(VERSION_6) {
-            lifecycle::settle(tx, runner);
+        if tx.state().has_old_rule(OldRule::FirstEnds) {
+            first_ends::settle_late(tx, RunnerRecord { settled: true, ..runner });
         } else {
-            version_5::settle_late(tx, RunnerRecord { settled: true, ..runner });
+            lifecycle::settle(tx, runner);
         }
     } else if exit != runner.exit {
         tx.put_runner(RunnerRecord { exit, rev: observation.rev, ..runner });
@@ -296,10 +294,9 @@ fn apply_to_live_runner(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: 
     if observation.kill_mechanism != KillMechanism::Unknown {
         runner.kill_mechanism = observation.kill_mechanism;
     }
-    let is_version_6 = tx.state().is_version_at_least(VERSION_6);
-    let started_at = observation
-        .started_at
-        .map(|at| if is_version_6 { clamp_start_time(at, &runner, tx.now()) } else { at });
+    let is_old = tx.state().has_old_rule(OldRule::FirstEnds);
+    let started_at =
+        observation.started_at.map(|at| if is_old { at } else { clamp_start_time(at, &runner, tx.now()) });
     runner.started_at = started_at.or(runner.started_at);
     // A host sends only its newest observation, so a runner that ran briefly can go straight from `Starting` to its end.
     let has_just_started = from == RunnerState::Starting && to != from && runner.started_at.is_some();
@@ -308,16 +305,15 @@ fn apply_to_live_runner(tx: &mut Tx<'_>, mut runner: RunnerRecord, observation: 
     }
     if to.is_ended() {
         let reported_end = extract_end(observation);
-        if has_just_started && is_version_6 {
+        if is_old {
+            return first_ends::end_as_reported(tx, runner, reported_end);
+        }
+        if has_just_started {
             // `end_epoch` must see that the runner ran. After a failure of the host, a runner that was launched with
             // `--on-disconnect keep` is restarted only if it never ran.
             runner.state = RunnerState::Running;
         }
-        return if is_version_6 {
-            end_epoch(tx, runner, reported_end)
-        } else {
-            version_5::end_as_reported(tx, runner, reported_end)
-        };
+        return end_epoch(tx, runner, reported_end);
     }
     runner.state = to;
     runner.reason = truncate_text(&observation.reason);

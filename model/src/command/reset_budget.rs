@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
@@ -29,8 +29,6 @@ pub struct ResetBudget {
 impl CommandHandler for ResetBudget {
     const NAME: &'static str = "reset_budget";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is accepted only after the whole cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The cluster compares this hash to recognise a retry of the request.
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

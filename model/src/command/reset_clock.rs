@@ -17,9 +17,10 @@ use crate::apply::dedup::DEDUP_KEPT_MS;
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::{ClockRecord, ClusterRecord};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::migration::OldRule;
 use crate::state::canonical::Format;
 use crate::state::row::Row;
 use crate::time::Millis;
@@ -28,8 +29,7 @@ use crate::time::Millis;
 /// because their expiry times were computed from the wrong time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ResetClock {
-    /// The new cluster time. From cluster version 6 on, this is always [`Self::LEADER_TIME`]. Before that version, it is the
-    /// time on the node that received the request.
+    /// The new cluster time. Nodes always send [`Self::LEADER_TIME`].
     pub to: Millis,
 }
 
@@ -55,9 +55,8 @@ impl CommandHandler for ResetClock {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let (clock, is_version_6_or_later) = (tx.state().clock(), tx.state().is_version_at_least(VERSION_6));
-        let to =
-            if is_version_6_or_later && self.to == Self::LEADER_TIME { tx.entry_timestamp } else { self.to };
+        let (clock, is_old) = (tx.state().clock(), tx.state().has_old_rule(OldRule::FirstClockReset));
+        let to = if !is_old && self.to == Self::LEADER_TIME { tx.entry_timestamp } else { self.to };
         if to >= clock.now && self.to == Self::LEADER_TIME {
             // Cluster time is not ahead of the leader's clock, so there is nothing to do.
             return Ok(Success::done(Reply::Done));
@@ -71,9 +70,8 @@ impl CommandHandler for ResetClock {
         let reason = format!("the cluster's time was lowered from {} to {to}", clock.now);
         // `dedup_floor` must come down to the new time, or every new request id would be refused. Lowering it further is unsafe:
         // the wrong time might have made the cluster forget earlier requests, and a retry of such a request would be applied
-        // again (rule P25). Cluster versions before 6 keep their old, unsafe behaviour. They lower it by a further
-        // `DEDUP_KEPT_MS`, the time for which requests are remembered.
-        let new_floor = if is_version_6_or_later { to } else { to.minus(DEDUP_KEPT_MS) };
+        // again (rule P25).
+        let new_floor = if is_old { to.minus(DEDUP_KEPT_MS) } else { to };
         tx.put_clock(ClockRecord {
             now: to,
             retention_now: clock.retention_now.min(to),

@@ -5,11 +5,10 @@ use serde::Serialize;
 use crate::apply::dedup::StoredReply;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::{AfterStop, ask_to_stop, requeue};
 use crate::runner::restart::Retry;
 use crate::runner::{RunnerRecord, RunnerState};
@@ -97,11 +96,8 @@ pub(super) fn cancel_back_off(tx: &mut Tx<'_>, runner: RunnerRecord) {
 
 /// Refuses a runner whose command line is unknown. That is the case if the cluster has no record of the launch, and learned of
 /// the runner only from its host's report (rule P14 in docs/internals/protocol.md).
-///
-/// All nodes must get the same result, but older releases lack this check. It is therefore skipped below cluster version 6,
-/// where some nodes might still run such a release.
 fn check_command_line_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
-    if !runner.is_command_unknown() || !tx.state().is_version_at_least(VERSION_6) {
+    if !runner.is_command_unknown() || tx.state().has_old_rule(OldRule::UncheckedRestarts) {
         return Ok(());
     }
     let message =

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::RemoveUser;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::identity::bearer::{self, Bearer, BearerKind, short_id};
@@ -28,8 +28,6 @@ pub struct RevokeBearer {
 impl CommandHandler for RevokeBearer {
     const NAME: &'static str = "revoke_bearer";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster version is at least 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -9,11 +9,12 @@ use super::RemoveHost;
 use super::change_ca::mark_ca_exposed;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::host::HostState;
 use crate::id::HostId;
 use crate::identity::{Actor, KeyRecord, SpkiHash};
+use crate::migration::OldRule;
 use crate::state::row::Row;
 
 /// The most keys in one command. It limits the size of the Raft entry, in which each key takes about 60 bytes.
@@ -73,7 +74,7 @@ fn row_for_unknown_key(tx: &Tx<'_>, spki: SpkiHash, identity: &Actor) -> Option<
     let needs_row = match identity {
         Actor::System => false,
         Actor::Node(id) => state.node(*id).is_some(),
-        Actor::Host(id) => state.is_version_at_least(VERSION_6) || state.host(*id).is_some(),
+        Actor::Host(id) => !state.has_old_rule(OldRule::UnknownHostsKeepKeys) || state.host(*id).is_some(),
         Actor::User(name) => state.user(name).is_some(),
     };
     let registered_at = tx.now();

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::RunnerId;
@@ -25,7 +25,6 @@ pub struct SendMessages {
 impl CommandHandler for SendMessages {
     const NAME: &'static str = "send_messages";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -12,12 +12,13 @@ use serde::Serialize;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::{ClusterRecord, Maintenance};
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::host::{HostLease, HostRecord, HostState};
 use crate::identity::Actor;
 use crate::limits::MAINTENANCE_MS_MAX;
+use crate::migration::OldRule;
 use crate::state::canonical::Format;
 use crate::state::row::Row;
 
@@ -83,12 +84,10 @@ impl CommandHandler for SetMaintenance {
 /// largest extension until the host confirms that its deadlines are back to normal. The command `MarkLeaseBounded` then clears
 /// the extension.
 fn extend_all_leases(tx: &mut Tx<'_>, extension_ms: u64) {
-    // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again. Older
-    // releases did not skip such a host. All nodes must compute the same state, so the skipping starts only at cluster version 6.
-    let is_at_least_version_6 = tx.state().is_version_at_least(VERSION_6);
-    let can_get_grants = |host: &HostRecord| {
-        host.state == HostState::Ready || (!is_at_least_version_6 && host.state != HostState::Removed)
-    };
+    // An unreachable host is granted nothing, so it is skipped; its row gets the extension when it is reachable again.
+    let is_old = tx.state().has_old_rule(OldRule::MaintenanceForAllHosts);
+    let can_get_grants =
+        |host: &HostRecord| host.state == HostState::Ready || (is_old && host.state != HostState::Removed);
     let needs_extension = |host: &&HostRecord| {
         host.host_epoch.is_some() && can_get_grants(host) && host.lease.max_extension_ms < extension_ms
     };

@@ -18,7 +18,7 @@ use crate::state::row::Row;
 pub struct SetNodeAddress {
     pub node: NodeId,
     pub addresses: NodeAddresses,
-    /// The release of the node's program, such as "0.1.0".
+    /// The release of the node's program.
     pub version: String,
     /// The newest cluster version that the node's program supports (rule P22 in docs/internals/protocol.md).
     pub max_version: u32,

@@ -4,9 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::host::Labels;
@@ -41,7 +39,6 @@ pub struct SetPool {
 impl CommandHandler for SetPool {
     const NAME: &'static str = "set_pool";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

@@ -26,7 +26,6 @@ pub struct SetProvider {
 impl CommandHandler for SetProvider {
     const NAME: &'static str = "set_provider";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = crate::VERSION_9;
 
     /// The key is left out, because an export shows this hash.
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {

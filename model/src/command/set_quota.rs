@@ -6,12 +6,11 @@ use serde::Serialize;
 
 use super::create_project::check_max_runners;
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
+use crate::migration::OldRule;
 use crate::project::ProjectRecord;
 use crate::runner::lifecycle::admit_waiting;
 use crate::runner::{QUOTA_REACHED, RunnerRecord, RunnerState};
@@ -52,9 +51,7 @@ impl CommandHandler for SetQuota {
         let reason = format!("max_runners {} -> {}", project.max_runners, self.max_runners);
         tx.put(Row::from(ProjectRecord { max_runners: self.max_runners, ..project }));
         tx.emit_project_event(EventKind::QuotaSet, &self.project, &reason);
-        // All nodes must reach the same state, and older releases lack this step. It therefore runs only once the cluster
-        // version is 6 or later.
-        if tx.state().is_version_at_least(VERSION_6) {
+        if !tx.state().has_old_rule(OldRule::SurplusAdmissionsStay) {
             self.revoke_surplus_admissions(tx);
         }
         admit_waiting(tx, &self.project);
@@ -89,13 +86,12 @@ mod tests {
     //! `p22_` refers to rule P22 in docs/internals/protocol.md.
 
     use crate::Code;
-    use crate::command::VERSION_6;
     use crate::lab::Lab;
     use crate::runner::QUOTA_REACHED;
 
     #[test]
     fn p22_a_higher_quota_admits_the_oldest_runner_and_from_version_6_a_lower_quota_revokes_admissions() {
-        for (version, still_admitted) in [(5, 2), (VERSION_6, 1)] {
+        for (version, still_admitted) in [(5, 2), (6, 1)] {
             let mut lab = crate::lab::lab_at_cluster_version(version);
             lab.create_project("web", 1).unwrap();
             let runners = lab.launch("web", 3);

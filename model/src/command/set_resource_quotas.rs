@@ -9,9 +9,7 @@ use serde::Serialize;
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
@@ -79,8 +77,6 @@ impl CommandHandler for SetResourceQuotas {
     const NAME: &'static str = "set_resource_quotas";
     // `Users` also allows the cluster itself, and thus the leader, to send the command.
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the cluster has been upgraded to version 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is refused when the backlog of events that wait for export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

@@ -4,9 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::constraints::{Amounts, check_amounts, find_host_with_resource};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
@@ -26,8 +24,6 @@ pub struct SetResources {
 impl CommandHandler for SetResources {
     const NAME: &'static str = "set_resources";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is refused until the whole cluster has been upgraded to this version.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is also refused while the backlog is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

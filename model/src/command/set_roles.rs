@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::{ProjectName, UserName};
@@ -34,8 +34,6 @@ pub struct SetRoles {
 impl CommandHandler for SetRoles {
     const NAME: &'static str = "set_roles";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // Clusters that have not been upgraded to version 6 refuse this command.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

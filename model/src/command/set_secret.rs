@@ -6,11 +6,12 @@
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
 use crate::identity::secret::{SecretRecord, holder_key};
 use crate::limits::truncate_text;
+use crate::migration::OldRule;
 use crate::state::canonical::Format;
 use crate::state::query::require_project;
 use crate::state::row::RowKey;
@@ -34,7 +35,6 @@ pub struct SetSecret {
 impl CommandHandler for SetSecret {
     const NAME: &'static str = "set_secret";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     /// The cluster compares this hash to recognise a retry of the request. The secret's value is not hashed, because
     /// `stratavore cluster export` shows the hash, and a short value could be guessed from it.
@@ -81,16 +81,16 @@ impl CommandHandler for SetSecret {
         if !std::str::from_utf8(value.reveal()).is_ok_and(|text| !text.is_empty() && !text.contains('\0')) {
             return Err(Rejected::bad_argument("value", "the value is empty or not text", "give it again"));
         }
-        let is_plain = self.is_plain && tx.state().is_version_at_least(crate::VERSION_8);
+        let is_plain = self.is_plain && !tx.state().has_old_rule(OldRule::NoPlainVariables);
         // Storing the same value again, as a set-up script does, does not change where it may go.
         // Nor does a new value of a key. A new URL is another endpoint.
-        let is_rotation = tx.state().is_version_at_least(crate::VERSION_10) && !name.ends_with("_URL");
+        let is_rotation = !tx.state().has_old_rule(OldRule::RotationScopesSecrets) && !name.ends_with("_URL");
         let unchanged = tx
             .state()
             .secrets_of(holder.clone())
             .find(|secret| secret.name == name && (is_rotation || secret.secret_value == value));
         let is_scoped = unchanged
-            .map_or_else(|| tx.state().is_version_at_least(crate::VERSION_9), |secret| secret.is_scoped);
+            .map_or_else(|| !tx.state().has_old_rule(OldRule::UnscopedSecrets), |secret| secret.is_scoped);
         store(
             tx,
             SecretRecord {

@@ -6,7 +6,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::HostId;
 use crate::identity::Actor;
@@ -33,7 +33,6 @@ pub struct SettleQuestion {
 impl CommandHandler for SettleQuestion {
     const NAME: &'static str = "settle_question";
     const ALLOWED_SENDERS: Senders = Senders::Custom;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn is_allowed_for(&self, actor: &Actor) -> bool {
         *actor == Actor::Host(self.host)

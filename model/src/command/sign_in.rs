@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::cluster::SecretBytes;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_8};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{TokenId, UserName};
 use crate::identity::bearer::{Bearer, BearerKind, DEVICE_LIFETIME_MS, DEVICES_MAX, short_id};
@@ -37,7 +37,6 @@ pub struct SignIn {
 impl CommandHandler for SignIn {
     const NAME: &'static str = "sign_in";
     const ALLOWED_SENDERS: Senders = Senders::Nodes;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_8;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let id = short_id(&self.key);

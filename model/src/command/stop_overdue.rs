@@ -3,7 +3,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, PLACEMENTS_MAX, Senders, Success};
 use crate::runner::lifecycle::{AfterStop, ask_to_stop};
 
 /// Permanently stops the runners that have reached their maximum run time. They are not restarted, whatever their restart policy
@@ -14,7 +14,6 @@ pub struct StopOverdue {}
 impl CommandHandler for StopOverdue {
     const NAME: &'static str = "stop_overdue";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         // Stop only a limited number of runners, so that one Raft entry is quick to apply. This reuses `PLACEMENTS_MAX`, the

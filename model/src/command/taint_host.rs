@@ -3,9 +3,7 @@
 use serde::Serialize;
 
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::constraints::check_names;
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
@@ -26,8 +24,6 @@ pub struct TaintHost {
 impl CommandHandler for TaintHost {
     const NAME: &'static str = "taint_host";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // The command is available only once an operator has raised the cluster's version (its set of enabled features) to 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     // The command is refused while the backlog of events that await export is full.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 

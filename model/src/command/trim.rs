@@ -20,6 +20,7 @@ use crate::cluster::ClockRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::host::{HostRecord, HostState};
 use crate::identity::token::{TokenRecord, TokenState};
+use crate::migration::OldRule;
 use crate::pool::{HostUse, host_uses};
 use crate::state::State;
 use crate::state::row::RowKey;
@@ -190,7 +191,7 @@ fn trim_tokens(tx: &mut Tx<'_>, trim_clock: Millis) {
 /// Nobody tells the cluster when a cloud takes a fleet's machine away.
 fn remove_vanished_hosts(tx: &mut Tx<'_>, trim_clock: Millis) {
     let state = tx.state();
-    if !state.is_version_at_least(crate::VERSION_8) {
+    if state.has_old_rule(OldRule::NoHostReplacement) {
         return;
     }
     let vanished = state.hosts().filter(|host| {

@@ -10,7 +10,7 @@
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6};
+use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::spending::{Charge, Item, METER_RETENTION_MS, Spending, charges};
 use crate::state::State;
 use crate::state::row::RowKey;
@@ -62,8 +62,6 @@ impl TrimSpending {
 impl CommandHandler for TrimSpending {
     const NAME: &'static str = "trim_spending";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    // The cluster refuses this command until all its nodes have been upgraded and its version has been raised to 6.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let removable: Vec<_> = self.removable_rows(tx.state()).take(ROWS_MAX).cloned().collect();

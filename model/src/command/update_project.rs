@@ -4,9 +4,7 @@ use serde::Serialize;
 
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
-use crate::command::{
-    BacklogRefusal, CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request,
-};
+use crate::command::{BacklogRefusal, CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::ProjectName;
@@ -37,16 +35,13 @@ pub struct UpdateProject {
     pub time_zone: Option<String>,
     /// The minimum isolation of the project's runners.
     pub isolation: Option<crate::Isolation>,
-    /// The API refuses this, and the levels with a sandbox, before cluster version 7. Running sandboxes follow the list too.
+    ///  Running sandboxes follow the list too.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sandbox: Option<Box<crate::runner::sandbox::SandboxChange>>,
-    /// The API refuses this before cluster version 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<crate::repository::RepositoryChange>>,
-    /// The API refuses this before cluster version 7.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tells_overlaps: Option<bool>,
-    /// The API refuses this and the next before cluster version 8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gathers_evidence: Option<bool>,
     /// An empty string clears it.
@@ -57,7 +52,6 @@ pub struct UpdateProject {
 impl CommandHandler for UpdateProject {
     const NAME: &'static str = "update_project";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
     /// The command is refused while too many events are waiting to be exported from the cluster.
     const BACKLOG_REFUSAL: BacklogRefusal = BacklogRefusal::WhenFull;
 
@@ -112,8 +106,8 @@ impl CommandHandler for UpdateProject {
         project.weight = self.weight.unwrap_or(project.weight);
         project.isolation = self.isolation.unwrap_or(project.isolation);
         if let Some(change) = &self.sandbox {
-            let version = tx.state().cluster().map_or(0, |cluster| cluster.version);
-            project.sandbox = Some(Box::new(project.sandbox_rules().changed(change, version)?));
+            crate::migration::presets::check_known(tx.state(), change)?;
+            project.sandbox = Some(Box::new(project.sandbox_rules().changed(change)?));
         }
         project.tells_overlaps = self.tells_overlaps.unwrap_or(project.tells_overlaps);
         project.gathers_evidence = self.gathers_evidence.unwrap_or(project.gathers_evidence);

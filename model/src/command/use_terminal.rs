@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_6, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
 use crate::id::RunnerId;
@@ -24,8 +24,6 @@ pub struct UseTerminal {
 impl CommandHandler for UseTerminal {
     const NAME: &'static str = "use_terminal";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    // Nodes older than cluster version 6 do not know this command.
-    const MIN_CLUSTER_VERSION: u32 = VERSION_6;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -1,9 +1,9 @@
 //! The replicated command `WithdrawConcern` closes a question about a task that has continued or ended without an answer.
 
 use super::{CommandHandler, CommandResult, Senders, Success};
+use crate::Reply;
 use crate::apply::tx::Tx;
 use crate::inbox::close_question;
-use crate::{Reply, VERSION_9};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WithdrawConcern {
@@ -13,7 +13,6 @@ pub struct WithdrawConcern {
 impl CommandHandler for WithdrawConcern {
     const NAME: &'static str = "withdraw_concern";
     const ALLOWED_SENDERS: Senders = Senders::System;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_9;
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
         let question = tx

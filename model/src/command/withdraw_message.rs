@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected, Reply};
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, CommandResult, Senders, Success, VERSION_7, hash_request};
+use crate::command::{CommandHandler, CommandResult, Senders, Success, hash_request};
 use crate::event::audit::Arguments;
 use crate::session::mailbox::{self, MessageKind};
 use crate::session::require_session;
@@ -23,7 +23,6 @@ pub struct WithdrawMessage {
 impl CommandHandler for WithdrawMessage {
     const NAME: &'static str = "withdraw_message";
     const ALLOWED_SENDERS: Senders = Senders::Users;
-    const MIN_CLUSTER_VERSION: u32 = VERSION_7;
 
     fn request_hash(&self, format: Format) -> Option<[u8; 32]> {
         hash_request::<Self>(format, self)

@@ -64,8 +64,8 @@ pub(crate) const REFUSED: &str = "refused";
 const TRUNCATION_MARK: &str = " [truncated]";
 
 impl AuditRecord {
-    /// Builds the record of a command. Arguments that are too long are truncated. With `mark_truncation`, which is true from
-    /// cluster version 6 on, they then end in [`TRUNCATION_MARK`].
+    /// Builds the record of a command. Arguments that are too long are truncated. With `mark_truncation`, they
+    /// then end in [`TRUNCATION_MARK`].
     pub(crate) fn from_command(command: &Command, outcome: &'static str, mark_truncation: bool) -> Self {
         let mut arguments = Arguments(String::with_capacity(128));
         command.audit_arguments(&mut arguments);

@@ -60,7 +60,7 @@ pub enum ContributionState {
     Stuck,
     Merged,
     Closed,
-    /// It has answered without a change, or was stopped, and waits for nothing. Since version 8.
+    /// It has answered without a change, or was stopped, and waits for nothing.
     Resting,
 }
 
@@ -101,7 +101,7 @@ pub enum CiSummary {
     Cancelled,
     Overdue,
     Unreadable,
-    /// Every job was skipped. Needs cluster version 9.
+    /// Every job was skipped.
     Skipped,
 }
 
@@ -134,7 +134,7 @@ impl CiSummary {
     }
 }
 
-/// As the word that version 7 has hashed.
+/// As a word, which stored hashes depend on.
 impl Serialize for CiSummary {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())
@@ -165,7 +165,7 @@ impl ReviewSummary {
     }
 }
 
-/// As the word that version 7 has hashed.
+/// As a word, which stored hashes depend on.
 impl Serialize for ReviewSummary {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.as_str())

@@ -6,6 +6,7 @@ use uuid::Uuid;
 use super::{ContributionRecord, ContributionState, ReviewSummary};
 use crate::apply::tx::Tx;
 use crate::id::ProjectName;
+use crate::migration::OldRule;
 use crate::spending::{self, Usage};
 use crate::state::row::RowKey;
 use crate::time::Millis;
@@ -102,7 +103,7 @@ fn id_of_attempts(project: &ProjectName, task: Uuid) -> String {
 /// Attempts get a contribution only when one has won. Until then this row counts them, and it stays if none wins.
 pub(crate) fn begin_attempts(tx: &mut Tx<'_>, project: &ProjectName, task: Uuid) {
     let id = id_of_attempts(project, task);
-    if !tx.state().is_version_at_least(crate::VERSION_9) || tx.state().outcome(&id).is_some() {
+    if tx.state().has_old_rule(OldRule::UncountedAttempts) || tx.state().outcome(&id).is_some() {
         return;
     }
     make_room(tx, project);

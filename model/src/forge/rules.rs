@@ -109,25 +109,6 @@ impl ForgeRules {
         self.branch_prefix.as_deref().unwrap_or("stratavore/")
     }
 
-    /// Whether something is set that a node of version 7 would drop.
-    #[must_use]
-    pub fn needs_version_8(&self) -> bool {
-        let Self { label, poll_ms, ci_wait_ms, rounds, token_limit, linked_only, links, bots, .. } =
-            self.clone();
-        *self
-            != Self {
-                label,
-                poll_ms,
-                ci_wait_ms,
-                rounds,
-                token_limit,
-                linked_only,
-                links,
-                bots,
-                ..Self::default()
-            }
-    }
-
     /// # Errors
     /// Names the first value that is out of range.
     pub fn check(&self) -> Result<(), Rejected> {

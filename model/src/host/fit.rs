@@ -9,12 +9,8 @@ use crate::constraints::{Constraints, shortages};
 use crate::host::load::HostLoad;
 use crate::host::{HostRecord, HostState, Labels};
 use crate::id::HostId;
-use crate::repository::REPOSITORIES_FEATURE;
+use crate::migration::RequiredFeatures;
 use crate::runner::{RunnerRecord, RunnerSpec};
-use crate::session::change::CHANGES_FEATURE;
-use crate::session::checks::TEST_REPORTS_FEATURE;
-use crate::session::checks::{CHECK_PORT_FEATURE, SERVICES_FEATURE};
-use crate::session::resume::FRESH_FEATURE;
 
 /// What a runner needs of its host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -35,16 +31,7 @@ pub struct Need<'a> {
     pub isolation: crate::Isolation,
     /// See [`RunnerSpec::needs_docker`].
     pub needs_docker: bool,
-    /// Whether the host must be able to fetch a git repository, run checks, merge tasks or pass instructions on. One
-    /// release brought them all.
-    pub has_repository: bool,
-    pub needs_test_reports: bool,
-    pub needs_check_port: bool,
-    pub needs_services: bool,
-    /// Whether the host must have [`CHANGES_FEATURE`].
-    pub has_action: bool,
-    /// Likewise for [`FRESH_FEATURE`].
-    pub is_fresh: bool,
+    pub required_features: RequiredFeatures,
     /// A host with one of these features is preferred.
     pub environments: &'a [String],
     /// Whether it counts towards [`HostRecord::busy_tasks_max`].
@@ -88,19 +75,8 @@ impl<'a> Need<'a> {
             feature: spec.session.as_ref().map(|session| &session.needs),
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
-            needs_test_reports: spec.session.as_ref().is_some_and(|session| session.needs_test_reports),
-            needs_check_port: spec.session.as_ref().is_some_and(|session| session.needs_check_port),
-            needs_services: spec.session.as_ref().is_some_and(|session| session.needs_services),
-            has_action: spec.session.as_ref().is_some_and(|session| session.action.is_some()),
-            is_fresh: spec.session.as_ref().is_some_and(|session| session.is_fresh),
             is_busy_task: is_paced(spec),
-            has_repository: spec.session.as_ref().is_some_and(|session| {
-                session.repository.is_some()
-                    || session.publishing.is_some()
-                    || session.checks.is_some()
-                    || session.has_predecessors
-                    || !session.instructions.is_empty()
-            }),
+            required_features: spec.session.as_deref().map(RequiredFeatures::of).unwrap_or_default(),
             environments: spec
                 .session
                 .as_ref()
@@ -120,7 +96,7 @@ impl<'a> Need<'a> {
 }
 
 /// Whether a runner waits for a host that is not busy. Nobody sits in front of a task. One that reserves cores has said what it needs, and a
-/// batch must start at once. No spec has a mode before cluster version 8.
+/// batch must start at once.
 pub(crate) fn is_paced(spec: &RunnerSpec) -> bool {
     spec.session.as_ref().is_some_and(|session| {
         session.mode == Some(crate::session::Mode::Task) && !session.chat && !session.no_queue
@@ -151,7 +127,7 @@ pub enum Misfit {
     Program,
     /// The host does not offer the isolation that the runner asks for, or no Docker engine beside it.
     Isolation,
-    /// The session starts from a git repository, which the host cannot fetch.
+    /// The host's agent has not reported a feature that the session needs.
     Repository,
     Slots,
     Cpu,
@@ -264,15 +240,7 @@ impl Misfit {
                 !need.isolation.is_offered_by(host)
                     || (need.needs_docker && !need.isolation.has_docker_on(host))
             }
-            Self::Repository => {
-                let lacks = |wanted: &str| !host.features.iter().any(|feature| feature == wanted);
-                (need.has_repository && lacks(REPOSITORIES_FEATURE))
-                    || (need.needs_test_reports && lacks(TEST_REPORTS_FEATURE))
-                    || (need.needs_check_port && lacks(CHECK_PORT_FEATURE))
-                    || (need.needs_services && lacks(SERVICES_FEATURE))
-                    || (need.has_action && lacks(CHANGES_FEATURE))
-                    || (need.is_fresh && lacks(FRESH_FEATURE))
-            }
+            Self::Repository => !need.required_features.are_offered_by(host),
             Self::Slots => need.slots > host.slots.saturating_sub(load.slots),
             Self::Cpu => need.cpu_milli > 0 && need.cpu_milli > host.cpu_milli.saturating_sub(load.cpu_milli),
             Self::Memory => {

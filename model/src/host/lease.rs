@@ -17,9 +17,9 @@
 use std::collections::BTreeSet;
 
 use crate::apply::tx::Tx;
-use crate::command::{VERSION_6, VERSION_7, VERSION_8};
 use crate::host::{HostLease, HostRecord, HostState, KillMechanism, LeaseBound};
 use crate::id::{Epoch, HostId, RunnerId};
+use crate::migration::OldRule;
 use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerSpec, RunnerState};
 use crate::session::STEP_CHECKPOINTS_FEATURE;
 use crate::state::State;
@@ -40,7 +40,7 @@ pub const fn has_silence_outlasted(hold_ms: u64, waited_ms: u64) -> bool {
 /// to kill the runner (rule P11).
 pub(crate) fn policy_at_placement(state: &State, runner: &RunnerRecord, host: &HostRecord) -> OnDisconnect {
     // Containers and Docker need set-uid helpers, which do not work in a user namespace.
-    let gets_own_fence = state.is_version_at_least(crate::VERSION_9)
+    let gets_own_fence = !state.has_old_rule(OldRule::NoSandboxFence)
         && runner.spec.isolation == crate::Isolation::Sandbox
         && host.features.iter().any(|feature| feature == SANDBOX_FENCE_FEATURE)
         && state
@@ -55,7 +55,7 @@ pub(crate) fn policy_at_placement(state: &State, runner: &RunnerRecord, host: &H
 
 /// Whether the runner has a strong fence. On a weak host, that is known only once the runner has reported its own.
 fn has_strong_fence(state: &State, host: &HostRecord, runner: &RunnerRecord) -> bool {
-    let has_own = state.is_version_at_least(crate::VERSION_9)
+    let has_own = !state.has_old_rule(OldRule::NoSandboxFence)
         && runner.kill_mechanism == KillMechanism::PidNamespace
         && runner.on_disconnect == OnDisconnect::Stop
         && host.features.iter().any(|feature| feature == SANDBOX_FENCE_FEATURE);
@@ -194,7 +194,7 @@ fn to_coverable<'a>(state: &State, runners: impl Iterator<Item = &'a RunnerRecor
         // `run_details.boot` is set while the runner belongs to an earlier boot that has not yet been silent for long enough.
         let hold_ms = match (runner.run_details.boot, runner.lost) {
             (Some(_), _) => reboot_hold_ms(state, runner),
-            // Before cluster version 6, a runner that was lost in a reboot has no `run_details.boot`. Wait at least for the runner's
+            // A runner that was lost in a reboot might have no `run_details.boot`. Wait at least for the runner's
             // own hold, even if the runner was never reported running. Its shim in the earlier boot might already have had a
             // deadline based on that hold.
             (None, Some(LostReason::HostRebooted)) => runner.hold_ms.max(effective_hold_ms(state, runner)),
@@ -227,34 +227,18 @@ pub(crate) fn awaits_reboot_confirmation(state: &State, runner: &RunnerRecord) -
 }
 
 /// The host epoch of the earlier boot that must be silent before the runner counts as ended, if there is such a boot (rule P8).
-/// That is the boot in which the runner ran, even if the host has rebooted several times since. Before cluster version 6, a runner
-/// does not record its boot, so the boot before the host's current one is used.
+/// That is the boot in which the runner ran, even if the host has rebooted several times since.
 pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
-    if state.is_version_at_least(VERSION_6) {
-        return runner.run_details.boot.map(|boot| boot.host_epoch);
+    if state.has_old_rule(OldRule::FirstHellos) {
+        return crate::migration::first_hellos::earlier_boot_epoch(state, runner);
     }
-    let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
-    // `reboot.at` is the position of the reboot in the Raft log. Epochs are log positions too, so the two can be compared.
-    // `reboot.old` is the host epoch before the reboot. `settled` is false if the runner has ended without proof that its
-    // processes are gone.
-    let is_end_unproven = runner.lost == Some(LostReason::HostRebooted) || !runner.settled;
-    (runner.epoch < Some(reboot.at) && is_end_unproven).then_some(reboot.old)
-}
-
-/// Whether a new boot of the host may start a runner that was ordered before it and has not been reported. The new boot might be a
-/// copy of the machine, while the original has the order too. So from cluster version 7 on, the runner waits until the original's
-/// deadline has passed (rule P8). From version 8 on it also waits on a host that sets no deadlines, which gives the
-/// original the time to reveal the copy.
-pub(crate) fn can_start_in_new_boot(state: &State, runner: &RunnerRecord) -> bool {
-    runner.state == RunnerState::Starting
-        && !state.is_version_at_least(VERSION_8)
-        && !(state.is_version_at_least(VERSION_7) && effective_policy(state, runner) == OnDisconnect::Stop)
+    runner.run_details.boot.map(|boot| boot.host_epoch)
 }
 
 /// How long the earlier boot must be silent: the runner's hold, plus any extension that this boot might have received during
 /// maintenance (rule P13). An unreported runner has a hold of one lease (rule P10), unless a restore might have lost its report.
 pub(crate) fn reboot_hold_ms(state: &State, runner: &RunnerRecord) -> u64 {
-    let is_unreported = state.is_version_at_least(VERSION_7)
+    let is_unreported = !state.has_old_rule(OldRule::TrustedBoots)
         && runner.state == RunnerState::Starting
         && runner.epoch.is_some_and(|epoch| epoch.incarnation == state.incarnation());
     let lease_ms =

@@ -7,7 +7,6 @@
 //! `raised_at_index` is the log index at which the incarnation was last raised, or 0 if there was no recovery. After a recovery,
 //! the cluster waits for each host to send the full list of its runners.
 
-use crate::command::VERSION_6;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
 use crate::identity::SpkiHash;
@@ -39,9 +38,7 @@ impl State {
     /// Whether forgotten hosts might still turn up and be recorded, because there was a recovery.
     #[must_use]
     pub fn might_have_forgotten_hosts(&self) -> bool {
-        // Forgotten hosts are recorded only from cluster version 6 on.
-        self.is_version_at_least(VERSION_6)
-            && self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
+        self.cluster().is_some_and(|cluster| cluster.raised_at_index > 0)
     }
 
     /// Whether a machine that tries to connect should be recorded as a forgotten host. `host` is the id in its certificate, and

@@ -9,6 +9,7 @@ use crate::apply::reply::{Code, Rejected};
 use crate::host::HostRecord;
 use crate::id::{HostId, ProjectName, RunnerName};
 use crate::inbox::QuestionRecord;
+use crate::migration::OldRule;
 use crate::runner::isolation::{FORCED_ISOLATION_FEATURE, Isolation};
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::SessionRecord;
@@ -91,14 +92,14 @@ pub fn check_owner_has_access(state: &State, runner: &RunnerRecord) -> Result<()
     Err(Rejected::new(Code::NotAllowed, message, "stop it and resume it, so that it runs with yours"))
 }
 
-/// [`check_owner_has_access`] for replicated commands, which earlier cluster versions apply without it.
+/// [`check_owner_has_access`] for replicated commands.
 pub(crate) fn check_may_drive(state: &State, runner: Option<&RunnerRecord>) -> Result<(), Rejected> {
-    let runner = runner.filter(|_| state.is_version_at_least(crate::VERSION_9));
+    let runner = runner.filter(|_| !state.has_old_rule(OldRule::SuspendedUsersRun));
     runner.map_or(Ok(()), |runner| check_owner_has_access(state, runner))
 }
 
 /// Checks an answer, whether a person gives it or their policy does.
 pub(crate) fn check_answer(state: &State, caller: &Actor, question: &QuestionRecord) -> Result<(), Rejected> {
-    let session = state.session(question.session).filter(|_| state.is_version_at_least(crate::VERSION_8));
+    let session = state.session(question.session).filter(|_| !state.has_old_rule(OldRule::UncheckedAnswers));
     session.map_or(Ok(()), |session| Recipient::session(session, state).check_input_from(state, caller))
 }

@@ -25,7 +25,7 @@ pub struct SecretRecord {
     pub set_at: Millis,
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_plain: bool,
-    /// It was stored since cluster version 9, so it is not combined with another holder's key or endpoint without consent.
+    /// Whether it is not combined with another holder's key or endpoint without consent.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_scoped: bool,
     /// Makes this row a provider, not a variable. The value is then its key, which is empty if each person brings their own.

@@ -5,6 +5,7 @@ use serde::Serialize;
 use super::{NO_EPOCH, QuestionContent, QuestionRecord, close_question, question_id};
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, Kill, Restart, Selector};
+use crate::migration::OldRule;
 use crate::spending::cost_limit;
 use crate::{EventKind, HostId, Rejected, SessionRecord};
 
@@ -45,16 +46,13 @@ impl Concern {
         let Some(answer) = &mut question.answer else { return Ok(()) };
         // A reply in a chat arrives as text.
         let word = if answer.choice.is_empty() { &answer.text } else { &answer.choice }.trim();
-        let takes_cents = tx.state().is_version_at_least(crate::VERSION_10);
+        let takes_cents = !tx.state().has_old_rule(OldRule::WholeDollars);
         let amount = micro_usd(word, takes_cents).filter(|_| self == Self::CostLimit);
         let word = if amount.is_some() { CONTINUE } else { word };
         let Some(choice) = self.choices().iter().copied().find(|choice| choice.eq_ignore_ascii_case(word))
         else {
             let advice = match self {
-                Self::CostLimit if takes_cents => {
-                    "answer continue or stop, or give a new limit in dollars, like 37.50"
-                }
-                Self::CostLimit => "answer continue or stop, or give a new limit in whole dollars, like 100",
+                Self::CostLimit => "answer continue or stop, or give a new limit in dollars, like 37.50",
                 Self::NoProgress => "answer wait or stop",
                 Self::UsageLimit => "answer wait, retry or stop",
             };

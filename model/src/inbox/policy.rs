@@ -8,10 +8,10 @@ use serde::Serialize;
 
 use super::{QuestionRecord, TOOL};
 use crate::apply::tx::Tx;
-use crate::command::VERSION_8;
 use crate::id::ProjectName;
 use crate::identity::role::{Roles, UserRole};
 use crate::identity::{Actor, account};
+use crate::migration::OldRule;
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::Millis;
@@ -46,7 +46,7 @@ impl PolicyRecord {
     /// If a denial went with its author, other people's policies would allow what it has denied.
     #[must_use]
     pub fn outlives_author(&self, state: &State) -> bool {
-        !self.allows && state.is_version_at_least(VERSION_8)
+        !self.allows && !state.has_old_rule(OldRule::RemovalLeavesSchedules)
     }
 
     /// Lifting a denial takes its author's role, and an admin once the author has none.
@@ -80,12 +80,12 @@ pub(crate) fn matching_policy<'a>(
     // More blanks between its words leave a command the same, and must not get it past a denial.
     let is_denied_without_blanks = |policy: &PolicyRecord| {
         !policy.allows
-            && state.is_version_at_least(crate::command::VERSION_7)
+            && !state.has_old_rule(OldRule::LiteralDenials)
             && deny_pattern_matches(&collapse_blanks(&policy.pattern), &collapse_blanks(subject))
     };
     let is_denied_in_other_spelling = |policy: &PolicyRecord| {
         !policy.allows
-            && state.is_version_at_least(VERSION_8)
+            && !state.has_old_rule(OldRule::DenialsByText)
             && policy.tool.eq_ignore_ascii_case("Bash")
             && super::spelling::runs_command(&policy.pattern, subject)
     };

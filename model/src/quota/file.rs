@@ -8,6 +8,7 @@ use super::{Quotas, Resource, check_amount};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::event::EventKind;
+use crate::migration::OldRule;
 use crate::project::ProjectRecord;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::Workspace;
@@ -59,7 +60,7 @@ impl RunnerSpec {
     /// Whether it starts again after a full disk or a stray TERM. A restart policy decides that by itself.
     #[must_use]
     pub fn outlasts_host_faults(&self, state: &crate::State) -> bool {
-        state.is_version_at_least(crate::VERSION_9)
+        !state.has_old_rule(OldRule::HostFaultsEndTasks)
             && self.is_agent_task()
             && self.restart == crate::runner::RestartPolicy::Never
     }

@@ -1,6 +1,5 @@
 //! Decides whether a runner starts again after it has ended. The decision is the table below. It depends only on the cause (rows)
-//! and on what the user requested (columns), not on how the cluster learned of the end. A cluster that is still at cluster
-//! version 5 (release 0.1.0) uses [`version_5`] instead.
+//! and on what the user requested (columns), not on how the cluster learned of the end.
 //!
 //! The first two columns are the values of `--on-disconnect`, for a runner without `--restart`. The next two columns are values
 //! of `--restart`, which only a `stop` runner can have. The last two apply once a user has run `stratavore kill` or
@@ -22,27 +21,24 @@
 //! - `stays`: the runner stays ended.
 //! - `policy`: it restarts after the back-off of `--restart`, unless it has reached the limit on restarts.
 //! - `elsewhere`: it restarts on any host that fits, as often as needed, with a back-off that grows to five minutes. After a
-//!   host failure or a deadline the first restart is immediate, and from cluster version 7 on the back-off grows to 8 s only.
+//!   host failure or a deadline the first restart is immediate, and the back-off grows to 8 s only.
 //! - `at once`: it restarts without a back-off.
 //! - `-`: a drain does not stop a `keep` runner.
 //! - (*): a runner that was never reported running has no work to lose, and is queued again (rule P10 in docs/internals/protocol.md).
-//! - (**): a `keep` runner has a deadline only until its host hears that its start is recorded. Before cluster version 7 this
-//!   counts as a failure of the host.
+//! - (**): a `keep` runner has a deadline only until its host hears that its start is recorded.
 //!
 //! A person stops all runners on a host with `stratavore down` or `stratavore-agent stop --runners`.
 //!
 //! A runner restarts only when it is proven that no process of its old epoch is left (rule P8). Until then the restart waits,
 //! and the runner's record says that a restart is wanted.
 
-use crate::command::VERSION_7;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::{EpochEnd, HOST_REBOOTED};
 use crate::runner::restart::{RESTARTS_MAX, Retry, STABLE_MS, backoff_ms, format_restart_count};
 use crate::runner::{Exit, OnDisconnect, RestartPolicy, RunnerRecord, RunnerState, Want};
 use crate::session::parking;
 use crate::state::State;
 use crate::time::Millis;
-
-pub(crate) mod version_5;
 
 /// How many extra times the back-off is doubled when a session has run out of memory. The first delay is then 8 s. That gives the
 /// host time to report that it is short of memory, so that it is not chosen again.
@@ -142,7 +138,7 @@ impl Cause {
             // The host reports that it was asked to stop the runner for a restart or for parking. The report is trusted even if
             // the runner's record has no such request, because a restore from a backup might have lost the request (rule P30).
             "restarted" | parking::PARKED => Self::StoppedToRestart,
-            "lease_expired" if state.is_version_at_least(VERSION_7) => Self::Deadline,
+            "lease_expired" if !state.has_old_rule(OldRule::FirstBackOff) => Self::Deadline,
             "lease_expired" | "shim_lost" | "unkillable" | "host_shutdown" | "host_rebooted"
             | "host_fenced" | "host_removed" | "lost_with_host" | "declared_dead" => Self::HostFailure,
             // This covers "killed", "host_stopped", "stopped", "closed_while_lost", and any reason that a later release adds. The
@@ -216,7 +212,8 @@ pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> En
     // id. If `keep` is in force, the runner might then still run on the original machine. The first arm below is therefore an
     // exception to the table: if a runner requested `stop` but got `keep`, only a person may restart it after a reboot.
     // One that was never reported is queued again, as on any other host.
-    let is_unreported = state.is_version_at_least(crate::VERSION_8) && runner.state == RunnerState::Starting;
+    let is_unreported =
+        !state.has_old_rule(OldRule::TrustedBootsOfSilentHosts) && runner.state == RunnerState::Starting;
     let might_still_run =
         end.reason == HOST_REBOOTED && runner.on_disconnect == OnDisconnect::Keep && !is_unreported;
     match action_for(cause, Requested::from_runner(runner)) {
@@ -234,11 +231,13 @@ pub(crate) fn decide(state: &State, runner: &RunnerRecord, end: &EpochEnd) -> En
             let backoff_steps = match cause {
                 Cause::StartFailed => Some(counters.involuntary_restarts),
                 Cause::Memory => Some(counters.involuntary_restarts.saturating_add(MEMORY_BACKOFF_STEPS)),
-                _ if state.is_version_at_least(VERSION_7) => counters
+                _ if state.has_old_rule(OldRule::FirstBackOff) => {
+                    counters.involuntary_restarts.checked_sub(1)
+                }
+                _ => counters
                     .involuntary_restarts
                     .checked_sub(1)
                     .map(|steps| steps.min(HOST_FAILURE_BACKOFF_STEPS_MAX)),
-                _ => counters.involuntary_restarts.checked_sub(1),
             };
             let shut_down = runner.host.filter(|_| end.reason == "host_shutdown");
             let least_ms =

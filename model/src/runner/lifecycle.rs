@@ -2,18 +2,15 @@
 //! asking it to stop.
 //!
 //! A runner's `run_details` are extra facts about its current epoch, such as that it is being moved to another host or parked.
-//!
-//! Cluster version 6 fixed several bugs. Old and new nodes must apply Raft entries identically during an upgrade, so the old
-//! behaviour stays until an operator raises the cluster to version 6.
 
 use std::sync::Arc;
 
 use crate::apply::tx::Tx;
-use crate::command::VERSION_6;
 use crate::event::EventKind;
 use crate::host::KillMechanism;
 use crate::id::ProjectName;
-use crate::runner::end::{self, EndDecision, version_5};
+use crate::migration::{OldRule, first_ends};
+use crate::runner::end::{self, EndDecision};
 use crate::runner::restart::{EARLIER_STARTS_MAX, PastStart, RESTART_BACKOFF, RESTART_LIMIT, Retry};
 use crate::runner::{
     Exit, LostReason, OnDisconnect, PAUSED, QUOTA_REACHED, RunDetails, RunnerRecord, RunnerState, Want,
@@ -112,8 +109,8 @@ const LEFTOVERS_GONE: &str = "nothing of its last start is left";
 /// Ends an epoch although its host has not reported the end. Either the cluster has proof that the epoch is over, or an operator
 /// has declared it dead (rules P8, P15). If the runner has already ended, this only settles it.
 pub(crate) fn end_epoch_without_report(tx: &mut Tx<'_>, runner: RunnerRecord, reason: &str) {
-    if !tx.state().is_version_at_least(VERSION_6) {
-        return version_5::close_epoch(tx, runner, reason);
+    if tx.state().has_old_rule(OldRule::FirstEnds) {
+        return first_ends::close_epoch(tx, runner, reason);
     }
     if !runner.is_live() {
         return settle(tx, runner);
@@ -154,7 +151,7 @@ pub(crate) fn record_end(tx: &mut Tx<'_>, mut runner: RunnerRecord, end: EpochEn
 /// that the restart event shows.
 pub(crate) fn requeue(tx: &mut Tx<'_>, runner: RunnerRecord, why: &str) {
     let runner =
-        if tx.state().is_version_at_least(VERSION_6) { add_last_start_to_history(runner) } else { runner };
+        if tx.state().has_old_rule(OldRule::FirstEnds) { runner } else { add_last_start_to_history(runner) };
     let admitted = !runner.spec.exemption.is_empty() || has_quota_place(tx, &runner.project);
     let queue_place = tx.next_queue_place();
     let is_backing_off = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
@@ -280,7 +277,7 @@ pub(crate) fn ask_to_stop(tx: &mut Tx<'_>, runner: RunnerRecord, force: bool, af
     };
     let wants_restart = after != AfterStop::End;
     let run_details = RunDetails {
-        is_moving: after == AfterStop::Move && tx.state().is_version_at_least(VERSION_6),
+        is_moving: after == AfterStop::Move && !tx.state().has_old_rule(OldRule::FirstEnds),
         ..runner.run_details
     };
     if want == runner.want && wants_restart == runner.restart_wanted && run_details == runner.run_details {

@@ -40,8 +40,7 @@ pub struct Retry {
     pub not_before: Millis,
     /// The time of the runner's last placement, or 0 if it was never placed.
     pub placed_at: Millis,
-    /// The runner's previous start. Before cluster version 6, only restarts by the restart policy update this field. (The cluster
-    /// version says which features the cluster has enabled.)
+    /// The runner's previous start.
     pub last: Option<PastStart>,
     /// The number of restarts in a row that neither the command nor a person caused, for example after host failures. It is reset
     /// by a stable start, when the command exits, and when a person runs `stratavore restart`.

@@ -7,10 +7,10 @@ use serde::Serialize;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::{VERSION_7, VERSION_8};
 use crate::event::EventKind;
 use crate::inbox::{ALLOW, ALWAYS, QuestionRecord};
 use crate::limits::truncate_text;
+use crate::migration;
 use crate::project::ProjectRecord;
 use crate::runner::RunnerSpec;
 use crate::runner::isolation::Isolation;
@@ -65,10 +65,14 @@ pub struct SandboxRules {
     pub image: String,
 }
 
-/// Those of a project from before cluster version 8. An upgrade gives it no further preset.
+/// Those of a project that stores none.
 impl Default for SandboxRules {
     fn default() -> Self {
-        Self { network: Network::default(), allowed: presets::defaults(VERSION_7), image: String::new() }
+        Self {
+            network: Network::default(),
+            allowed: migration::presets::UNSTORED.map(String::from).into(),
+            image: String::new(),
+        }
     }
 }
 
@@ -97,9 +101,7 @@ impl ProjectRecord {
 impl SandboxRules {
     /// What a new project stores.
     pub(crate) fn of_new_project(state: &State) -> Option<Box<Self>> {
-        let version = if state.is_version_at_least(crate::VERSION_9) { crate::VERSION_9 } else { VERSION_8 };
-        let rules = || Box::new(Self { allowed: presets::defaults(version), ..Self::default() });
-        state.is_version_at_least(VERSION_8).then(rules)
+        migration::presets::stored(state, Self { allowed: presets::defaults(), ..Self::default() })
     }
 
     /// The patterns of the listed hosts, with the presets written out.
@@ -122,19 +124,19 @@ impl SandboxRules {
         self.allowed.iter().any(|listed| listed == entry)
     }
 
-    pub(crate) fn changed(mut self, change: &SandboxChange, version: u32) -> Result<Self, Rejected> {
+    pub(crate) fn changed(mut self, change: &SandboxChange) -> Result<Self, Rejected> {
         if change.allow.len() + change.disallow.len() > 2 * ENTRIES_MAX {
             return Err(full_error());
         }
         for typed in &change.disallow {
-            let entry = parse_entry(typed, version)?;
+            let entry = parse_entry(typed)?;
             if !self.allows(&entry) {
                 let next = "`stratavore projects PROJECT --verbose` shows the list";
                 return Err(Rejected::bad_argument("disallow", format!("{entry} is not on the list"), next));
             }
             self.allowed.retain(|listed| *listed != entry);
         }
-        change.allow.iter().try_for_each(|typed| add(&mut self.allowed, parse_entry(typed, version)?))?;
+        change.allow.iter().try_for_each(|typed| add(&mut self.allowed, parse_entry(typed)?))?;
         if let Some(image) = &change.image {
             check_image("image", image)?;
             self.image.clone_from(image);
@@ -164,15 +166,14 @@ fn add(list: &mut Vec<String>, entry: String) -> Result<(), Rejected> {
 }
 
 /// Checks an entry as a person types it, and returns it as it is stored.
-fn parse_entry(typed: &str, version: u32) -> Result<String, Rejected> {
+fn parse_entry(typed: &str) -> Result<String, Rejected> {
     let (typed, lower) = (typed.trim(), typed.trim().to_ascii_lowercase());
     let refuse = |what: &str, next: &str| {
         Rejected::bad_argument("allow", format!("{:?} is not {what}", truncate_text(typed)), next)
     };
     if lower.starts_with('@') {
-        let known = PRESETS.iter().filter(|preset| preset.since <= version.max(VERSION_7));
-        let permissions = [WEB_TOOLS, HOST_LOGIN].into_iter().chain((version >= VERSION_8).then_some(DOCKER));
-        let names: Vec<_> = known.map(|preset| preset.name).chain(permissions).collect();
+        let names: Vec<_> =
+            PRESETS.iter().map(|preset| preset.name).chain([WEB_TOOLS, HOST_LOGIN, DOCKER]).collect();
         let is_known = names.contains(&lower.as_str());
         return is_known
             .then_some(lower)
@@ -301,15 +302,12 @@ mod tests {
             ("git:3000", "git:3000"),
             ("git:https://example.com/Team/web.git", "git:https://example.com/Team/web.git"),
         ] {
-            assert_eq!(parse_entry(typed, VERSION_8).ok().as_deref(), Some(stored));
+            assert_eq!(parse_entry(typed).ok().as_deref(), Some(stored));
         }
         for typed in
             ["", "*", "a b", "a.*.com", "example.com/path", "example.com:0", "@all", "git:https://me:pw@a/b"]
         {
-            assert!(
-                parse_entry(typed, VERSION_8).is_err_and(|refusal| !refusal.message.contains("pw")),
-                "{typed}"
-            );
+            assert!(parse_entry(typed).is_err_and(|refusal| !refusal.message.contains("pw")), "{typed}");
         }
     }
 
@@ -323,30 +321,19 @@ mod tests {
         };
         let rules = SandboxRules::default();
         let rules = rules
-            .changed(
-                &change("@hex a.test A.test @web-tools git:http://g/r", "@npm @pypi @cargo @apt"),
-                VERSION_8,
-            )
+            .changed(&change("@hex a.test A.test @web-tools git:http://g/r", "@npm @pypi @cargo @apt"))
             .unwrap();
         assert_eq!(Vec::from_iter(rules.hosts()), ["repo.hex.pm", "builds.hex.pm", "a.test"]);
         assert_eq!(Vec::from_iter(rules.remotes()), ["http://g/r"]);
-        assert!(rules.allows(WEB_TOOLS) && rules.changed(&change("", "b.test"), VERSION_8).is_err());
-    }
-
-    #[test]
-    fn nodes_of_version_7_keep_agreeing_on_presets() {
-        assert_eq!(SandboxRules::default().allowed, ["@npm", "@pypi", "@cargo", "@apt"]);
-        for entry in ["@storage", DOCKER] {
-            assert!(parse_entry(entry, VERSION_7).is_err() && parse_entry(entry, VERSION_8).is_ok());
-        }
+        assert!(rules.allows(WEB_TOOLS) && rules.changed(&change("", "b.test")).is_err());
     }
 
     #[test]
     fn a_new_project_reaches_the_package_managers_and_no_shared_storage() {
-        let rules = SandboxRules { allowed: presets::defaults(VERSION_8), ..SandboxRules::default() };
+        let rules = SandboxRules { allowed: presets::defaults(), ..SandboxRules::default() };
         assert!(["@go", "@maven", "@rubygems"].iter().all(|name| rules.allows(name)));
         for host in rules.hosts() {
-            assert_eq!(parse_entry(host, VERSION_8).ok().as_deref(), Some(host));
+            assert_eq!(parse_entry(host).ok().as_deref(), Some(host));
             assert!(
                 !["github", "googleapis", "amazonaws"].iter().any(|shared| host.contains(shared)),
                 "{host}"

@@ -10,8 +10,6 @@ use super::{SHORT_TEXT_BYTES_MAX, SessionRecord, SessionSpec};
 use crate::apply::reply::{Code, Rejected};
 use crate::{HostState, State};
 
-/// The feature of a host that records changes, and carries out a [`ChangeAction`].
-pub const CHANGES_FEATURE: &str = "changes";
 /// Every node keeps these texts of all sessions in memory.
 const DESCRIPTION_BYTES_MAX: usize = 4096;
 const WARNING_BYTES_MAX: usize = 800;
@@ -26,7 +24,7 @@ pub(super) const DETACHED_BASE: &str = "detached_base";
 /// The API's message `SessionChange` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Change {
-    /// `None` if a host of an earlier release has reported since.
+    /// `None` if a run has reported since without saying.
     pub tree: Option<String>,
     pub base: Option<String>,
     pub branch: Option<String>,
@@ -236,7 +234,7 @@ impl SessionRecord {
                 status => (status, change.report.as_ref()),
             };
         }
-        // A host of an earlier release only reports the checks of its last run.
+        // Without a record of the change, there are only the checks of its last run.
         let judged = self.result(state).and_then(|result| result.checkpoint);
         let is_edited = judged.is_some_and(|judged| judged != self.summary.checkpoint);
         match of_run {
@@ -336,11 +334,6 @@ impl SessionRecord {
     /// Whether some host could run its checks without calling the model.
     #[must_use]
     pub fn can_be_checked(&self, state: &State) -> bool {
-        state.is_version_at_least(crate::VERSION_10)
-            && state.hosts().any(|host| {
-                host.state == HostState::Ready
-                    && self.spec.isolation.is_offered_by(host)
-                    && host.features.iter().any(|feature| feature == CHANGES_FEATURE)
-            })
+        state.hosts().any(|host| host.state == HostState::Ready && self.spec.isolation.is_offered_by(host))
     }
 }

@@ -6,10 +6,6 @@ use serde::Serialize;
 
 use crate::apply::reply::Rejected;
 
-/// The feature of a host that accepts `checks.port`.
-pub const CHECK_PORT_FEATURE: &str = "check-port";
-/// The feature of a host that runs database servers in a sandbox, and accepts `checks.not_run`.
-pub const SERVICES_FEATURE: &str = "services";
 const UNTESTED_RANGES_MAX: usize = 200;
 const LAST_LINES_BYTES_MAX: usize = 1200;
 const COMMANDS_MAX: usize = 32;
@@ -17,8 +13,6 @@ const COMMAND_BYTES_MAX: usize = 4096;
 const ROUNDS_MAX: u32 = 100;
 const SUMMARY_BYTES_MAX: usize = 2048;
 const VERDICTS_MAX: usize = 16;
-/// The feature of a host that reads test reports, and the keys under `checks` that came with them.
-pub const TEST_REPORTS_FEATURE: &str = "test-reports";
 
 /// The values of [`CheckReport::state`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -162,30 +156,6 @@ impl CheckReport {
             .iter()
             .filter_map(|tests| tests.verdicts.get(verdict).copied())
             .fold(0, u64::saturating_add)
-    }
-
-    /// Whether it shows that the project's file needs [`TEST_REPORTS_FEATURE`].
-    pub(crate) fn has_newer_keys(&self) -> bool {
-        self.known_failures() > 0
-            || !self.skipped.is_empty()
-            || self.results.iter().any(|result| result.name.is_some())
-    }
-
-    pub(super) fn reset_fields_of_version_9(&mut self) {
-        self.tests.clear();
-        self.skipped.clear();
-        self.unchecked.clear();
-        self.more_unchecked = None;
-        for result in &mut self.results {
-            result.name = None;
-            result.is_explained = false;
-        }
-    }
-
-    pub(super) fn reset_fields_of_version_10(&mut self) {
-        self.coverage = None;
-        self.last_lines = None;
-        self.waived.clear();
     }
 
     pub(super) fn truncate(&mut self) {

@@ -4,8 +4,8 @@
 //! tried elsewhere, but only a few times. The host reports the failure before the runner exits, which proves that nothing has run.
 
 use super::{SessionRecord, SessionState, Summary, session_of_runner};
-use crate::VERSION_8;
 use crate::host::fit::{Need, first_misfit_reason};
+use crate::migration::OldRule;
 use crate::runner::lifecycle::EpochEnd;
 use crate::runner::{OnDisconnect, RunnerRecord, RunnerState, Want};
 use crate::state::State;
@@ -19,7 +19,7 @@ const ANOTHER_HOST: &str = "another host";
 fn has_another_host(state: &State, runner: &RunnerRecord) -> bool {
     let tried = Vec::from_iter(runner.hosts_that_failed_to_start().chain(runner.host));
     let need = Need::of(runner);
-    state.is_version_at_least(VERSION_8)
+    !state.has_old_rule(OldRule::NoOtherHostTried)
         && runner.want == Want::Run
         && runner.spec.on_disconnect == OnDisconnect::Stop
         && tried.len() < HOSTS_TRIED_MAX
@@ -49,8 +49,11 @@ pub(crate) fn detect(state: &State, runner: &RunnerRecord, end: &mut EpochEnd) {
     else {
         return;
     };
-    let unstarted =
-        if state.is_version_at_least(VERSION_8) { runner.hosts_that_failed_to_start().count() } else { 0 };
+    let unstarted = if state.has_old_rule(OldRule::NoOtherHostTried) {
+        0
+    } else {
+        runner.hosts_that_failed_to_start().count()
+    };
     // A plain command cannot resume.
     let is_resuming = runner.restarts as usize > unstarted
         && runner.spec.session.as_ref().is_some_and(|spec| spec.agent != "command");
@@ -68,7 +71,7 @@ pub(crate) fn detect(state: &State, runner: &RunnerRecord, end: &mut EpochEnd) {
         }
         // Its files were prepared, and then its sandbox has failed.
         Some(_)
-            if state.is_version_at_least(crate::VERSION_9)
+            if !state.has_old_rule(OldRule::HostFaultsEndTasks)
                 && runner.spec.is_agent_task()
                 && runner.spec.isolation.is_sandboxed()
                 && has_another_host(state, runner) =>
@@ -83,7 +86,7 @@ pub(crate) fn detect(state: &State, runner: &RunnerRecord, end: &mut EpochEnd) {
 }
 
 fn is_deferred(state: &State, summary: &Summary) -> bool {
-    state.is_version_at_least(VERSION_8)
+    !state.has_old_rule(OldRule::NoOtherHostTried)
         && summary.closed
         && summary.start.as_ref().is_some_and(|start| start.waits_for == ANOTHER_HOST)
 }

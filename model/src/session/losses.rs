@@ -4,8 +4,9 @@ use serde::Serialize;
 
 use super::{SessionRecord, session_of_runner};
 use crate::apply::tx::Tx;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::{EpochEnd, HOST_FENCED, HOST_REBOOTED, requeue};
-use crate::{HostId, HostRecord, Millis, RunnerRecord, State, VERSION_10, Want};
+use crate::{HostId, HostRecord, Millis, RunnerRecord, State, Want};
 
 /// A session is not resumed automatically once this many hosts have died under it within [`WINDOW_MS`].
 const LOSSES_MAX: usize = 3;
@@ -32,7 +33,7 @@ impl SessionRecord {
         end: &EpochEnd,
         now: Millis,
     ) -> bool {
-        let is_version_10 = state.is_version_at_least(VERSION_10);
+        let is_old = state.has_old_rule(OldRule::LossesAreFinal);
         // A user has restarted it since it reached the limit.
         if self.losses.len() >= LOSSES_MAX {
             self.losses.clear();
@@ -42,10 +43,10 @@ impl SessionRecord {
         if [HOST_FENCED, HOST_REBOOTED].contains(&end.reason.as_str()) {
             self.losses.push(now);
         }
-        let fenced_host = runner.host.filter(|_| is_version_10 && end.reason == HOST_FENCED);
+        let fenced_host = runner.host.filter(|_| !is_old && end.reason == HOST_FENCED);
         self.fences.extend(fenced_host.map(|host| Fence { host, at: now }));
         let is_below_limit = self.losses.len() < LOSSES_MAX;
-        if !is_below_limit && !is_version_10 {
+        if !is_below_limit && is_old {
             self.losses.clear();
         }
         is_below_limit

@@ -8,17 +8,15 @@ use uuid::Uuid;
 
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::VERSION_7;
 use crate::identity::Actor;
 use crate::inbox::{DENY, OPTIONS, POLICY, QuestionRecord};
+use crate::migration::OldRule;
 use crate::runner::{RunnerRecord, RunnerState, Want};
 use crate::session::{SessionRecord, session_of_runner};
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::Millis;
 
-/// The feature of a host whose agent fetches messages.
-pub const MESSAGES_FEATURE: &str = "messages";
 /// The most messages that wait for one session.
 pub const MESSAGES_MAX: usize = 256;
 /// A longer text is kept in the session store, and the mailbox only names it.
@@ -182,15 +180,11 @@ pub fn takes_messages(state: &State, session: &SessionRecord) -> bool {
             && !owner.reason.is_empty()
             && owner.spec.session.as_ref().is_some_and(|spec| spec.has_conversation())
     };
-    state.is_version_at_least(VERSION_7)
+    !state.has_old_rule(OldRule::NoMailbox)
         && (session.summary.takes_messages || session.owning_runner(state).is_some_and(is_queued))
         && session.owning_runner(state).filter(goes_on).is_some_and(|owner| {
-            owner.host.and_then(|host| state.host(host)).is_none_or(|host| fetches_messages(&host.features))
+            owner.host.and_then(|host| state.host(host)).is_none_or(crate::migration::hosts::fetches_messages)
         })
-}
-
-pub(crate) fn fetches_messages(features: &[String]) -> bool {
-    features.iter().any(|feature| feature == MESSAGES_FEATURE)
 }
 
 /// How many messages can be delivered to the session.
@@ -278,7 +272,7 @@ pub(crate) fn add_from_cluster(
 /// Whether the session of a closed question goes on, so that an answer can still reach it as text.
 pub(crate) fn can_pass_on_answer(state: &State, question: &QuestionRecord) -> bool {
     let runner = state.runner(question.runner).filter(|runner| runner.is_live() || runner.restart_wanted);
-    state.is_version_at_least(VERSION_7)
+    !state.has_old_rule(OldRule::NoMailbox)
         && runner.is_some_and(|runner| session_of_runner(state, runner).is_some())
 }
 
@@ -292,7 +286,7 @@ pub(crate) fn add_late_answer(tx: &mut Tx<'_>, question: &QuestionRecord) {
     // The egress proxy has asked such a question, not the model.
     if answer.through == POLICY
         || question.asked.kind == crate::inbox::NETWORK
-        || !tx.state().is_version_at_least(VERSION_7)
+        || tx.state().has_old_rule(OldRule::NoMailbox)
         || tx.state().session(question.session).is_none_or(|session| session.deleted)
     {
         return;

@@ -14,6 +14,7 @@ use crate::event::EventKind;
 use crate::host::HostRecord;
 use crate::host::fit::{Need, first_misfit_reason};
 use crate::id::ProjectName;
+use crate::migration::OldRule;
 use crate::runner::lifecycle::EpochEnd;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::mailbox;
@@ -60,7 +61,7 @@ pub(crate) fn validate_and_complete_session_spec(
         return Err(Rejected::bad_argument("spec.session", message, "put long text into a file"));
     }
     session_spec.source(state).map_or(Ok(()), SessionRecord::check_is_no_preview)?;
-    // A client of an earlier release sends the spec back without these.
+    // A client might send the spec back without these.
     let source = session_spec.source(state).and_then(|source| source.spec.session.as_deref());
     if let Some(source) = source.filter(|_| session_spec.instructions.is_empty()) {
         (session_spec.profile, session_spec.instructions) =
@@ -95,7 +96,7 @@ pub(crate) fn validate_and_complete_session_spec(
             && source.spec.session.as_ref().is_some_and(|own| own.has_default_hold)
     });
     session_spec.has_default_hold =
-        (session_spec.has_default_hold || inherits_default) && state.is_version_at_least(crate::VERSION_10);
+        (session_spec.has_default_hold || inherits_default) && !state.has_old_rule(OldRule::NoTaskHold);
     session_spec.complete_plan(state)?;
     session_spec.check_action(state)?;
     session_spec.check_resume_choices(state)?;
@@ -195,7 +196,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
     };
-    if tx.state().is_version_at_least(crate::VERSION_7) {
+    if !tx.state().has_old_rule(OldRule::NoMailbox) {
         // Of other modes only the host can tell, by their arguments.
         summary.takes_messages = is_chat;
         summary.checks = None;
@@ -203,7 +204,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         mailbox::add_launch_message(tx, &runner);
     }
     let resumed_by = Some(runner.created_by.clone())
-        .filter(|person| *person != created_by && tx.state().is_version_at_least(crate::VERSION_7));
+        .filter(|person| *person != created_by && !tx.state().has_old_rule(OldRule::BareSessions));
     let session = SessionRecord {
         id,
         name: runner.name.clone(),
@@ -256,7 +257,7 @@ pub(crate) fn check_still_owns(state: &State, runner: &RunnerRecord) -> Result<(
 /// not if too many hosts have died while running it.
 pub(crate) fn record_end_and_may_resume(tx: &mut Tx<'_>, runner: &RunnerRecord, end: &EpochEnd) -> bool {
     let Some(mut session) = session_of_runner(tx.state(), runner).cloned() else { return true };
-    session.has_succeeded = tx.state().is_version_at_least(crate::VERSION_7)
+    session.has_succeeded = !tx.state().has_old_rule(OldRule::BareSessions)
         && super::result::is_good_exit(end.state, end.exit.as_ref());
     session.active_at = tx.now();
     let may_resume = session.count_loss(tx.state(), runner, end, tx.now());

@@ -56,8 +56,6 @@ impl SessionSpec {
             Some(Plan::Unapproved) => Some(Plan::Unapproved),
             Some(Plan::Approved(_)) | None => source.and_then(SessionRecord::plan).cloned(),
         };
-        // Hosts learned about plans and test reports in the same release.
-        self.needs_test_reports |= self.is_planning();
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::SHORT_TEXT_BYTES_MAX;
+use crate::migration::OldRule;
 
 /// Every node keeps the answers of all tasks in memory. The conversation has the whole text.
 const ANSWER_BYTES_MAX: usize = 2048;
@@ -41,11 +42,6 @@ pub struct TaskReport {
 }
 
 impl TaskReport {
-    pub(super) fn reset_fields_of_version_9(&mut self) {
-        self.setup_failure.clear();
-        self.later_replies.clear();
-    }
-
     pub(super) fn truncate(&mut self) {
         let shorten = |text: &mut String| text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
         self.answer_is_cut |= self.answer.len() > ANSWER_BYTES_MAX;
@@ -109,10 +105,10 @@ impl super::Summary {
 
 /// Cuts the text that says why a session has failed or waits.
 pub(super) fn shorten_reason(text: &mut String, state: &crate::State) {
-    if state.is_version_at_least(crate::VERSION_10) {
-        super::assessment::shorten(text, REASON_BYTES_MAX);
-    } else {
+    if state.has_old_rule(OldRule::NoChanges) {
         text.truncate(text.floor_char_boundary(SHORT_TEXT_BYTES_MAX));
+    } else {
+        super::assessment::shorten(text, REASON_BYTES_MAX);
     }
 }
 

@@ -9,6 +9,7 @@ use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::id::Epoch;
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::runner::{Exit, RunnerRecord, RunnerState, Want};
 use crate::state::State;
 use crate::time::Millis;
@@ -214,7 +215,7 @@ impl SessionRecord {
     /// Whether the report that its last run is stored can no longer come.
     pub(crate) fn is_left_unstored(&self, state: &State) -> bool {
         let is_removed = |host| state.host(host).is_none_or(|host| host.state == crate::HostState::Removed);
-        state.is_version_at_least(crate::VERSION_8)
+        !state.has_old_rule(OldRule::NoResults)
             && self.stored_checkpoint().is_none()
             && self.resume_point.is_some_and(|point| is_removed(point.host))
     }
@@ -304,7 +305,7 @@ fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
     let summary = &session.summary;
     let spec = session.spec.session.as_ref().filter(|_| session.is_task())?;
     let Some(report) = &summary.report else {
-        // A host of an earlier release runs no checks after a chat.
+        // A stored session might have had no checks after its chat.
         let is_unchecked =
             spec.mode == Some(Mode::Task) && spec.chat && !summary.task && summary.checks.is_none();
         return is_unchecked.then(|| (Outcome::Failed, "its host is too old to check a chat".into()));
@@ -354,7 +355,7 @@ pub(super) fn failure_of_storing(session: &SessionRecord) -> Option<(Outcome, St
 
 /// Stores the results of the sessions that the entry has changed.
 pub(crate) fn record(tx: &mut Tx<'_>) {
-    if !tx.state().is_version_at_least(crate::VERSION_8) {
+    if tx.state().has_old_rule(OldRule::NoResults) {
         return;
     }
     for id in std::collections::BTreeSet::from_iter(tx.changed_sessions()) {

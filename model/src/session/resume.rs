@@ -5,9 +5,6 @@ use crate::apply::reply::Rejected;
 use crate::spending::{cost_limit, format_dollars};
 use crate::state::State;
 
-/// The feature of a host that can begin a fresh conversation on a session's files.
-pub const FRESH_FEATURE: &str = "fresh-conversations";
-
 impl SessionSpec {
     /// For a spec that is used again for another runner.
     pub const fn forget_resume_choices(&mut self) {

@@ -5,11 +5,10 @@ use serde::Serialize;
 
 use crate::id::ProjectName;
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::runner::RunnerSpec;
 use crate::state::State;
 
-/// The feature of a host that keeps environments.
-pub const ENVIRONMENTS_FEATURE: &str = "environments";
 /// The prefix of the features that say which environments a host has.
 pub const ENVIRONMENT_FEATURE_PREFIX: &str = "environment:";
 const PHASES_MAX: usize = 12;
@@ -55,22 +54,6 @@ pub struct Phase {
 }
 
 impl Start {
-    pub(super) fn reset_fields_of_version_9(&mut self) {
-        self.cost_limit = None;
-        self.tools.clear();
-        self.shortfalls.clear();
-        self.has_preview = false;
-        self.preview = None;
-    }
-
-    pub(super) fn reset_fields_of_version_10(&mut self) {
-        if let Some(preview) = &mut self.preview {
-            preview.servers.clear();
-            preview.note = None;
-            preview.is_unused = false;
-        }
-    }
-
     pub(super) fn truncate(&mut self) {
         let cut = |text: &mut String, max: usize| {
             if text.len() > max {
@@ -113,7 +96,7 @@ pub fn environment_feature(project: &str, person: &str, inputs: &str) -> String 
 pub(crate) fn name_environments(state: &State, project: &ProjectName, person: &Actor, spec: &mut RunnerSpec) {
     let Some(session) = spec.session.as_deref_mut() else { return };
     let uploaded = std::mem::take(&mut session.inputs);
-    if !spec.isolation.is_sandboxed() || !state.is_version_at_least(crate::VERSION_7) {
+    if !spec.isolation.is_sandboxed() || state.has_old_rule(OldRule::NoEnvironments) {
         return;
     }
     let reported = session.source(state).and_then(|source| source.summary.start.as_ref());

@@ -254,7 +254,7 @@ fn a_start_goes_to_another_host_only_if_nothing_can_have_run() {
 
 #[test]
 fn a_new_value_keeps_a_key_of_release_4_unscoped_but_a_new_url_does_not() {
-    let mut lab = crate::lab::lab_at_cluster_version(crate::VERSION_8);
+    let mut lab = crate::lab::lab_at_cluster_version(8);
     let set = |lab: &mut Lab, value: &str| {
         ["ANTHROPIC_API_KEY", "ANTHROPIC_BASE_URL"].map(|name| {
             let value = Some(SecretBytes::new(value.into()));
@@ -269,7 +269,7 @@ fn a_new_value_keeps_a_key_of_release_4_unscoped_but_a_new_url_does_not() {
         })
     };
     assert_eq!(set(&mut lab, "first"), [false, false]);
-    lab.apply_as_admin(Command::Finalize(crate::command::Finalize { version: crate::VERSION_10 })).unwrap();
+    lab.apply_as_admin(Command::Finalize(crate::command::Finalize { version: 10 })).unwrap();
     assert_eq!(set(&mut lab, "second"), [false, true]);
 }
 

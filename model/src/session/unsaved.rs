@@ -3,9 +3,9 @@
 
 use super::{SessionRecord, Summary};
 use crate::apply::reply::{Code, Rejected};
-use crate::command::VERSION_7;
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
+use crate::migration::OldRule;
 use crate::state::State;
 
 const LEFT_BEHIND_MAX: usize = 8;
@@ -79,7 +79,7 @@ impl SessionRecord {
         let last_host = LastHost {
             is_ready: host.state == HostState::Ready,
             has_closed: self.summary.closed,
-            holds_unsaved_work: state.is_version_at_least(VERSION_7)
+            holds_unsaved_work: !state.has_old_rule(OldRule::NoUnsavedWork)
                 && self.summary.has_unsaved_work()
                 && self.loss_accepted_for != Some(point.epoch),
         };
@@ -121,7 +121,7 @@ impl SessionRecord {
 
     /// Lets the session leave its present host, whatever that host has stored by then.
     pub(crate) fn accept_loss(&mut self, state: &State) {
-        if state.is_version_at_least(VERSION_7) {
+        if !state.has_old_rule(OldRule::NoUnsavedWork) {
             self.loss_accepted_for = self.resume_point.map(|point| point.epoch);
         }
     }

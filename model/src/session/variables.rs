@@ -7,6 +7,7 @@ use crate::apply::tx::Tx;
 use crate::identity::Actor;
 use crate::identity::role::{Roles, UserRole};
 use crate::identity::secret::HIDDEN;
+use crate::migration::OldRule;
 use crate::state::State;
 
 /// The variables with which a person ran a session before somebody else resumed it.
@@ -29,7 +30,7 @@ impl SessionRecord {
         if person != next
             && !self.spec.env.is_empty()
             && Roles::of(state, person).has_in_any_project(UserRole::Viewer)
-            && state.is_version_at_least(crate::VERSION_8)
+            && !state.has_old_rule(OldRule::NoPlainVariables)
         {
             let mut env = self.former_variables_of(person).to_vec();
             for variable in &self.spec.env {

@@ -12,11 +12,11 @@ use uuid::Uuid;
 use super::{Cost, Grant, Meter, Spending, budgets};
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
-use crate::command::VERSION_7;
 use crate::event::EventKind;
 use crate::id::{ProjectName, StatePosition};
 use crate::identity::Actor;
 use crate::identity::secret;
+use crate::migration::OldRule;
 use crate::quota::project_file_scope;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::state::State;
@@ -361,7 +361,7 @@ pub(crate) fn check_launch(
     let might_have_subscription = || {
         let secrets = secret::variables_for_runner(tx.state(), person, project);
         let is_token = |name: &str| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN");
-        if !tx.state().is_version_at_least(VERSION_7) {
+        if tx.state().has_old_rule(OldRule::SubscriptionByTokenOnly) {
             return secrets.keys().any(|name| is_token(name));
         }
         // Without any key, the login is the one that the program has stored on its host.

@@ -7,7 +7,8 @@ use super::{
     format_dollars, meters,
 };
 use crate::apply::tx::Tx;
-use crate::{EventKind, RunnerRecord, State, VERSION_9};
+use crate::migration::OldRule;
+use crate::{EventKind, RunnerRecord, State};
 
 /// Without a limit, the owner is notified at this cost, and whenever the cost has doubled.
 const FIRST_THRESHOLD: u64 = 10_000_000;
@@ -106,7 +107,7 @@ pub(crate) fn announce_threshold(tx: &mut Tx<'_>, session: Uuid, before: u64) {
     let state = tx.state();
     let is_unlimited = budget(state, session).is_none_or(|budget| budget.action == Action::Warn);
     let passed = threshold_below(spent(state, session)).filter(|passed| *passed > before);
-    if let Some(passed) = passed.filter(|_| is_unlimited && state.is_version_at_least(VERSION_9))
+    if let Some(passed) = passed.filter(|_| is_unlimited && !state.has_old_rule(OldRule::NoCostThresholds))
         && let Some(task) = state.session(session).filter(|session| session.is_task()).cloned()
     {
         let reason = format!("it has spent {} or more, and has no cost limit", format_dollars(passed));

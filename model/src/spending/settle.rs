@@ -14,9 +14,9 @@ use super::{
     Action, Budget, Charge, Cost, Grant, Item, Limit, LimitWindow, METER_RETENTION_MS, Meter, Reading,
     SHARED_RATE_LIMIT_MS, Spending, Usage, find_meter, stored_limits,
 };
-use crate::command::VERSION_7;
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId, RunnerId};
+use crate::migration::OldRule;
 use crate::state::State;
 use crate::time::{DAY_MS, Millis};
 
@@ -138,7 +138,7 @@ pub(crate) fn compute_report_effects(
         if report.unproxied
             && stored_meter.is_none()
             && increase == Usage::default()
-            && state.is_version_at_least(crate::VERSION_8)
+            && !state.has_old_rule(OldRule::BudgetsSpareTasks)
         {
             let least = Cost { tokens: 1, micro_usd: (!item.subscription).into() };
             for budget in settlement.budgets.iter().filter(|budget| budget.window.contains(now)) {
@@ -193,7 +193,7 @@ fn new_meter(state: &State, host: HostId, report: &UsageReport) -> Option<Meter>
         session.and_then(|session| session.resume_point).filter(|point| point.epoch == report.epoch);
     // The incarnation is a number that starts at 1 and rises with each restore.
     let predates_restore = (1..state.incarnation()).contains(&report.epoch.incarnation);
-    let payer = report.payer.as_ref().filter(|_| session.is_none() && state.is_version_at_least(VERSION_7));
+    let payer = report.payer.as_ref().filter(|_| session.is_none() && !state.has_old_rule(OldRule::NoPayers));
     let runner = match payer {
         Some(payer) => {
             payer.runner.and_then(|id| state.runner(id)).filter(|runner| runner.host == Some(host))

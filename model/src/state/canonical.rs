@@ -12,7 +12,7 @@
 use aws_lc_rs::digest::{Context, SHA256};
 use serde::ser::{self, Serialize};
 
-use crate::command::VERSION_7;
+use crate::migration::OldRule;
 
 /// How the fields of a struct are written. Its number is the first byte of every encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -29,7 +29,7 @@ impl Format {
     /// The format in which a cluster of this version hashes its rows and requests.
     #[must_use]
     pub const fn of_cluster_version(version: u32) -> Self {
-        if version >= VERSION_7 { Self::Tagged } else { Self::Untagged }
+        if OldRule::UntaggedHashes.holds_at(version) { Self::Untagged } else { Self::Tagged }
     }
 
     /// Encodes a value as canonical bytes.

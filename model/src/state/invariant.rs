@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use crate::command::VERSION_6;
 use crate::event::{EventKind, RecordedEvent};
 use crate::host::{HostRecord, HostState, LeaseBound};
 use crate::id::{Epoch, HostId, ProjectName, RunnerId, RunnerName};
@@ -101,10 +100,8 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
     let has_reboot = host.is_some_and(|host| host.rebooted.is_some());
     let is_host_removed = host.is_some_and(|host| host.state == HostState::Removed);
     let has_restart_delay = runner.retry.as_ref().is_some_and(|retry| retry.not_before > Millis(0));
-    // Cluster version 6 changed the rules for restarts.
-    let since_version_6 = state.is_version_at_least(VERSION_6);
     // The runner has ended, and will restart once it is settled.
-    let awaits_settling = since_version_6 && ended && !runner.settled && runner.restart_wanted;
+    let awaits_settling = ended && !runner.settled && runner.restart_wanted;
     // The policy `on_disconnect` says whether the runner stops or keeps running when its host loses contact with the leader.
     // Placing a runner sets this policy and the hold. Until then they must be `Keep` and 0.
     let has_initial_policy = runner.on_disconnect == OnDisconnect::Keep && runner.hold_ms == 0;
@@ -137,10 +134,9 @@ fn runner_rules(state: &State, runner: &RunnerRecord) -> [(bool, &'static str); 
             "wrongly says its host was removed",
         ),
         (
-            // `retry` counts automatic restarts, and is set if the runner has a restart policy. Since version 6, other runners
+            // `retry` counts automatic restarts, and is set if the runner has a restart policy. Other runners
             // can have `retry` too, because restarts after a host failure are also counted.
-            (runner.spec.restart != RestartPolicy::Never) == runner.retry.is_some()
-                || (since_version_6 && runner.retry.is_some()),
+            runner.spec.restart == RestartPolicy::Never || runner.retry.is_some(),
             "has a restart policy and a `retry` field that disagree",
         ),
         (pending || !has_restart_delay || awaits_settling, "has a restart delay but is not pending"),

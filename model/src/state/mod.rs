@@ -36,6 +36,7 @@ use crate::identity::secret::SecretRecord;
 use crate::identity::token::TokenRecord;
 use crate::identity::{Actor, KeyRecord, SpkiHash, UserRecord};
 use crate::inbox::channel::ChannelRecord;
+use crate::migration::OldRule;
 use crate::project::ProjectRecord;
 use crate::runner::restart::BACKOFF_MAX_MS;
 use crate::runner::schedule::ScheduleRecord;
@@ -254,7 +255,7 @@ impl State {
                 .filter(|task| task.occupied_host() == Some(id));
             load.busy_tasks = load.busy_tasks.saturating_sub(quiet.count() as u32);
             // The tasks of an earlier boot only wait for their hold to pass (rule P8).
-            if host.rebooted.is_some() && self.is_version_at_least(crate::VERSION_9) {
+            if host.rebooted.is_some() && !self.has_old_rule(OldRule::EveryTaskIsBusy) {
                 let held = self.runners_on(id).filter(|task| {
                     task.run_details.boot.is_some() && crate::host::fit::Need::on(host, task).is_busy_task
                 });

@@ -5,8 +5,9 @@ use uuid::Uuid;
 use super::{Attempt, ChoiceRule, Progress};
 use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
-use crate::command::{CommandHandler, Kill, PublishSession, Selector, VERSION_8};
+use crate::command::{CommandHandler, Kill, PublishSession, Selector};
 use crate::event::EventKind;
+use crate::migration::OldRule;
 use crate::session::SessionRecord;
 use crate::state::State;
 
@@ -52,7 +53,7 @@ pub(super) fn progress<'a>(state: &State, name: &str, attempts: &[&'a SessionRec
         let remarks = outcomes
             .iter()
             .filter_map(|outcome| if let Progress::Open(remark) = outcome { Some(*remark) } else { None });
-        Progress::Open(remarks.min().filter(|_| state.is_version_at_least(VERSION_8)).unwrap_or_default())
+        Progress::Open(remarks.min().filter(|_| !state.has_old_rule(OldRule::NoResults)).unwrap_or_default())
     } else {
         let failed = || format!("no attempt at {name} has passed; resuming one continues the rest");
         Progress::Failed(attempts.iter().find_map(skipped_because).unwrap_or_else(failed))
@@ -152,7 +153,7 @@ pub(super) fn end_rule_if_deleted(tx: &mut Tx<'_>, session: Uuid) {
     let state = tx.state();
     let deleted = state
         .session(session)
-        .filter(|row| row.deleted && row.is_chosen() && state.is_version_at_least(VERSION_8));
+        .filter(|row| row.deleted && row.is_chosen() && !state.has_old_rule(OldRule::NoResults));
     let Some(attempt) = deleted.and_then(SessionRecord::attempt) else { return };
     for mut rival in Vec::from_iter(state.attempts(attempt.task).into_iter().cloned()) {
         rival

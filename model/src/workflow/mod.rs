@@ -22,6 +22,7 @@ use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::command::Launch;
 use crate::id::{Epoch, ProjectName, RunnerId, RunnerName};
+use crate::migration::OldRule;
 use crate::runner::{RunnerRecord, RunnerSpec};
 use crate::session::change::CheckStatus;
 use crate::session::result::Outcome;
@@ -235,11 +236,11 @@ impl SessionRecord {
 
     fn progress<'a>(&'a self, state: &State) -> Progress<'a> {
         // These texts are replicated state.
-        let is_version_8 = state.is_version_at_least(crate::VERSION_8);
-        let storing = Progress::Open(if is_version_8 {
-            " (its host has yet to store its files; if it cannot, resume that task)"
-        } else {
+        let lacks_results = state.has_old_rule(OldRule::NoResults);
+        let storing = Progress::Open(if lacks_results {
             " (its host has yet to store its files)"
+        } else {
+            " (its host has yet to store its files; if it cannot, resume that task)"
         });
         let name = &self.name;
         let Some(result) = self.result(state) else {
@@ -248,11 +249,11 @@ impl SessionRecord {
         let only_lacks_checks = result.outcome == Outcome::Stopped
             && self.has_chat_ended_between_turns()
             && self.checks(state).0 != CheckStatus::NotNeeded;
-        let is_version_10 = state.is_version_at_least(crate::VERSION_10);
+        let has_changes = !state.has_old_rule(OldRule::NoChanges);
         let continuation = || match self.spec.has_coding_agent() {
             true if only_lacks_checks => format!("sessions check {name}"),
-            true if is_version_10 => format!("run --continue {name} 'go on'"),
-            true if is_version_8 => format!("resume {name} --task"),
+            true if has_changes => format!("run --continue {name} 'go on'"),
+            true if !lacks_results => format!("resume {name} --task"),
             _ => format!("resume {name}"),
         };
         let failed = |what: &str| {
@@ -263,7 +264,7 @@ impl SessionRecord {
             Outcome::Stopped => failed("was stopped"),
             Outcome::Failed | Outcome::ChecksFailed => failed("has failed"),
             Outcome::NeedsAnswer if self.is_planning() => Progress::Open(" (its plan needs approval)"),
-            Outcome::NeedsAnswer if is_version_10 => Progress::Failed(format!(
+            Outcome::NeedsAnswer if has_changes => Progress::Failed(format!(
                 "{name} needs an answer; `stratavore run --continue {name} ANSWER` continues the rest"
             )),
             Outcome::NeedsAnswer => Progress::Failed(format!(

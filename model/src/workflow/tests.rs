@@ -398,32 +398,6 @@ fn only_a_coding_agent_continues_after_a_term_or_a_full_disk_and_only_three_time
 }
 
 #[test]
-fn newer_keys_under_checks_keep_a_task_and_the_projects_later_ones_off_older_hosts() {
-    let with_need = |name, needs_test_reports| {
-        let mut task = task(name, &[]);
-        task.spec.session = Some(Box::new(crate::SessionSpec {
-            agent: "claude".into(),
-            needs: "sessions".into(),
-            needs_test_reports,
-            ..Default::default()
-        }));
-        task
-    };
-    let (mut lab, older) = farm(vec![with_need("plain", false), with_need("first", true)]);
-    let newer = lab.add_connected_host("b", 9);
-    lab.connect_with_features(
-        newer,
-        &[&FEATURES[..], &[crate::session::checks::TEST_REPORTS_FEATURE]].concat(),
-    );
-    assert!(lab.assign(lab.runner_of("plain").id, older).is_ok());
-    assert!(lab.assign(lab.runner_of("first").id, older).is_err());
-    lab.finish_task(newer, "first", 0);
-    lab.launch_tasks(vec![with_need("later", false)]).unwrap();
-    assert!(lab.assign(lab.runner_of("later").id, older).is_err());
-    assert!(lab.assign(lab.runner_of("later").id, newer).is_ok());
-}
-
-#[test]
 fn a_task_continues_elsewhere_if_its_silent_host_has_not_stored_it() {
     let cases = [(None, true), (Some("the store is full"), true), (Some(""), false)];
     for ((problem, continues), is_removed) in cases.into_iter().flat_map(|case| [(case, false), (case, true)])
@@ -481,7 +455,7 @@ fn planning_farm() -> (Lab, HostId) {
     let (mut lab, older) = farm(vec![first, task("b", &["a"])]);
     assert!(lab.assign(lab.runner_of("a").id, older).is_err());
     let host = lab.add_connected_host("b", 9);
-    let features = [crate::session::checks::TEST_REPORTS_FEATURE, crate::session::mailbox::MESSAGES_FEATURE];
+    let features = ["test-reports", "messages"];
     lab.connect_with_features(host, &[&FEATURES[..], &features].concat());
     (lab, host)
 }

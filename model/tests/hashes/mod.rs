@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
-use stratavore_model::command::{FIRST_RELEASE, Finalize};
-use stratavore_model::{
-    Code, Command, Rejected, Reply, Row, RunnerRecord, RunnerSpec, State, VERSION_6, VERSION_7,
-};
+use stratavore_model::command::Finalize;
+use stratavore_model::{Code, Command, Rejected, Reply, Row, RunnerRecord, RunnerSpec, State};
 use uuid::Uuid;
 
 use super::lab::{Lab, admin, lab_at_cluster_version};
@@ -24,7 +22,7 @@ fn launch(lab: &mut Lab, request: Uuid, spec: RunnerSpec) -> Result<Reply, Rejec
 }
 
 fn finalize(lab: &mut Lab) {
-    lab.apply_as_admin(Command::Finalize(Finalize { version: VERSION_7 })).unwrap();
+    lab.apply_as_admin(Command::Finalize(Finalize { version: 7 })).unwrap();
 }
 
 #[test]
@@ -34,7 +32,7 @@ fn p25_a_request_id_that_is_reused_with_another_option_is_refused() {
         (RunnerSpec { no_stdin: true, ..plain() }, RunnerSpec { together: true, ..plain() }),
         (RunnerSpec { max_runtime_ms: 60_000, ..plain() }, RunnerSpec { token_limit: 60_000, ..plain() }),
     ] {
-        let mut lab = lab_with_project(VERSION_7);
+        let mut lab = lab_with_project(7);
         let request = lab.request_id_with_age(0);
         let reply = launch(&mut lab, request, first.clone()).unwrap();
         assert_eq!(launch(&mut lab, request, second).unwrap_err().code, Code::RequestIdConflict);
@@ -44,7 +42,7 @@ fn p25_a_request_id_that_is_reused_with_another_option_is_refused() {
 
 #[test]
 fn p25_a_request_that_is_retried_after_finalize_gets_its_first_reply() {
-    for version in [FIRST_RELEASE, VERSION_6] {
+    for version in [5, 6] {
         let mut lab = lab_with_project(version);
         let (request, spec) = (lab.request_id_with_age(0), RunnerSpec::default());
         let reply = launch(&mut lab, request, spec.clone()).unwrap();
@@ -58,7 +56,7 @@ fn p25_a_request_that_is_retried_after_finalize_gets_its_first_reply() {
 
 #[test]
 fn p24_after_finalize_stored_rows_give_the_same_digest_in_any_order() {
-    let mut lab = lab_with_project(VERSION_6);
+    let mut lab = lab_with_project(6);
     lab.launch("web", 3);
     finalize(&mut lab);
     let mut rows: Vec<Row> = lab.state.rows().collect();
@@ -69,7 +67,7 @@ fn p24_after_finalize_stored_rows_give_the_same_digest_in_any_order() {
 
 #[test]
 fn p22_the_audit_chain_continues_across_finalize() {
-    let mut lab = lab_with_project(VERSION_6);
+    let mut lab = lab_with_project(6);
     finalize(&mut lab);
     lab.launch("web", 1);
     let events = lab.changes.events().iter();
@@ -94,7 +92,7 @@ fn specs() -> impl Strategy<Value = RunnerSpec> {
 proptest! {
     #[test]
     fn p24_changing_a_row_changes_the_digest(one in specs(), other in specs()) {
-        let mut lab = lab_with_project(VERSION_7);
+        let mut lab = lab_with_project(7);
         lab.launch("web", 1);
         let digest_with = |spec: &RunnerSpec| State::digest_of(lab.state.rows().map(|row| match row {
             Row::Runner(runner) => RunnerRecord { spec: Arc::new(spec.clone()), ..(*runner).clone() }.into(),

@@ -74,6 +74,24 @@ pub(crate) fn founded_by(version: u32, max_version: u32) -> Lab {
     lab
 }
 
+/// What every host agent announces.
+pub(crate) const HOST_FEATURES: [&str; 14] = [
+    "sessions",
+    "project-file",
+    "messages",
+    "repositories",
+    "environments",
+    "pause",
+    "test-reports",
+    "previews",
+    "preview-servers",
+    "changes",
+    "check-port",
+    "services",
+    "fresh-conversations",
+    "providers",
+];
+
 impl Lab {
     /// A cluster with node 1 and the user `admin`.
     pub(crate) fn new() -> Self {

@@ -1,9 +1,7 @@
 //! The part of the naive reference model for hosts that connect or become unresponsive. A host that connects
 //! lists its runners, and says up to which log index (`upto`) it has seen start orders.
 
-use stratavore_model::{
-    Code, HostState, LeaseBound, LostReason, RunnerState, VERSION_6, VERSION_7, VERSION_8,
-};
+use stratavore_model::{Code, HostState, LeaseBound, LostReason, RunnerState};
 
 use super::{Reference, Reported, ended, placed};
 
@@ -101,15 +99,15 @@ impl Reference {
 
     /// Raises the cluster version. From version 6 on, a runner that awaits the proof of a reboot names the boot it ran under.
     pub(crate) fn finalize(&mut self, version: u32) {
-        if !self.since_v6 && version >= VERSION_6 {
+        if !self.since_v6 && version >= 6 {
             for host in 0..self.hosts.len() {
                 for at in self.waiting_on(host) {
                     self.runners[at].boot = self.hosts[host].rebooted.map(|(old, _)| (old, 0));
                 }
             }
         }
-        (self.since_v6, self.since_v7) = (version >= VERSION_6, version >= VERSION_7);
-        self.since_v8 = version >= VERSION_8;
+        (self.since_v6, self.since_v7) = (version >= 6, version >= 7);
+        self.since_v8 = version >= 8;
     }
 
     fn reconcile_v5(&mut self, host: usize, at: usize, upto: u64, list: &[Reported], rebooted: bool) {

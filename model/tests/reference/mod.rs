@@ -11,8 +11,7 @@ mod room;
 
 use ends::Cause;
 use stratavore_model::{
-    Code, HostId, HostState, LeaseBound, LostReason, RestartPolicy, RunnerId, RunnerState, VERSION_6,
-    VERSION_7, VERSION_8,
+    Code, HostId, HostState, LeaseBound, LostReason, RestartPolicy, RunnerId, RunnerState,
 };
 
 #[derive(Debug, Clone)]
@@ -125,12 +124,7 @@ fn placed(runner: &Runner) -> bool {
 impl Reference {
     /// An empty model for a cluster of this version.
     pub(crate) fn of(version: u32) -> Self {
-        Self {
-            since_v6: version >= VERSION_6,
-            since_v7: version >= VERSION_7,
-            since_v8: version >= VERSION_8,
-            ..Self::default()
-        }
+        Self { since_v6: version >= 6, since_v7: version >= 7, since_v8: version >= 8, ..Self::default() }
     }
 
     fn ticket(&mut self) -> u64 {

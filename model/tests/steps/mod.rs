@@ -1,7 +1,6 @@
 //! Generates the random steps of `sequences.rs`, weighted so that most of them have something to work on.
 
 use proptest::prelude::*;
-use stratavore_model::command::FIRST_RELEASE;
 use stratavore_model::{NEWEST_CLUSTER_VERSION, RestartPolicy, RunnerState};
 
 /// One step. Fields such as `host` and `runner` are random numbers that select among the existing ones.
@@ -127,16 +126,16 @@ pub(crate) enum Step {
     },
 }
 
-/// The version at which a cluster is founded. The behaviour of released versions remains for clusters that are not finalized.
+/// The version at which a cluster is founded. The rules of released versions remain for the replay of their logs.
 pub(crate) fn versions() -> impl Strategy<Value = u32> {
-    prop_oneof![FIRST_RELEASE..NEWEST_CLUSTER_VERSION, Just(NEWEST_CLUSTER_VERSION)]
+    prop_oneof![5..NEWEST_CLUSTER_VERSION, Just(NEWEST_CLUSTER_VERSION)]
 }
 
 /// The version that a joining node supports, or that a person asks for: mostly a real one, sometimes one too old or too new.
 fn asked_versions() -> impl Strategy<Value = u32> {
     prop_oneof![
-        6 => FIRST_RELEASE..=NEWEST_CLUSTER_VERSION,
-        1 => Just(FIRST_RELEASE - 1),
+        6 => 5..=NEWEST_CLUSTER_VERSION,
+        1 => Just(4),
         1 => Just(NEWEST_CLUSTER_VERSION + 1),
     ]
 }

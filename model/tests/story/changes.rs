@@ -2,7 +2,7 @@
 
 use stratavore_model::command::{AcceptTask, ArchiveSession, PublishSession};
 use stratavore_model::forge::Wording;
-use stratavore_model::session::change::{CHANGES_FEATURE, Change, ChangeAction, Warning};
+use stratavore_model::session::change::{Change, ChangeAction, Warning};
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::stage::Stage;
 use stratavore_model::session::{Mode, Workspace};
@@ -36,7 +36,7 @@ fn resume(lab: &mut Lab, action: ChangeAction) {
 
 pub(super) fn play(lab: &mut Lab) {
     let host = super::time::joined(lab, "changing");
-    lab.connect_with_features(host, &[&FEATURES[..], &[CHANGES_FEATURE]].concat());
+    lab.connect_with_features(host, &[&FEATURES[..], &["changes"]].concat());
     let mut changed = task("changed", &[]);
     let spec = SessionSpec {
         agent: "claude".into(),

@@ -5,7 +5,7 @@ use stratavore_model::command::{
     WithdrawMessage,
 };
 use stratavore_model::session::Summary;
-use stratavore_model::session::mailbox::{Collection, MESSAGES_FEATURE, Part, Piece, Take};
+use stratavore_model::session::mailbox::{Collection, Part, Piece, Take};
 use stratavore_model::{Actor, Command, SessionSpec};
 
 use super::Lab;
@@ -13,7 +13,7 @@ use super::Lab;
 pub(super) fn life(lab: &mut Lab) {
     let [host, _] = ["east", "west"].map(|name| {
         let host = super::time::joined(lab, name);
-        lab.connect_with_features(host, &["pidns", "program:claude", MESSAGES_FEATURE]);
+        lab.connect_with_features(host, &["pidns", "program:claude", "messages"]);
         host
     });
     let mut launch = lab.launch_command("seven", 1);

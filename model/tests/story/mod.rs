@@ -24,7 +24,7 @@ mod workflows;
 
 use stratavore_model::command::{
     AdoptRunner, CreateProject, DeclareHostDead, DeclareRunnerDead, DrainHost, DropHistory, EventRetention,
-    Finalize, Joiner, LabelHost, NodeNote, RaiseIncarnation, RecordExportProgress, RecordNodeEvent,
+    Finalize, Joiner, LabelHost, Migrate, NodeNote, RaiseIncarnation, RecordExportProgress, RecordNodeEvent,
     RecordQuietTasks, RedeemToken, RegisterKey, RemoveNode, ReserveNode, ResetClock, RevokeKeys, RevokeToken,
     SetNodeAddress, StopWaitingForHost, Trim,
 };
@@ -98,12 +98,21 @@ pub(crate) fn version_9() -> Lab {
     lab
 }
 
-/// The history of version 9, continued with an upgrade and everything that version 10 changes or adds.
+/// The history of version 9, continued with an upgrade and everything that version 10 changed or added.
 pub(crate) fn version_10() -> Lab {
     let mut lab = version_9();
     upgrade(&mut lab, 10);
     changes::play(&mut lab);
     holds::play(&mut lab);
+    lab
+}
+
+/// The history of version 10, continued with an upgrade and everything that version 11 changes or adds.
+pub(crate) fn version_11() -> Lab {
+    let mut lab = version_10();
+    upgrade(&mut lab, 11);
+    // A second leader can repeat the migration.
+    lab.apply_as_system(Command::Migrate(Migrate { version: 11 })).unwrap();
     lab
 }
 

@@ -1,7 +1,7 @@
 //! The part of the fixed history in which a pool orders two machines. One never comes. The other runs a runner, which is paused.
 
 use stratavore_model::command::{
-    AdvanceOrder, Joiner, OrderHost, OrderStep, PAUSE_FEATURE, PauseRunner, RemovePool, SetPool,
+    AdvanceOrder, Joiner, OrderHost, OrderStep, PauseRunner, RemovePool, SetPool,
 };
 use stratavore_model::{
     Code, Command, EventKind, HostName, OnDisconnect, RestartPolicy, Role, RunnerState, TokenId,
@@ -52,7 +52,7 @@ pub(super) fn life(lab: &mut Lab) {
         .redeem_command(served, Joiner::Host { id: host, name: None, labels: Default::default(), slots: 2 });
     lab.apply_as_system(Command::RedeemToken(redeem)).unwrap();
     lab.connect(host, "boot-cloud", 1, vec![]);
-    lab.connect_with_features(host, &[PAUSE_FEATURE]);
+    lab.connect_with_features(host, &["pause"]);
     advance(lab, served, OrderStep::Arrived).unwrap();
     advance(lab, served, OrderStep::Stray).unwrap();
     let (runner, epoch) = place(lab, host, OnDisconnect::Keep, RestartPolicy::Never);

@@ -102,6 +102,7 @@ commands! {
     DrainHost { host, accept_loss }
     RemoveNode { node: node_id }
     Finalize { version }
+    Migrate { version }
     SetMaintenance { for_ms }
     ReserveNode { spki }
     AdoptRunner { runner, project, name }

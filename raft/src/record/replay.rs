@@ -6,8 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use stratavore_model::command::Migrate;
 use stratavore_model::state::canonical::Format;
-use stratavore_model::{Changes, LogPosition, State, apply};
+use stratavore_model::{
+    Actor, Changes, Command, Entry, LogPosition, NEWEST_CLUSTER_VERSION, OLDEST_CLUSTER_VERSION, State, apply,
+};
 
 use super::{decode_entry, encode_entry};
 
@@ -33,62 +36,73 @@ fn hex(digest: [u8; 32]) -> String {
     digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Applies a stored log to an empty state. In the file, each entry is prefixed with its length in four big-endian bytes.
-fn replay(mut log: &[u8]) -> State {
-    let (mut state, mut changes) = (State::new(), Changes::new());
-    let mut index = 0;
+/// Reads a stored log. In the file, each entry is prefixed with its length in four big-endian bytes.
+fn entries(mut log: &[u8]) -> Vec<Entry> {
+    let mut entries = Vec::new();
     while let Some((length, rest)) = log.split_first_chunk::<4>() {
         let (bytes, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
-        let entry = decode_entry(bytes::Bytes::copy_from_slice(bytes)).unwrap();
-        index += 1;
-        apply(&mut state, &mut changes, LogPosition { index, term: TERM }, &entry);
+        entries.push(decode_entry(bytes::Bytes::copy_from_slice(bytes)).unwrap());
         log = rest;
     }
+    entries
+}
+
+/// Applies the entries that follow the first `applied` ones.
+fn replay(mut state: State, applied: usize, entries: &[Entry]) -> State {
+    for (index, entry) in (applied as u64 + 1..).zip(entries) {
+        apply(&mut state, &mut Changes::new(), LogPosition { index, term: TERM }, entry);
+    }
     state
+}
+
+fn replay_stored_log(version: u32) -> State {
+    replay(State::new(), 0, &entries(&read_log_file(&format!("version-{version}.log"))))
+}
+
+/// The state as a node reads it from its disk.
+fn reloaded(state: &State) -> State {
+    State::from_rows(state.rows().map(|row| super::decode_row(&super::encode_row(&row)).unwrap()))
 }
 
 /// Replays the log of `version`, and checks that the state has the stored digest. Then checks that encoding and decoding all rows
 /// changes neither the digest nor `audit_head`, which is the newest link of a hash chain over the events that the commands have
 /// emitted.
-fn assert_replay_matches_digest(version: u32) -> State {
-    let state = replay(&read_log_file(&format!("version-{version}.log")));
+fn assert_replay_matches_digest(version: u32) {
+    let state = replay_stored_log(version);
     let digest = read_log_file(&format!("version-{version}.digest"));
-    assert_eq!(hex(state.digest()).as_bytes(), digest.trim_ascii());
+    assert_eq!(hex(state.digest()).as_bytes(), digest.trim_ascii(), "version {version}");
     assert_eq!(state.digest(), state.recomputed_digest());
-    let rows = state.rows().map(|row| super::decode_row(&super::encode_row(&row)).unwrap());
-    let reloaded = State::from_rows(rows);
+    let reloaded = reloaded(&state);
     assert_eq!((reloaded.digest(), reloaded.audit_head()), (state.digest(), state.audit_head()));
-    state
 }
 
 #[test]
-fn p22_the_stored_log_of_version_5_gives_its_digest() {
-    assert_replay_matches_digest(5);
+fn p22_each_stored_log_gives_its_digest() {
+    for version in 5..=NEWEST_CLUSTER_VERSION {
+        assert_replay_matches_digest(version);
+    }
 }
 
+/// One node applies the whole log, and the others reload their rows at an earlier index and replay the rest.
 #[test]
-fn p22_the_stored_log_of_version_6_gives_its_digest() {
-    assert_replay_matches_digest(6);
-}
-
-#[test]
-fn p22_the_stored_log_of_version_7_gives_its_digest() {
-    assert_replay_matches_digest(7);
-}
-
-#[test]
-fn p22_the_stored_log_of_version_8_gives_its_digest() {
-    assert_replay_matches_digest(8);
-}
-
-#[test]
-fn p22_the_stored_log_of_version_9_gives_its_digest() {
-    assert_replay_matches_digest(9);
-}
-
-#[test]
-fn p22_the_stored_log_of_version_10_gives_its_digest() {
-    assert_replay_matches_digest(10);
+fn p22_nodes_that_stopped_at_different_indexes_migrate_to_the_same_state() {
+    for version in 5..OLDEST_CLUSTER_VERSION {
+        let mut log = entries(&read_log_file(&format!("version-{version}.log")));
+        let command = Command::Migrate(Migrate { version: NEWEST_CLUSTER_VERSION });
+        let at = log.last().unwrap().at;
+        log.push(Entry { actor: Actor::System, request_id: None, at, term: None, command });
+        let migrated = |stopped_at: usize| {
+            let stopped = replay(State::new(), 0, &log[..stopped_at]);
+            let state = replay(reloaded(&stopped), stopped_at, &log[stopped_at..]);
+            assert_eq!(state.cluster().unwrap().version, NEWEST_CLUSTER_VERSION);
+            assert_eq!(state.digest(), reloaded(&state).digest());
+            (state.digest(), state.audit_head())
+        };
+        let expected = migrated(log.len());
+        for stopped_at in [1, log.len() / 2, log.len() - 20, log.len() - 2, log.len() - 1] {
+            assert_eq!(migrated(stopped_at), expected, "version {version}, stopped at {stopped_at}");
+        }
+    }
 }
 
 /// Flips each bit of a stored row of each kind. That changes values, and also moves a value to another field, since the bytes
@@ -96,8 +110,8 @@ fn p22_the_stored_log_of_version_10_gives_its_digest() {
 #[test]
 fn p24_no_two_rows_have_the_same_hash() {
     let mut samples = BTreeMap::new();
-    for version in [6, 7, 8, 9, 10] {
-        for row in replay(&read_log_file(&format!("version-{version}.log"))).rows() {
+    for version in 6..=NEWEST_CLUSTER_VERSION {
+        for row in replay_stored_log(version).rows() {
             let bytes = super::encode_row(&row).to_vec();
             let longest = samples.entry((version, row.table())).or_insert_with(Vec::new);
             if bytes.len() > longest.len() && bytes.len() <= SAMPLE_BYTES_MAX {
@@ -121,7 +135,7 @@ fn p24_no_two_rows_have_the_same_hash() {
 #[ignore = "overwrites an unreleased version's log; run `cargo test -p stratavore-raft write_the_log -- --ignored`"]
 fn write_the_log_of_the_unreleased_version() {
     // Change this only to a version that is not released yet.
-    let (version, lab) = (10, story::version_10());
+    let (version, lab) = (11, story::version_11());
     assert_eq!(lab.term, TERM);
     let logs_dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/record/logs");
     let mut file = std::fs::File::create(logs_dir.join(format!("version-{version}.log"))).unwrap();

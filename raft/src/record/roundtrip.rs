@@ -149,6 +149,7 @@ fn cluster_commands() -> Vec<Command> {
         }),
         Command::RemoveNode(RemoveNode { node: NodeId(7) }),
         Command::Finalize(Finalize { version: 3 }),
+        Command::Migrate(stratavore_model::command::Migrate { version: 3 }),
         Command::SetMaintenance(SetMaintenance { for_ms: 4 }),
         Command::AdoptRunner(AdoptRunner {
             runner: "r".into(),

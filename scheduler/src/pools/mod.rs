@@ -10,7 +10,7 @@ use stratavore_model::pool::{HostUse, OrderRecord, OrderState, PoolRecord, host_
 use stratavore_model::session::PROGRAM_FEATURE_PREFIX;
 use stratavore_model::{
     HostId, HostName, HostRecord, HostState, Millis, Need, RunnerRecord, RunnerState, State, TokenId,
-    TokenState, VERSION_8,
+    TokenState,
 };
 
 use self::demand::{Demand, Source, Supplier};
@@ -71,7 +71,7 @@ fn second_chance(
     now: Millis,
 ) -> Option<Action> {
     let pool = supplier.pool;
-    if !state.is_version_at_least(VERSION_8) || pool.is_closing || pool.unfit_wait_ms(now) > 0 {
+    if pool.is_closing || pool.unfit_wait_ms(now) > 0 {
         return None;
     }
     let runner = demand.unserved.iter().find(|runner| supplier.lacks_only_software(&Need::of(runner)))?;

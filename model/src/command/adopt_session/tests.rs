@@ -86,7 +86,7 @@ fn p14_an_orphan_that_runs_a_session_gets_back_its_project_name_person_and_comma
 
 #[test]
 fn an_orphan_stays_one_before_version_7_or_if_the_journal_is_of_another_epoch() {
-    for (mut lab, index) in [(lab_at_cluster_version(VERSION_6), 900), (Lab::new(), 899)] {
+    for (mut lab, index) in [(lab_at_cluster_version(6), 900), (Lab::new(), 899)] {
         let (id, mut from_store) = restore_with_orphan(&mut lab);
         from_store.resume_point.as_mut().unwrap().epoch.index = index;
         adopt(&mut lab, &from_store);

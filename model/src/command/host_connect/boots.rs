@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 
 use super::{HostConnect, Observation, mark_not_listed};
 use crate::apply::tx::Tx;
-use crate::command::VERSION_8;
 use crate::event::EventKind;
 use crate::host::HostRecord;
-use crate::host::lease::{can_start_in_new_boot, enforces_deadline};
+use crate::host::lease::enforces_deadline;
+use crate::migration::OldRule;
+use crate::migration::first_hellos::can_start_in_new_boot;
 use crate::runner::end::Requested;
 use crate::runner::lifecycle::{EpochEnd, HOST_REBOOTED, clear_lost, end_epoch, mark_lost};
 use crate::runner::{EarlierBoot, Exit, LostReason, RunDetails, RunnerRecord, RunnerState};
@@ -32,8 +33,8 @@ pub(super) fn mark_earlier_boot(tx: &mut Tx<'_>, old_host: &HostRecord) {
     let unmarked = tx.state().runners_on(old_host.id).filter(|runner| runner.run_details.boot.is_none());
     let unmarked: Vec<_> = unmarked.cloned().collect();
     for runner in unmarked {
-        let might_lack_deadline =
-            tx.state().is_version_at_least(VERSION_8) && !enforces_deadline(tx.state(), old_host, &runner);
+        let might_lack_deadline = !tx.state().has_old_rule(OldRule::TrustedBootsOfSilentHosts)
+            && !enforces_deadline(tx.state(), old_host, &runner);
         let boot = EarlierBoot { host_epoch, max_extension_ms, might_lack_deadline };
         let run_details = RunDetails { boot: Some(boot), ..runner.run_details };
         tx.put_runner(RunnerRecord { run_details, ..runner });

@@ -71,7 +71,7 @@ fn p14_an_unlisted_runner_is_not_lost_if_the_host_never_got_its_start_request() 
 #[test]
 fn p8_a_runner_sent_after_a_reboot_is_not_ended_by_it() {
     // From version 7 on, such a runner waits for the earlier boot instead.
-    let mut lab = crate::lab::lab_at_cluster_version(VERSION_6);
+    let mut lab = crate::lab::lab_at_cluster_version(6);
     lab.create_project("web", 3).unwrap();
     let (a, _) = lab.two_hosts(4);
     let (ran, ran_epoch) = lab.place_runner(a, OnDisconnect::Stop, true);
@@ -265,7 +265,7 @@ fn p8_a_delayed_hello_does_not_pass_for_the_reboot_of_a_silent_host() {
 #[test]
 fn p8_a_delayed_hello_of_an_earlier_boot_is_not_taken_for_a_clone() {
     // From version 7 on, a ready host's delayed hello is refused instead.
-    let mut lab = crate::lab::lab_at_cluster_version(VERSION_6);
+    let mut lab = crate::lab::lab_at_cluster_version(6);
     let host = lab.add_connected_host("a", 4);
     lab.connect(host, "boot-c", 3, vec![]);
     lab.connect(host, "boot-b", 2, vec![]);

@@ -33,7 +33,7 @@ impl Chat {
         lab.create_project("web", 10).unwrap();
         let hosts = ["a", "b"].map(|name| lab.add_connected_host(name, 10));
         for host in hosts {
-            lab.connect_with_features(host, &["pidns", "program:claude", MESSAGES_FEATURE]);
+            lab.connect_with_features(host, &["pidns", "program:claude", "messages"]);
         }
         lab.confirm_normal_deadlines(hosts[0]).unwrap();
         let mut launch = lab.launch_command("web", 1);

@@ -1,17 +1,21 @@
-//! When a host connects, it sends a list of its runners. This file handles the runners that are absent from that list. It is used
-//! until an operator raises the cluster version from 5 to 6. The file's behaviour must not change (rule P22 in docs/internals/protocol.md).
+//! When a host connects, it sends a list of its runners. This file handles the runners that are absent from that list. It is part of
+//! [`super::OldRule::FirstHellos`].
 //!
 //! `self.observations` is the host's list. The host has received all placements up to the log position `self.seen`.
 
 use std::collections::BTreeSet;
 
-use super::{HostConnect, mark_not_listed};
+use super::first_ends::end_by_reboot;
 use crate::apply::tx::Tx;
+use crate::command::{HostConnect, mark_not_listed};
 use crate::event::EventKind;
 use crate::id::{Epoch, RunnerId};
-use crate::runner::end::version_5::end_by_reboot;
+
+use super::OldRule;
+use crate::host::lease::effective_policy;
 use crate::runner::lifecycle::{HOST_REBOOTED, clear_lost};
-use crate::runner::{LostReason, RunnerRecord, RunnerState};
+use crate::runner::{LostReason, OnDisconnect, RunnerRecord, RunnerState};
+use crate::state::State;
 
 impl HostConnect {
     /// For a host that has rebooted: whether the runner had started before the reboot and is not listed now (rule P8).
@@ -32,7 +36,7 @@ impl HostConnect {
     /// Handles the runners that the list lacks. A runner counts as absent if the host had received its placement (rule P14), or
     /// if it died in a reboot. An absent runner that has not ended yet is marked as lost. If the host has rebooted,
     /// `end_by_reboot` decides instead: a runner that is to be restarted becomes lost, and any other is marked as failed.
-    pub(super) fn reconcile_list_version_5(&self, tx: &mut Tx<'_>, rebooted: bool) {
+    pub(crate) fn reconcile_first_list(&self, tx: &mut Tx<'_>, rebooted: bool) {
         let listed: BTreeSet<_> =
             self.observations.iter().map(|observation| (observation.runner, observation.epoch)).collect();
         let died = |runner: &RunnerRecord| rebooted && self.died_in_reboot(runner);
@@ -83,4 +87,23 @@ impl HostConnect {
             tx.put_runner(runner);
         }
     }
+}
+
+/// A runner does not record its boot, so the boot before the host's current one is used.
+pub(crate) fn earlier_boot_epoch(state: &State, runner: &RunnerRecord) -> Option<Epoch> {
+    let reboot = runner.host.and_then(|id| state.host(id)).and_then(|host| host.rebooted)?;
+    // `reboot.at` is the position of the reboot in the Raft log. Epochs are log positions too, so the two can be compared.
+    // `reboot.old` is the host epoch before the reboot. `settled` is false if the runner has ended without proof that its
+    // processes are gone.
+    let is_end_unproven = runner.lost == Some(LostReason::HostRebooted) || !runner.settled;
+    (runner.epoch < Some(reboot.at) && is_end_unproven).then_some(reboot.old)
+}
+
+/// Whether a runner that a rebooted host has not reported starts in the new boot at once. Today it waits, since that boot might be
+/// a copy of the machine while the original has the order too (rule P8).
+pub(crate) fn can_start_in_new_boot(state: &State, runner: &RunnerRecord) -> bool {
+    runner.state == RunnerState::Starting
+        && state.has_old_rule(OldRule::TrustedBootsOfSilentHosts)
+        && (state.has_old_rule(OldRule::TrustedBoots)
+            || effective_policy(state, runner) != OnDisconnect::Stop)
 }

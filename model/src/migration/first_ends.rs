@@ -1,7 +1,6 @@
 //! What happens after a runner has ended, under the rules of cluster version 5. Whether the runner restarts depends on how the
-//! cluster first learns of the end, for example from the host's report or from a reboot of the host. Clusters that have not been
-//! upgraded to version 6 need exactly this behaviour (rule P22 in docs/internals/protocol.md), so it must not change. [`crate::runner::lifecycle`]
-//! and a few commands call this module.
+//! cluster first learns of the end, for example from the host's report or from a reboot of the host. This is
+//! [`super::OldRule::FirstEnds`].
 //!
 //! Whatever its `on_disconnect` setting, a runner counts as `stop` until it is first reported running (rule P10).
 //!

@@ -1,0 +1,83 @@
+//! The cluster version that brought each command. An earlier version refused the command, and must do so again in a replay.
+
+use crate::command::Command;
+
+/// It is 0 for the commands of the first release, and for those that have a `MIN_CLUSTER_VERSION`.
+pub(crate) const fn first_version(command: &Command) -> u32 {
+    match command {
+        Command::AddChannel(_)
+        | Command::AddPolicy(_)
+        | Command::AdmitDevice(_)
+        | Command::AdoptSession(_)
+        | Command::AnswerQuestion(_)
+        | Command::ChangeCa(_)
+        | Command::ChargeUsage(_)
+        | Command::CreateBearer(_)
+        | Command::CreateSchedule(_)
+        | Command::DeleteSession(_)
+        | Command::DropSessions(_)
+        | Command::FireSchedule(_)
+        | Command::InitStore(_)
+        | Command::JoinSession(_)
+        | Command::MoveSession(_)
+        | Command::OpenQuestion(_)
+        | Command::Preempt(_)
+        | Command::RecordDelivery(_)
+        | Command::RecordForgottenHost(_)
+        | Command::RecordListenerProgress(_)
+        | Command::RecordMemoryPressure(_)
+        | Command::RecordPrograms(_)
+        | Command::RecordSessionSummaries(_)
+        | Command::RemoveChannel(_)
+        | Command::RemovePolicy(_)
+        | Command::RemoveProject(_)
+        | Command::RemoveSchedule(_)
+        | Command::RemoveUser(_)
+        | Command::RenewBudgets(_)
+        | Command::ResetBudget(_)
+        | Command::RevokeBearer(_)
+        | Command::SetBudget(_)
+        | Command::SetPrices(_)
+        | Command::SetResourceQuotas(_)
+        | Command::SetResources(_)
+        | Command::SetRoles(_)
+        | Command::SetSecret(_)
+        | Command::SettleQuestion(_)
+        | Command::StopOverdue(_)
+        | Command::TaintHost(_)
+        | Command::TrimSpending(_)
+        | Command::UpdateProject(_)
+        | Command::UseTerminal(_) => 6,
+        Command::AdvanceOrder(_)
+        | Command::AdvancePull(_)
+        | Command::ChooseAttempt(_)
+        | Command::CollectMessages(_)
+        | Command::ConnectForge(_)
+        | Command::DisconnectForge(_)
+        | Command::LaunchTasks(_)
+        | Command::OrderHost(_)
+        | Command::PauseRunner(_)
+        | Command::PublishSession(_)
+        | Command::RecordAction(_)
+        | Command::RecordNodePresence(_)
+        | Command::RecordOverlaps(_)
+        | Command::RecordPoll(_)
+        | Command::RemovePool(_)
+        | Command::SendMessages(_)
+        | Command::SetPool(_)
+        | Command::SetProfile(_)
+        | Command::WithdrawMessage(_) => 7,
+        Command::AcceptTask(_)
+        | Command::DecideLogin(_)
+        | Command::RecordAccountCheck(_)
+        | Command::RecordCommandLine(_)
+        | Command::RecordQuietTasks(_)
+        | Command::SignIn(_) => 8,
+        Command::AskAboutTask(_)
+        | Command::RecoverTask(_)
+        | Command::SetProvider(_)
+        | Command::WithdrawConcern(_) => 9,
+        Command::ArchiveSession(_) => 10,
+        _ => 0,
+    }
+}
