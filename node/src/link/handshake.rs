@@ -20,7 +20,7 @@ use crate::identity::issuer::Issuer;
 use crate::limits::LINKS_MAX;
 use crate::link::control::{AcceptedAgent, AgentLink, MessageHandlers};
 use crate::link::hello::{
-    Refusal, already_started_runners, check_cluster, hello_entry, interpret_hello_reply,
+    Refusal, already_started_runners, check_cluster, check_release, hello_entry, interpret_hello_reply,
 };
 use crate::link::ingest::IngestHandle;
 use crate::link::renewals::RenewalHandle;
@@ -145,6 +145,7 @@ impl Handshaker {
                 "the boot id is empty or too long, or the version is too long",
             ));
         }
+        check_release(hello)?;
         self.quarantine.check_can_serve().map_err(|why| Refusal::with_code("unavailable", why))?;
         if self.hub.len() >= LINKS_MAX {
             return Err(Refusal::with_code("busy", format!("this node serves {LINKS_MAX} agents already")));

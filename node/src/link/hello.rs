@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use stratavore_model::{
     Actor, Code, Command, Entry, Epoch, HostId, Millis, NodeId, ObservedKey, Rejected, Reply, RunnerId, State,
 };
+use stratavore_proto::release;
 use stratavore_proto::v1::{self, node_message};
 
 use crate::convert::{agent, id};
@@ -55,6 +56,23 @@ impl Refusal {
             }),
         })
     }
+}
+
+/// Checks that the agent's release can be part of this cluster.
+///
+/// # Errors
+/// A refusal with the code `old_release`.
+pub(crate) fn check_release(hello: &v1::Hello) -> Result<(), Refusal> {
+    if release::is_supported(&hello.version) {
+        return Ok(());
+    }
+    let message = format!(
+        "this host agent has release {}, and the cluster needs {} or later; {}",
+        hello.version,
+        release::OLDEST_SUPPORTED,
+        release::host_upgrade_step()
+    );
+    Err(Refusal::with_code("old_release", message))
 }
 
 /// Checks that the agent belongs to this cluster and to its current incarnation.

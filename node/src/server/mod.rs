@@ -1,6 +1,7 @@
 //! A running cluster node. `Server` starts the node's parts, and shuts them down in the right order.
 
 pub(crate) mod hand_over;
+mod migration;
 mod parts;
 pub(crate) mod planned_stop;
 mod restored;
@@ -80,7 +81,8 @@ impl std::fmt::Debug for Server {
 }
 
 impl Server {
-    /// Starts a node. When this returns, the node is serving all its ports.
+    /// Starts a node. When this returns, the node is serving all its ports. Data of an earlier release is migrated first, which
+    /// waits for a majority of the nodes.
     ///
     /// # Errors
     /// Fails if the data directory is not usable, if a port is in use, or if the storage is damaged. Each case has its own exit
@@ -93,11 +95,12 @@ impl Server {
             node_file.ports.grpc = port.unwrap_or(node_file.ports.grpc);
         }
         let ports = address::choose_ports(&options.config, None, Some(node_file.ports));
+        let node = NodeId(node_file.node_id);
         let credentials = Arc::new(data_dir.load_credentials(&node_file)?);
         let (gate, probe) = restored::load_gate(&options, &node_file, &credentials).await?;
-        let sockets = Sockets::bind(
-            &address::resolve_bind_addresses(&options.config, &node_file.advertise, ports).await?,
-        )?;
+        let bind_addresses =
+            address::resolve_bind_addresses(&options.config, &node_file.advertise, ports).await?;
+        let sockets = Sockets::bind(&bind_addresses)?;
         let web_listener = WebPort::open(&options.config.web);
         if options.advertise.is_some() {
             data_dir.write_node_file(&node_file)?;
@@ -108,20 +111,17 @@ impl Server {
         let tls = TlsPorts::new(&credentials, registry.clone())?;
         let removal = RemovalDetector::new();
         let dialer = Dialer::new(tls.credentials(), registry.clone(), removal.clone());
-        let connector = dialer.connector();
-        let timings = options.config.raft.timings();
+        let (connector, timings) = (dialer.connector(), options.config.raft.timings());
         let (raft, raft_server) = storage::open(data_dir.path(), &node_file, timings, connector).await?;
         registry.attach(raft.clone());
         let own_certificate = CertificateRenewer::new(&node_file, data_dir.path(), raft.clone(), tls.clone());
         // While this node is the leader, this clock supplies the timestamp of every Raft entry, including the entries that other
         // nodes forward to it (rule P4 in docs/internals/protocol.md).
-        let clock = Clock::new(NodeId(node_file.node_id));
-        raft.set_leader_clock(Arc::new({
-            let clock = clock.clone();
-            move || clock.now()
-        }));
+        let clock = Clock::new(node);
+        let leader_clock = clock.clone();
+        raft.set_leader_clock(Arc::new(move || leader_clock.now()));
 
-        let (root, fatal_errors) = Tasks::root();
+        let (root, mut fatal_errors) = Tasks::root();
         let groups = TaskGroups::new_under(&root);
         // `history` exports the cluster's events to Postgres and RabbitMQ, and `notifier` sends notifications to people.
         let history = History::new(&options.config, gate.clone())
@@ -130,6 +130,13 @@ impl Server {
         let services = (clock.clone(), history, notifier, (&options.config.sessions, data_dir.path()));
         let peer_access = (dialer, registry.clone(), gate.clone());
         let parts = NodeParts::new(&node_file, raft.clone(), tls, peer_access, services, &root, started_at)?;
+        parts.start_raft(&groups, sockets.raft, raft_server);
+        let own_addresses = address::advertised_addresses(&node_file.advertise, ports);
+        parts.start_discovery(&groups, own_addresses, &options.peers);
+        tokio::select! {
+            migrated = migration::run(node, &raft) => migrated?,
+            failure = wait_for_failure(node, &raft, &removal, &mut fatal_errors, &data_dir) => return Err(failure),
+        }
         // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private
         // key meets both needs.
         let reset_seed = credentials.key().pkcs8_der();
@@ -144,25 +151,17 @@ impl Server {
         );
         let watched = (parts.backups.clone(), parts.quarantine.clone(), parts.sessions.clone());
         backups::schedule::start(&groups.loops, &options.config, data_dir.path(), (&raft, clock), watched);
-        restored::start(&groups.loops, gate, probe, &raft, NodeId(node_file.node_id));
+        restored::start(&groups.loops, gate, probe, &raft, node);
         parts.start_grpc(&groups, sockets.grpc, data_dir.path(), (&options.config, web_listener)).await;
-        parts.start_raft(&groups, sockets.raft, raft_server);
         // New nodes, hosts and users join the cluster through this port.
         parts.start_join_listener(&groups, sockets.join);
         parts.start_http(&groups, sockets.metrics, data_dir.path());
-        parts.start_discovery(
-            &groups,
-            address::advertised_addresses(&node_file.advertise, ports),
-            &options.peers,
-        );
         // A backup still contains the public keys that were removed from the cluster after it was taken. Keep a file of all removed
         // keys, so that a restore can remove them again.
         removed_keys::start(&groups.loops, raft.clone(), data_dir.path())?;
-        groups
-            .loops
-            .spawn(TaskKind::Certificate, own_certificate.run(groups.loops.cancellation_token().clone()));
+        let stop = groups.loops.cancellation_token().clone();
+        groups.loops.spawn(TaskKind::Certificate, own_certificate.run(stop));
         tracing::info!(cluster = %node_file.cluster_id, node = node_file.node_id, grpc = %addresses.grpc, "node started");
-        let node = NodeId(node_file.node_id);
         Ok(Self {
             addresses,
             raft,
@@ -186,17 +185,7 @@ impl Server {
     /// Waits until the node cannot continue, and returns the reason. The process must then exit without calling
     /// [`Self::shut_down_gracefully`].
     pub async fn wait_for_failure(&mut self) -> Failure {
-        let Self { raft, removal, fatal_errors, .. } = self;
-        let reason = tokio::select! {
-            reason = raft.wait_for_fatal_error() => reason,
-            Some(reason) = fatal_errors.recv() => reason,
-            source = removal.wait_until_removed(raft.clone()) => return removal_failure(self.node, &source, &self.data_dir),
-        };
-        Failure::from_message(
-            Code::Fatal,
-            format!("the node cannot continue: {reason}"),
-            "start it again; if the message names a file or a full disk, fix that first",
-        )
+        wait_for_failure(self.node, &self.raft, &self.removal, &mut self.fatal_errors, &self.data_dir).await
     }
 
     /// The handle of this node's Raft instance.
@@ -239,6 +228,25 @@ impl Server {
         raft.shutdown().await;
         tracing::info!("node stopped");
     }
+}
+
+async fn wait_for_failure(
+    node: NodeId,
+    raft: &Handle,
+    removal: &RemovalDetector,
+    fatal_errors: &mut mpsc::Receiver<String>,
+    data_dir: &DataDir,
+) -> Failure {
+    let reason = tokio::select! {
+        reason = raft.wait_for_fatal_error() => reason,
+        Some(reason) = fatal_errors.recv() => reason,
+        source = removal.wait_until_removed(raft.clone()) => return removal_failure(node, &source, data_dir),
+    };
+    Failure::from_message(
+        Code::Fatal,
+        format!("the node cannot continue: {reason}"),
+        "start it again; if the message names a file or a full disk, fix that first",
+    )
 }
 
 /// How often a node and a host agent exchange their full lists of runners, and how often a host agent reports its host's load.

@@ -45,7 +45,7 @@ fn entry_time(proposer_time: Millis, term_bound: bool, leader_time: Option<Milli
 /// Sets the timestamp of `entry` to `leader_time`, unless the entry is term-bound.
 ///
 /// The entries inside a batch (its *parts*) are stamped too, since their timestamps might come from another node's clock. The
-/// state machine reads a part's own timestamp only before cluster version 6. From that version on, it uses the batch's timestamp.
+/// state machine uses the batch's timestamp.
 pub fn set_entry_timestamp(entry: &mut Entry, leader_time: Option<Millis>) {
     entry.at = entry_time(entry.at, entry.term.is_some(), leader_time);
     if let Command::Batch(parts) = &mut entry.command {

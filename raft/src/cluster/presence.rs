@@ -60,6 +60,11 @@ impl Handle {
         presence
     }
 
+    /// Whether the program of another node knows the command `Migrate`, or `None` if the node does not answer within a second.
+    pub async fn can_migrate(&self, node: NodeId) -> Option<bool> {
+        self.peer_status(node).await.ok().map(|status| status.can_migrate)
+    }
+
     /// Whether a node answers within a second.
     pub async fn answers(&self, node: NodeId) -> bool {
         self.peer_status(node).await.is_ok()

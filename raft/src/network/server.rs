@@ -169,7 +169,7 @@ impl RaftService for RaftServer {
         self.check_target(&request)?;
         let applied = self.store.upgrade().map_or(0, |store| *store.subscribe_to_applied_index().borrow());
         let (may_lead, leaving) = (self.core.is_willing_to_lead(), self.core.is_shutting_down());
-        Ok(Response::new(pb::StandingResponse { may_lead, applied, leaving }))
+        Ok(Response::new(pb::StandingResponse { may_lead, applied, leaving, can_migrate: true }))
     }
 
     /// Reports the hash of this node's state at a log index, so that nodes can compare their states.
