@@ -43,6 +43,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          # The part `upgrades` builds the previous release from the history.
+          fetch-depth: 0
       - uses: ./.github/actions/prepare
       - name: Run the part, as root
         env:
