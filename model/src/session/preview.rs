@@ -12,8 +12,6 @@ use crate::{Code, Isolation, Rejected, RunnerId, State};
 
 /// The feature of a host that can run previews.
 pub const PREVIEWS_FEATURE: &str = "previews";
-/// The feature of a host that knows the keys `servers`, `prepare` and `note`.
-pub const SERVERS_FEATURE: &str = "preview-servers";
 pub(crate) const NAME_PREFIX: &str = "preview-";
 /// A forgotten browser tab can keep a preview busy.
 const RUNTIME_MS_MAX: u64 = 12 * 60 * 60 * 1000;
@@ -120,7 +118,7 @@ impl SessionRecord {
 
     /// The launch of a preview of this session. It inherits only the confinement and the requirements for a host.
     #[must_use]
-    pub fn spec_for_preview(&self, preview: PreviewSpec, origin: Origin, feature: &str) -> RunnerSpec {
+    pub fn spec_for_preview(&self, preview: PreviewSpec, origin: Origin) -> RunnerSpec {
         let own = &self.spec;
         RunnerSpec {
             command: vec!["stratavore-preview".into(), self.name.to_string()],
@@ -136,7 +134,7 @@ impl SessionRecord {
             on_disconnect: OnDisconnect::Stop,
             max_runtime_ms: RUNTIME_MS_MAX,
             session: Some(Box::new(SessionSpec {
-                needs: feature.into(),
+                needs: PREVIEWS_FEATURE.into(),
                 workspace: Workspace::Worktree,
                 mode: Some(Mode::Terminal),
                 origin: Some(origin),

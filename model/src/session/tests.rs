@@ -330,7 +330,7 @@ impl PreviewLab {
         let origin =
             Origin { scope: source.id.to_string(), end: JournalPosition { epoch: 1, offset: 1 }, turn: None };
         let mut launch = self.lab.launch_command("web", 1);
-        launch.spec = source.spec_for_preview(spec, origin, preview::PREVIEWS_FEATURE);
+        launch.spec = source.spec_for_preview(spec, origin);
         launch.name = preview::runner_name(source.id, is_base).parse().ok();
         let runner = launch.ids[0];
         self.lab.apply_as_admin(Command::Launch(launch))?;

@@ -277,8 +277,7 @@ impl Api {
     ) -> Result<(), ApiError> {
         let source = self.raft.read(|state| state.session(source).cloned()).ok_or_else(deleted_session)?;
         let (preview, origin) = Box::pin(self.sessions.plan_preview(&source, is_base)).await?;
-        let mut spec =
-            source.spec_for_preview(preview, origin, stratavore_model::session::preview::PREVIEWS_FEATURE);
+        let mut spec = source.spec_for_preview(preview, origin);
         // A colleague's fork would get the same variables.
         spec.env =
             source.spec.env.iter().filter(|(name, value)| !is_personal(name, value)).cloned().collect();
