@@ -68,8 +68,13 @@ pub(crate) fn apply(
         (Mutant::FenceWithoutEpoch, Command::FenceHost(fence)) => name_present(state, fence),
         (Mutant::QuotaAtProposal, Command::Launch(launch)) if launch.no_queue => {
             launch.no_queue = false;
-            let quotas = quotas_for(state, launch);
-            return apply_nth(state, changes, at, &entry, with_raised_quota(quotas, &entry), 1);
+            if let Some((raised, current)) = quotas_for(state, launch) {
+                let project = raised.project.clone();
+                let raise = Entry { request_id: None, command: Command::SetQuota(raised), ..entry.clone() };
+                let outcome = apply_nth(state, changes, at, &entry, vec![raise, entry.clone()], 1);
+                super::tables::overwrite_quota(state, &project, current);
+                return outcome;
+            }
         }
         (Mutant::TokenUsedLate, Command::RedeemToken(redeem)) => {
             if let Some(fresh) = unused_again(state, redeem) {
@@ -152,17 +157,11 @@ fn is_forgotten(state: &State, entry: &Entry) -> bool {
     state.rows().filter(newer).count() >= REMEMBERED
 }
 
-/// The quota that admits the whole launch, and the current quota.
-fn quotas_for(state: &State, launch: &Launch) -> (SetQuota, SetQuota) {
-    let quota = |max_runners| SetQuota { project: launch.project.clone(), max_runners };
-    let current = state.project(&launch.project).map_or(0, |project| project.max_runners);
+/// The quota that admits the whole launch, and the current quota, if that one does not.
+fn quotas_for(state: &State, launch: &Launch) -> Option<(SetQuota, u32)> {
+    let current = state.project(&launch.project)?.max_runners;
     let wanted = state.admitted_runner_count(&launch.project) + u32::try_from(launch.ids.len()).unwrap_or(1);
-    (quota(wanted.max(current)), quota(current))
-}
-
-fn with_raised_quota((raised, current): (SetQuota, SetQuota), launch: &Entry) -> Vec<Entry> {
-    let set = |quota| Entry { request_id: None, command: Command::SetQuota(quota), ..launch.clone() };
-    vec![set(raised), launch.clone(), set(current)]
+    (wanted > current).then(|| (SetQuota { project: launch.project.clone(), max_runners: wanted }, current))
 }
 
 /// If another key has just used the token, returns the command that creates an unused copy of it.

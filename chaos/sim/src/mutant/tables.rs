@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use stratavore_model::{
-    Changes, Command, DAY_MS, Entry, HostState, LogPosition, Millis, Outcome, Row, RunnerId, RunnerRecord,
-    RunnerState, State,
+    Changes, Command, DAY_MS, Entry, HostState, LogPosition, Millis, Outcome, ProjectName, Row, RunnerId,
+    RunnerRecord, RunnerState, State,
 };
 
 use super::Mutant;
@@ -55,6 +55,15 @@ pub(super) fn apply(
         }
         _ => None,
     }
+}
+
+/// Sets a project's quota without `SetQuota`, which would take back the admissions above it.
+pub(super) fn overwrite_quota(state: &mut State, project: &ProjectName, max_runners: u32) {
+    let Some(mut project) = state.project(project).cloned() else { return };
+    project.max_runners = max_runners;
+    let changed: Row = project.into();
+    let rows = state.rows().map(|row| if row.key() == changed.key() { changed.clone() } else { row });
+    *state = State::from_rows(rows.collect::<Vec<_>>());
 }
 
 fn is_silent_since(host: &stratavore_model::HostRecord, old: Millis) -> bool {
