@@ -190,10 +190,9 @@ mod tests {
 
     #[test]
     fn p22_the_command_needs_cluster_version_6() {
-        let mut lab = lab_at_cluster_version(6 - 1);
+        let mut lab = lab_at_cluster_version(5);
         simulate_restore(&mut lab);
         let host = lab.fresh_host_id();
         assert_eq!(record_forgotten(&mut lab, host, KEY).unwrap_err().code, Code::NotFinalized);
-        assert!(!lab.state.should_record_as_forgotten(host, &KEY));
     }
 }

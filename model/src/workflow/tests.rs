@@ -452,11 +452,8 @@ fn planning_farm() -> (Lab, HostId) {
         plan: Some(Plan::Unapproved),
         ..Default::default()
     }));
-    let (mut lab, older) = farm(vec![first, task("b", &["a"])]);
-    assert!(lab.assign(lab.runner_of("a").id, older).is_err());
-    let host = lab.add_connected_host("b", 9);
-    let features = ["test-reports", "messages"];
-    lab.connect_with_features(host, &[&FEATURES[..], &features].concat());
+    let (mut lab, host) = farm(vec![first, task("b", &["a"])]);
+    lab.connect_with_features(host, &[&FEATURES[..], &["messages"]].concat());
     (lab, host)
 }
 

@@ -87,7 +87,7 @@ fn commands_are_adapted_or_left_out() {
         (&["if [ a = b ]; then\n pytest x\nelse\n pytest y\nfi"], "checks: - pytest y"),
         (&["case b in\n a) pytest x;;\n b) pytest y;;\nesac"], "checks: - pytest y"),
         (&["pytest tests/{a,b}"], "bash -c 'pytest tests/{a,b}'"),
-        (&["pipx install poetry==2.1.1", "poetry run pytest"], "setup: - pip install 'poetry==2.1.1'"),
+        (&["pipx install poetry==2.1.1", "poetry run pytest"], "setup: - pip install poetry==2.1.1"),
         (&["curl https://astral.sh/uv/0.9.1/install.sh | sh", "uv run pytest"], "pip install 'uv==0.9.1'"),
         (&["uv pip install --system .", "pytest"], "uv pip install -e . --python"),
         (&["tox"], "checks: - tox -e py"),

@@ -69,7 +69,7 @@ impl World {
         let mut lab = Lab::new();
         lab.create_project("tasks", 5).unwrap();
         let host = lab.add_connected_host("a", 9);
-        lab.connect_with_features(host, &FEATURES);
+        lab.connect_with_features(host, &[&FEATURES[..], &["changes"]].concat());
         let mut first = task(NAME, &[]);
         let spec = SessionSpec {
             agent: "claude".into(),
