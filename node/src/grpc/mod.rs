@@ -67,6 +67,19 @@ pub(crate) async fn serve_api(
         .await
 }
 
+/// Answers every call on the API port with `UNAVAILABLE`, so that the caller learns the `reason` and tries again.
+pub(crate) async fn serve_unavailable(
+    reason: &'static str,
+    incoming: Incoming,
+    stop: CancellationToken,
+) -> Result<(), Error> {
+    let refuse = async move || Status::unavailable(reason).into_http::<axum::body::Body>();
+    server_builder(STREAMS_MAX)
+        .add_routes(Routes::from(axum::Router::new().fallback(refuse)))
+        .serve_with_incoming_shutdown(ReceiverStream::new(incoming), stop.cancelled_owned())
+        .await
+}
+
 /// Serves the Raft port. The listener accepts connections only from nodes.
 pub(crate) async fn serve_raft(
     routes: Routes,

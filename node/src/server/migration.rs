@@ -14,8 +14,12 @@ use stratavore_raft::Handle;
 use crate::convert::id;
 use crate::exit::{Code, Failure};
 
-// The command line knows this number without the model.
+// The command line knows these numbers without the model.
 const _: () = assert!(OLDEST_CLUSTER_VERSION == release::OLDEST_CLUSTER_VERSION);
+const _: () = assert!(NEWEST_CLUSTER_VERSION == release::NEWEST_CLUSTER_VERSION);
+
+/// What the log and callers are told meanwhile.
+pub(super) const WAITING: &str = "this node has data of an earlier release, and serves nothing until a majority of the nodes runs this release";
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
@@ -54,21 +58,19 @@ fn next_step(is_leader: bool, peers: &[Peer]) -> Step {
     if is_leader && has_majority { Step::Propose } else { Step::Wait }
 }
 
-/// Returns once the state is new enough to be served, which is at once unless it is from an earlier release.
+/// Returns once the state is new enough to be served.
 ///
 /// # Errors
 /// Fails if nodes of an earlier release still run this cluster. The data is then as usable for them as before.
 pub(super) async fn run(node: NodeId, raft: &Handle) -> Result<(), Failure> {
-    if !raft.read(migration::is_needed) {
-        return Ok(());
-    }
-    tracing::info!("the data is from an earlier release, and is migrated once a majority of the nodes runs");
+    tracing::info!("{WAITING}");
     let mut reminded_at = Instant::now();
     loop {
         // The other nodes might have finalized or migrated while this one was down.
         let has_caught_up = matches!(tokio::time::timeout(LEADER_TIMEOUT, raft.linearize()).await, Ok(Ok(_)));
         if !raft.read(migration::is_needed) {
-            tracing::info!("the data is migrated");
+            let cluster_version = raft.read(|state| state.cluster().map(|cluster| cluster.version));
+            tracing::info!(cluster_version, "the data is up to date");
             return Ok(());
         }
         let step = if has_caught_up {
@@ -84,10 +86,7 @@ pub(super) async fn run(node: NodeId, raft: &Handle) -> Result<(), Failure> {
         }
         if reminded_at.elapsed() >= REMINDER_INTERVAL {
             reminded_at = Instant::now();
-            tracing::warn!(
-                "this node serves nothing until its data is migrated; start release {} on a majority of the nodes",
-                release::CURRENT
-            );
+            tracing::warn!("{WAITING}");
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -134,7 +134,7 @@ impl Server {
         let own_addresses = address::advertised_addresses(&node_file.advertise, ports);
         parts.start_discovery(&groups, own_addresses, &options.peers);
         tokio::select! {
-            migrated = migration::run(node, &raft) => migrated?,
+            migrated = parts.migrate(&root, &sockets.grpc) => migrated?,
             failure = wait_for_failure(node, &raft, &removal, &mut fatal_errors, &data_dir) => return Err(failure),
         }
         // QUIC derives its stateless reset tokens from a seed that must be secret and must survive restarts. The node's private

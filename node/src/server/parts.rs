@@ -1,6 +1,7 @@
 //! Creates the parts of a node, connects them to each other and spawns their tasks. To give the node a new background loop or
 //! port, start it here.
 
+use std::os::fd::AsFd;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,6 +11,7 @@ use stratavore_model::{NodeAddresses, NodeId};
 use stratavore_raft::{Handle, RaftServer};
 use tokio::net::TcpListener;
 
+use super::migration;
 use crate::address::announce::Announcer;
 use crate::address::{self, Advertise};
 use crate::api::Api;
@@ -430,6 +432,32 @@ impl NodeParts {
             groups.serve.cancellation_token().clone(),
         );
         groups.serve.spawn(TaskKind::Serve, serve_task);
+    }
+
+    /// Migrates data of an earlier release, if this node has such data. Meanwhile callers of `api_port` are told why it waits.
+    pub(super) async fn migrate(&self, root: &Tasks, api_port: &TcpListener) -> Result<(), Failure> {
+        if !self.raft.read(stratavore_model::migration::is_needed) {
+            return Ok(());
+        }
+        let listener = api_port
+            .as_fd()
+            .try_clone_to_owned()
+            .and_then(|copy| TcpListener::from_std(copy.into()))
+            .map_err(|error| Failure::generic("the API port cannot be opened", &error))?;
+        let tasks = root.child_group();
+        let acceptor = Acceptor::new(
+            "grpc",
+            listener,
+            self.tls.grpc(),
+            AdmissionPolicy::Certified,
+            self.connections.clone(),
+            tasks.clone(),
+        );
+        let stop = tasks.cancellation_token().clone();
+        tasks.spawn(TaskKind::Serve, grpc::serve_unavailable(migration::WAITING, acceptor.start(), stop));
+        migration::run(self.node, &self.raft).await?;
+        tasks.stop(super::SHUTDOWN_STEP_TIMEOUT).await;
+        Ok(())
     }
 
     pub(super) fn start_raft(&self, groups: &TaskGroups, listener: TcpListener, server: RaftServer) {

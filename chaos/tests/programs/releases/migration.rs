@@ -5,6 +5,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use stratavore_certs::Credentials;
+use stratavore_chaos::eventually::{SOON, eventually};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
 use stratavore_chaos::release::programs::{CURRENT_CLUSTER_VERSION, PREVIOUS_CLUSTER_VERSION};
 use stratavore_chaos::release::stored::{needs_migration, recorded_export, version_of};
@@ -140,6 +141,23 @@ fn two_of_three_nodes_open_the_state_and_the_third_follows_later() {
         let projects = farm.cli_through(late, &["projects", "-o", "json"]).ok().items("ProjectList");
         assert!(projects.iter().any(|project| project["name"] == "later"), "{projects:?}");
     }
+}
+
+#[test]
+fn a_node_that_waits_for_a_majority_tells_its_callers_so() {
+    let release = release::all().into_iter().rfind(|release| needs_migration(release)).unwrap();
+    let mut stored = open_as_just_recorded(&release);
+    life::configure(&stored.farm, "");
+    stored.spawn_node(0);
+    eventually("the node to say why it waits", SOON, || {
+        let said = stored.farm.cli_through(0, &["projects", "--timeout", "1s"]).stderr;
+        if said.contains("until a majority of the nodes runs") { Ok(()) } else { Err(said) }
+    });
+    stored.start_only(&[1]);
+    eventually("the node to serve", SOON, || {
+        let listed = stored.farm.cli_through(0, &["projects"]);
+        if listed.stdout.contains(life::LIKE_COMMANDS[0]) { Ok(()) } else { Err(listed.stderr) }
+    });
 }
 
 #[test]
