@@ -11,6 +11,9 @@ pub const OLDEST_SUPPORTED: Version = Version::new(0, 6, 0);
 /// The cluster version of a finalized cluster of [`OLDEST_SUPPORTED`].
 pub const OLDEST_CLUSTER_VERSION: u32 = 10;
 
+/// The cluster version of a finalized cluster of [`CURRENT`].
+pub const NEWEST_CLUSTER_VERSION: u32 = 11;
+
 /// Whether a program that reports `release` can work with this one. A text that is not a version names no supported release.
 #[must_use]
 pub fn is_supported(release: &str) -> bool {
@@ -21,8 +24,8 @@ pub fn is_supported(release: &str) -> bool {
 #[must_use]
 pub fn node_upgrade_step() -> String {
     format!(
-        "stop all nodes, install release {CURRENT} on each, and start them again; or, to keep the cluster running, upgrade it to \
-         {OLDEST_SUPPORTED} and run `stratavore cluster finalize` first"
+        "to keep the cluster running, upgrade it to {OLDEST_SUPPORTED} and run `stratavore cluster finalize` first; or take a backup, \
+         stop all nodes, install release {CURRENT} on each, and start them, which migrates the data and cannot be undone"
     )
 }
 

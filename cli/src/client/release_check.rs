@@ -45,12 +45,7 @@ impl Unsupported {
     pub(crate) fn next_step(&self) -> String {
         match self {
             Self::Node { .. } => release::node_upgrade_step(),
-            Self::ClusterVersion(_) => {
-                format!(
-                    "run `stratavore cluster finalize`; if a node is too old for that, {}",
-                    release::node_upgrade_step()
-                )
-            }
+            Self::ClusterVersion(_) => "run `stratavore cluster finalize`".into(),
         }
     }
 }
@@ -130,7 +125,7 @@ mod tests {
         {
             let failure = Failure::from(unsupported);
             assert_eq!(failure.exit_status(), Exit::Conflict);
-            assert!(failure.into_report().next.contains(&release::node_upgrade_step()));
+            assert!(failure.into_report().next.contains("stratavore cluster finalize"));
         }
     }
 

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use stratavore_proto::release;
 use stratavore_proto::v1::{
     FinalizeRequest, OpenGateRequest, PruneStoreRequest, RemoveNodeRequest, RemoveNodeResponse,
     ResetClockRequest, SetMaintenanceRequest, TransferLeaderRequest,
@@ -18,6 +19,7 @@ use super::{constraints, export, snapshot};
 use crate::app::App;
 use crate::args::{Output, value};
 use crate::client;
+use crate::cluster_reads;
 use crate::complete;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::machines::create::{self, CreateArgs};
@@ -289,11 +291,26 @@ async fn open_gate(app: &App) -> Result<ClusterOutcome> {
     Ok(ClusterOutcome::Gate { overruled: app.client()?.read("open the gate", call).await?.overruled })
 }
 
+/// A node of the previous release would choose its own version, and report that an unfinished upgrade is finalized.
+async fn version_to_finalize(app: &App) -> Result<u32> {
+    let (allow_stale, timeout) = (true, app.globals.timeout.unwrap_or(Duration::from_secs(30)));
+    let status = cluster_reads::fetch_status(app.client()?, allow_stale, timeout).await?;
+    // A cluster that is too old for this release first needs the version of its own.
+    if status.cluster_version < release::OLDEST_CLUSTER_VERSION {
+        return Ok(status.max_version);
+    }
+    Ok(status.max_version.max(release::NEWEST_CLUSTER_VERSION))
+}
+
 async fn finalize(app: &App, version: Option<u32>, request_id: Option<Uuid>) -> Result<ClusterOutcome> {
+    let version = match version {
+        Some(version) => version,
+        None => version_to_finalize(app).await?,
+    };
     let answer = app
         .client()?
         .mutate("finalize the cluster version", request_id, async |channel, request_id| {
-            let request = FinalizeRequest { request_id, version: version.unwrap_or_default() };
+            let request = FinalizeRequest { request_id, version };
             client::cluster(channel).finalize(request).await
         })
         .await?;

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -32,6 +33,14 @@ impl Process {
     /// Whether the process is still running. A zombie does not count as running.
     pub(crate) fn is_alive(self) -> bool {
         Self::find(self.pid) == Some(self)
+    }
+
+    /// Whether its executable is known to be another file than ours, as it is after an upgrade.
+    pub(crate) fn runs_another_program(self) -> bool {
+        let executable = |pid: u32| {
+            std::fs::metadata(format!("/proc/{pid}/exe")).ok().map(|file| (file.dev(), file.ino()))
+        };
+        executable(self.pid).zip(executable(std::process::id())).is_some_and(|(its, ours)| its != ours)
     }
 
     /// Waits until this process, which has already exited, is no longer a zombie. Gives up after `timeout`.

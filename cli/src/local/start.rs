@@ -174,6 +174,11 @@ fn has_local_context(globals: &Globals) -> Result<bool> {
 /// Fails when the supervisor does not start.
 pub(crate) async fn ensure_supervisor(layout: &Layout, record: &LocalClusterRecord) -> Result<()> {
     if let Some(supervisor) = record.live_supervisor() {
+        if supervisor.runs_another_program() {
+            view::print_message(
+                "warning: the local cluster was started by another build of stratavore, and keeps using its programs; to use these, run `stratavore down` and then `stratavore up`",
+            );
+        }
         return send_wake_signal(supervisor);
     }
     let start_failure =
@@ -219,9 +224,8 @@ pub(crate) async fn wait_until_ready(app: &App, layout: &Layout, programs: &Prog
     wait.until("a node answers with quorum", async || {
         match cluster_reads::fetch_status(app.client()?, allow_stale, POLL_TIMEOUT).await {
             // The nodes that are running are too old.
-            Err(failure) if failure.exit_status() == Exit::Conflict => {
-                Err(failure.advise("run `stratavore down`, and then `stratavore up` again"))
-            }
+            Err(failure) if failure.exit_status() == Exit::Conflict => Err(failure.advise(
+ "take a backup with `stratavore cluster snapshot FILE`; then `stratavore down` and `stratavore up` migrate the data, which cannot be undone")),
             status => Ok(status.is_ok_and(|status| status.quorum)),
         }
     })

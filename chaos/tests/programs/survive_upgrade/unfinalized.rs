@@ -144,13 +144,15 @@ fn the_cli_launches_nothing_until_it_has_finalized_the_cluster_which_then_upgrad
     let runners = farm.runners().len();
     let launch = ["launch", life::LIKE_COMMANDS[0], "--detach", "--", "true"];
     farm.use_programs(&Binaries::locate());
-    farm.cli(&launch).refused(5, &["stop all nodes", "cluster finalize"]);
+    farm.cli(&launch).refused(5, &["was not finalized", "cluster finalize"]);
 
     // Retried, because a node may not have reported its supported version yet.
     farm.cli_until_ok(&["cluster", "finalize"]);
     assert_eq!(version(farm), PREVIOUS_CLUSTER_VERSION);
     assert_eq!(farm.runners().len(), runners);
     farm.cli(&launch).ok();
+    // These nodes would gladly confirm their own version.
+    farm.cli(&["cluster", "finalize"]).refused(5, &["too new for these nodes"]);
 
     farm.await_equal_states(&[0, 1, 2]);
     for at in 0..3 {
