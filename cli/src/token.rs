@@ -74,7 +74,7 @@ pub(crate) async fn create_join_token(
                 labels: spec.labels.iter().cloned().collect(),
                 token_id: token.id().to_owned(),
                 secret_sha256: token.secret_hash().to_vec().into(),
-                // Tells a node of release 0.6.0 that this client will put the pin from its response into the token.
+                // Tells the node that this client will put the pin from the node's response into the token.
                 pins_answer: true,
                 roles: spec.roles.clone(),
                 uses: spec.uses,

@@ -57,6 +57,17 @@ fn ca_is_changing(state: &State, now: Millis) -> bool {
     })
 }
 
+/// For a client that ignores the response's fingerprint, and puts that of the original CA into the token. Once that CA has been
+/// replaced, only a removed node presents it, and a joining machine would reveal the token's secret to that node.
+fn check_ca_is_original(state: &State) -> Result<(), Rejected> {
+    if state.cluster().is_none_or(|cluster| cluster.former_cas.is_empty()) {
+        return Ok(());
+    }
+    let message = "this client would put the cluster's original CA into the token, but that CA was replaced when a node \
+                   was removed";
+    Err(Rejected::new(Code::VersionTooOld, message, "install the version that the nodes run"))
+}
+
 impl Api {
     /// Waits until a pending replacement of the CA is complete, so that the replacement does not invalidate the new token.
     async fn await_stable_ca(&self) {
@@ -103,6 +114,9 @@ impl Api {
             // The request names no `roles`, so default to the rights of a developer. A cluster that was created before `roles`
             // existed skips this branch. In such a cluster `roles` stays unset, which gives the rights of an admin.
             request.roles = Some(user::roles_to_proto(&Roles::cluster_wide(UserRole::Developer)));
+        }
+        if !request.pins_answer {
+            self.raft.read(check_ca_is_original)?;
         }
         self.propose_and_respond(&caller, &request_id, command::create_token(request), create_response).await
     }
