@@ -44,6 +44,8 @@ struct Mention {
     at: Instant,
     /// What the run was doing, according to the host's last note.
     activity: Option<SessionState>,
+    /// When a note first reported that activity.
+    activity_since: Instant,
     /// The host reports about the run, so only the host says when it is closed.
     is_reported: bool,
     /// A report has waited for the journal in vain, so later ones do not wait.
@@ -62,6 +64,7 @@ impl EarlierRuns {
             run,
             at: Instant::now(),
             activity,
+            activity_since: Instant::now(),
             is_reported: is_report,
             has_timed_out: false,
             read_with_owner: None,
@@ -71,6 +74,11 @@ impl EarlierRuns {
         if known.run.epoch == run.epoch {
             *known = Mention {
                 activity: activity.or(known.activity),
+                activity_since: if activity.is_none() || activity == known.activity {
+                    known.activity_since
+                } else {
+                    new.at
+                },
                 is_reported: known.is_reported || is_report,
                 has_timed_out: known.has_timed_out,
                 ..new
@@ -170,8 +178,10 @@ impl Sessions {
 
     async fn follow(
         &self,
-        Mention { run, at, activity, is_reported, read_with_owner, .. }: Mention,
+        Mention { run, at, activity, activity_since, is_reported, read_with_owner, .. }: Mention,
     ) -> Result<(), ApiError> {
+        // A host that returns first sends what it saw before, although a turn might have begun since.
+        let activity = activity.filter(|_| activity_since.elapsed() >= QUIET);
         let stopped = self.stop_if_displaced(run, activity).await;
         let (may_be_behind, is_unknown, has_owner) = self.raft.read(|state| {
             let has_owner = state.session(run.session).is_some_and(|row| row.owning_runner(state).is_some());
