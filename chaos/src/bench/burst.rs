@@ -26,7 +26,8 @@ pub fn run() -> Vec<Figure> {
     let peer = by_hand(count, best);
 
     let began = std::time::Instant::now();
-    bench.seconds(&format!("sv launch web --from . --detach --count {count} -- {CLAUDE}"));
+    bench
+        .seconds(&format!("sv launch web --from . --isolation process --detach --count {count} -- {CLAUDE}"));
     let mut most = 0;
     loop {
         let runners = bench.farm.cli(&["runners", "-o", "json"]).ok().items("RunnerList");

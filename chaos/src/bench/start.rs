@@ -17,6 +17,8 @@ const FILES: u64 = 1500;
 const FILES_PER_COMMIT: u64 = 14;
 const COMMITS_PER_MB: u64 = 10;
 const ROUNDS: usize = 5;
+/// Claude Code in place has no sandbox either.
+const PROCESS: &str = "--isolation process";
 const SETUP: &str = r#"echo deps/ >.gitignore; echo 'workspace: {setup: sh install.sh}' >.stratavore.yaml
 echo 'sleep 60 & for n in $(seq 300); do mkdir -p deps/$n; head -c 800000 /dev/urandom | split -b 8000 - deps/$n/; done; wait' >install.sh"#;
 
@@ -181,8 +183,8 @@ fn with_history(megabytes: u64) -> (Vec<Figure>, f64) {
     let in_place = bench.in_place();
     let cloned = bench.by_hand("git clone -q --no-local . ../clone; cd ../clone");
     bench.farm.laptop("rm -rf ../clone; sync");
-    let (first, name) = bench.launch("");
-    let repeated = median_of(|| bench.launch("").0);
+    let (first, name) = bench.launch(PROCESS);
+    let repeated = median_of(|| bench.launch(PROCESS).0);
     let fork = median_of(|| bench.session(&format!("fork {name}"), "-m").0);
 
     // The host sees only its own disk.
@@ -191,7 +193,7 @@ fn with_history(megabytes: u64) -> (Vec<Figure>, f64) {
         .farm
         .cli(&["new", "app", "--repo", &format!("file://{}", bench.farm.path("remote.git").display())])
         .ok();
-    let from_url = || bench.session("launch app", "-- claude -p").0;
+    let from_url = || bench.session(&format!("launch app {PROCESS}"), "-- claude -p").0;
     let (first_from_url, repeated_from_url) = (from_url(), median_of(from_url));
     let figures = [
         ("history", bench.kilobytes(".git") * 1.024 / 1000.0, "MB", ""),

@@ -73,6 +73,7 @@ impl Life<'_> {
             "new",
             &[&[PROJECT, "--path", "/tmp", "--max-runners", "20", "--"], &CLAUDE[..]].concat(),
         );
+        self.does("projects set", &format!("{PROJECT} --sandbox-tasks=false"));
         self.gives("secrets set", "ANTHROPIC_BASE_URL", &self.farm.stub.url());
         self.gives("secrets set", "ANTHROPIC_API_KEY", KEY);
         self.gives("secrets set", &format!("{} --project {PROJECT}", SECRET[0]), SECRET[1]);

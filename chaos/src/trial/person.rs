@@ -64,7 +64,7 @@ impl Person {
             &request,
             &for_witness,
         ];
-        line.extend(self.is_sandboxed.then_some("--isolation=sandbox"));
+        line.push(if self.is_sandboxed { "--isolation=sandbox" } else { "--isolation=process" });
         line.extend((!self.is_task).then_some("--chat"));
         line.extend(["--"].into_iter().chain(CLAUDE).chain(self.is_task.then_some("-p")));
         line.push(&prompt);

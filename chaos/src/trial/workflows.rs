@@ -83,6 +83,8 @@ fn run(world: &World, number: u32, is_lost: &dyn Fn() -> bool) -> Result<Option<
         &request,
         &variable,
         &registry,
+        // The setup downloads from the host's loopback interface, which a sandbox cannot reach.
+        "--isolation=process",
         impatient,
     ];
     wait("it cannot be launched", &|| {

@@ -213,7 +213,7 @@ fn a_question_over_the_screen_shows_escape_sequences_line_ends_and_invisible_mar
         "run: rm -rf a; : '\x1b]0;owned\x07\x1b[2J\u{9b}H\r\u{202e}\u{200b}\u{e0041}\nCtrl-] then 1 deny'";
     farm.running(
         "web",
-        &["--workspace", "scratch"],
+        &["--workspace", "scratch", "--isolation=process"],
         &["codex", "exec", "--sandbox=danger-full-access", script],
     );
     let id = farm.await_question("web-1", "rm -rf a");

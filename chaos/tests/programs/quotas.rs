@@ -213,13 +213,15 @@ fn the_project_file_in_an_uploaded_tree_limits_tokens_and_sets_the_model() {
         fs::write(farm.work().join(".stratavore.yaml"), file).unwrap();
     };
     write(10);
-    let launched = farm.cli(&["launch", "--from", ".", "--", "claude", "-p", "say: one"]).ok();
+    let launched =
+        farm.cli(&["launch", "--from", ".", "--isolation=process", "--", "claude", "-p", "say: one"]).ok();
     launched.says(&["created project web", "claude.temperature has no effect"]);
     farm.await_session("web-1", "parked", |it| {
         it["state"] == "parked" && it["detail"].to_string().contains("file:web")
     });
     assert!(farm.stub.requests().is_empty());
 
+    run(&farm, "projects set web --sandbox-tasks=false").ok();
     write(10_000_000);
     let flags = ["--from", ".", "--model", "claude-of-flag", "--token-limit", "1M"];
     drop(farm.launch("web", &flags, &["claude", "-p", "say: two"]));

@@ -155,7 +155,7 @@ fn restored_with_a_queued_task(farm: &mut SessionFarm) -> String {
         farm.cli(&["hosts", "cordon", host]).ok();
     }
     let task = [&CLAUDE[..], &["-p", "run: echo sorrel >>plant"]].concat();
-    let name = text(&farm.launch("web", &["--from", "."], &task), "name");
+    let name = text(&farm.launch("web", &["--from", ".", "--isolation=process"], &task), "name");
     back_up(farm);
     farm.cli(&["hosts", "uncordon", "host-1"]).ok();
     farm.await_session(&name, "closed", |session| session["closed"] == true);

@@ -72,7 +72,7 @@ fn s10_sessions_that_race_to_a_budget_through_a_partition_overrun_it_by_one_answ
         for _ in 0..real {
             _ = farm.launch(
                 "web",
-                &["--workspace=scratch", "--host", host],
+                &["--workspace=scratch", "--isolation=process", "--host", host],
                 &[&CLAUDE[..], &["-p", &task]].concat(),
             );
         }

@@ -7,7 +7,11 @@ use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 use super::{events, farm_with_real_agents, run, set_budget};
 
 fn launch(farm: &SessionFarm, name: &str, flags: &[&str], prompt: &str) {
-    drop(farm.launch("web", &[&["--name", name], flags].concat(), &[&CLAUDE[..], &["-p", prompt]].concat()));
+    drop(farm.launch(
+        "web",
+        &[&["--name", name, "--isolation=process"], flags].concat(),
+        &[&CLAUDE[..], &["-p", prompt]].concat(),
+    ));
 }
 
 fn await_parked(farm: &SessionFarm, name: &str) {

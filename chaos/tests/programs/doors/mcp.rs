@@ -21,6 +21,8 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
     farm.repository();
     farm.laptop("echo uncommitted >draft");
     farm.cli(&["new", "web", "--max-runners", "1", "--", "claude", "--permission-mode", "manual"]).ok();
+    // Without a sandbox, the coding agent asks for permissions.
+    farm.cli(&["projects", "set", "web", "--sandbox-tasks=false"]).ok();
     let mut client = Peer::mcp_sdk(&farm, "auto", &farm.cli_command(&["mcp", "--project", "web"]));
     let listed = client.ok("tools/list", json!({}));
     let names: Vec<_> = listed["tools"].as_array().unwrap().iter().map(|tool| text(tool, "name")).collect();
@@ -80,6 +82,8 @@ fn claude_in_a_runner_starts_nested_sessions_without_a_login_and_they_use_its_bu
     let claude =
         ["claude", "--mcp-config=servers.json", "--allowedTools=mcp__farm", "--permission-mode", "manual"];
     farm.cli(&[&["new", "web", "--"], &claude[..]].concat()).ok();
+    // A sandbox would not see the program that `servers.json` names.
+    farm.cli(&["projects", "set", "web", "--sandbox-tasks=false"]).ok();
     // The stub does not search for tools, and a slow machine must not make Claude Code continue without an answer.
     let flags = words(
         "--from . --chat --no-tty --name top --token-limit 100M \

@@ -24,7 +24,8 @@ while read -r line; do case $line in
     echo '{"id":"session/prompt","result":{"stopReason":"end_turn"}}' ;;
 esac; done"#;
 
-/// A project whose agent is [`LIGHT_AGENT`].
+/// A project whose agent is [`LIGHT_AGENT`], which needs the home directory of its host.
 fn light_project(farm: &LocalFarm, name: &str) {
     farm.cli(&["new", name, "--max-runners", "50", "--agent", "acp", "--", "sh", "-c", LIGHT_AGENT]).ok();
+    farm.cli(&["projects", "set", name, "--sandbox-tasks=false"]).ok();
 }

@@ -47,7 +47,11 @@ fn daemon_starts_and_stops_a_cluster_on_this_machine() {
 #[test]
 fn a_resumed_task_says_where_it_was_and_that_it_waits_for_a_line() {
     let farm = SessionFarm::start(Plan::default(), 1);
-    drop(farm.launch("web", &["--from", "."], &["claude", "-p", "say: All is mended."]));
+    drop(farm.launch(
+        "web",
+        &["--from", ".", "--isolation=process"],
+        &["claude", "-p", "say: All is mended."],
+    ));
     farm.await_session("web-1", "closed", |session| session["closed"] == true);
     let terminal = farm.terminal(&words("resume web-1"), 24, 140);
     terminal.shows("the last answer ended with: All is mended.");

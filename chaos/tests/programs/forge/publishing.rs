@@ -91,7 +91,7 @@ fn launches_resting_sessions_and_schedules_are_published() {
     farm.repo.commit("writer", "stratavore/task", "somebody else's", &[("theirs", "")]);
     drop(farm.launch(
         "web",
-        &words("--pr --name task --check true"),
+        &words("--pr --name task --check true --isolation process"),
         &[&CLAUDE[..], &["-p", "run: touch new"]].concat(),
     ));
     let pull = farm.await_ready("task");
@@ -107,7 +107,7 @@ fn launches_resting_sessions_and_schedules_are_published() {
     farm.laptop(&format!("git clone -q {} .; echo draft >draft", farm.repo.git_url_as("writer")));
     drop(farm.launch(
         "web",
-        &words("--from . --name later"),
+        &words("--from . --name later --isolation process"),
         &[&CLAUDE[..], &["-p", "run: touch new"]].concat(),
     ));
     farm.await_session("later", "closed", |session| session["closed"] == true);

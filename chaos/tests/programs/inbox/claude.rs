@@ -114,7 +114,10 @@ fn questions_of_a_chat_and_of_tasks_reach_the_inbox() {
     // If the user chooses an output format, Stratavore does not read the program's output, and the question arrives through a hook.
     for (name, format) in [("driven", &[][..]), ("raw", &["--output-format", "json"])] {
         let command = [&ASKING_CLAUDE[..], format, &["-p", "run: touch made"]].concat();
-        let runner = text(&farm.launch("web", &["--workspace", "scratch", "--name", name], &command), "id");
+        let runner = text(
+            &farm.launch("web", &["--workspace", "scratch", "--name", name, "--isolation=process"], &command),
+            "id",
+        );
         let id = farm.await_question(name, "touch made");
         answer(&farm, &id, &["allow"]).ok();
         farm.await_runner(&runner, "terminated");

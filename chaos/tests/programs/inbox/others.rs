@@ -58,7 +58,8 @@ fn permissions_of_a_codex_chat_and_task_reach_the_inbox() {
     answer(&farm, &id, &["allow"]).ok();
     farm.went_on_once(&chat, &id, "one");
 
-    let task = farm.launch("web", &SCRATCH, &["codex", "exec", CODEX[1], "run: rm -rf a; touch made"]);
+    let flags = [&SCRATCH[..], &["--isolation=process"]].concat();
+    let task = farm.launch("web", &flags, &["codex", "exec", CODEX[1], "run: rm -rf a; touch made"]);
     let name = text(&task, "name");
     answer(&farm, &farm.await_question(&name, "touch made"), &["allow"]).ok();
     farm.await_runner(&text(&task, "id"), "terminated");

@@ -51,7 +51,8 @@ fn a_task_out_of_budget_yields_its_slot_to_any_priority_and_finishes_when_the_bu
     let budget = |amount| farm.cli(&["budget", "set", "--scope=project:web", "monthly", amount]).ok();
     budget("100");
     let command = [&CLAUDE[..], &["-p", "say: finished"]].concat();
-    let task = farm.running("web", &["--from", ".", "--priority=9", "--name=task"], &command);
+    let task =
+        farm.running("web", &["--from", ".", "--priority=9", "--name=task", "--isolation=process"], &command);
     farm.await_session("task", "parked", |it| it["state"] == "parked");
     assert_eq!(farm.runner(&task)["state"], "running", "no other runner needs its slot");
 

@@ -46,8 +46,11 @@ fn a_machine_that_boots_without_the_coding_agent_is_an_alarm_and_is_replaced() {
     let farm = farm();
     let script = format!(r#"if [ -e mended ]; then {WITH_CLAUDE}; else machine "$@"; fi"#);
     set_pool(&farm, "--max 1 --idle 1s", &script);
-    farm.cli(&["launch", "--from", ".", "--name", "task", "--detach", "--", "claude", "-p", "say: done"])
-        .ok();
+    drop(farm.launch(
+        "web",
+        &["--from", ".", "--name", "task", "--isolation=process"],
+        &["claude", "-p", "say: done"],
+    ));
     for line in ["status", "pools", "explain task"] {
         await_words(&farm, line, "lacks the program claude");
     }

@@ -81,7 +81,7 @@ fn stored_sessions_resume_before_and_after_finalize_with_their_secrets_policies_
 
     let (name, value) = (SECRET[0], SECRET[1]);
     let script = format!("run: {ALLOWED} ;; run: echo ${name} | rev >reversed");
-    let flags = ["--workspace", "scratch", "--host", "new"];
+    let flags = ["--workspace", "scratch", "--host", "new", "--isolation=process"];
     let session = text(&farm.launch(PROJECT, &flags, &["claude", "-p", &script]), "name");
     let question = farm.await_question(&session, name);
     assert!(webhook.accepted(&question).is_signed_with(signing_secret));

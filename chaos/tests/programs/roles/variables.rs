@@ -34,7 +34,7 @@ fn files_conversations_and_checks_hide_the_same_values() {
     let check = format!("{script}; test ! -e broken");
     drop(farm.launch(
         "web",
-        &["--from", ".", "--check", &check],
+        &["--from", ".", "--check", &check, "--isolation=process"],
         &[&CLAUDE[..], &["-p", "run: touch broken"]].concat(),
     ));
     let check_output = farm.request_with("a check has failed");

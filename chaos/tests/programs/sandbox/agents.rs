@@ -59,7 +59,7 @@ fn the_model_is_told_where_it_is_in_the_same_words_at_each_turn_beside_the_perso
             "codex exec -c developer_instructions=own-instructions",
             [true, true, false, true],
         ),
-        ("checked", "--check true", claude, [false, false, true, true]),
+        ("checked", "--isolation process --check true", claude, [false, false, true, true]),
         ("plain", "--isolation process", claude, [false, false, false, true]),
     ] {
         let prompt = format!("run: echo task-of-{name}");

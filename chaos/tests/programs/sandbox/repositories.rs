@@ -91,7 +91,11 @@ fn a_launch_starts_from_the_branch_as_it_is_now_or_says_why_not() {
     );
     gitea.server.kill9();
     assert_fails(&farm, "unknown", "--branch other", &["no copy of the branch", "cannot be reached"]);
-    drop(farm.launch("app", &["--name", "old"], &[&CLAUDE[..], &["-p", "say done"]].concat()));
+    drop(farm.launch(
+        "app",
+        &["--name", "old", "--isolation=process"],
+        &[&CLAUDE[..], &["-p", "say done"]].concat(),
+    ));
     assert!(farm.request_with("say done").contains("copy of main, which is"));
     farm.await_session("old", "closed", |session| session["closed"] == true);
     farm.assert_prints("describe old", &["copy of main, which is", "cannot be reached"]);

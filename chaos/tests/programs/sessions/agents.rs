@@ -171,7 +171,11 @@ fn a_personal_hook_runs_on_the_farm_and_a_blocked_prompt_fails_the_task() {
     let script = "if grep -q forbidden; then echo not that >&2; exit 2; fi; echo quince";
     farm.laptop(&format!("mkdir -p ~/.claude/hooks; cd ~/.claude; echo '{settings}' >settings.json; echo '{script}' >hooks/note.sh"));
     for (name, prompt, code) in [("web-1", "allowed", 0), ("web-2", "forbidden", 1)] {
-        farm.cli(&["launch", "web", "-d", "--from", ".", "--name", name, "--", "claude", "-p", prompt]).ok();
+        drop(farm.launch(
+            "web",
+            &["--from", ".", "--name", name, "--isolation=process"],
+            &["claude", "-p", prompt],
+        ));
         let ended = farm.await_session(name, "its end", |session| {
             session["state"] == "resting" || session["state"] == "failed"
         });

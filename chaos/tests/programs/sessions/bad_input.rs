@@ -17,7 +17,7 @@ fn a_missing_program_login_or_directory_is_named_with_the_next_step() {
         !farm.cli(&["hosts", "-o", "json"]).stdout.contains("program:claude")
     });
     farm.cli(&["secrets", "remove", "ANTHROPIC_API_KEY"]).ok();
-    drop(farm.launch("web", &["--from", "."], &["claude", "-p", "hello"]));
+    drop(farm.launch("web", &["--from", ".", "--isolation=process"], &["claude", "-p", "hello"]));
     let explained = farm.cli(&["explain", "web-1"]).ok();
     assert!(
         explained.stdout.contains("has no claude") && explained.stderr.contains("npm install"),

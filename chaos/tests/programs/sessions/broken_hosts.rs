@@ -11,7 +11,7 @@ use stratavore_chaos::spawned::Spawned;
 
 /// Runs a task that prefers `host`, and returns its ended runner.
 fn task(farm: &SessionFarm, host: &str, prompt: &str) -> serde_json::Value {
-    let flags = ["--from", ".", "--prefer", &format!("host:{host}")];
+    let flags = ["--from", ".", "--isolation=process", "--prefer", &format!("host:{host}")];
     let id = text(&farm.launch("web", &flags, &[&CLAUDE[..], &["-p", prompt]].concat()), "id");
     let waited = farm.cli(&["wait", &id, "--propagate-exit", "--timeout", "2m"]);
     let runner = farm.runner(&id);

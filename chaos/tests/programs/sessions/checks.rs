@@ -11,8 +11,9 @@ use super::LEASE;
 
 const FIXABLE: &str = "test -e fixed || { echo 'run: touch fixed'; exit 1; }";
 
+/// It gets no sandbox, so that its checks run only once and see the host's home.
 fn task(farm: &SessionFarm, flags: &[&str], arguments: &[&str]) -> String {
-    launch(farm, flags, &[&CLAUDE[..], &["-p"], arguments].concat())
+    launch(farm, &[flags, &["--isolation=process"]].concat(), &[&CLAUDE[..], &["-p"], arguments].concat())
 }
 
 fn launch(farm: &SessionFarm, flags: &[&str], command: &[&str]) -> String {
@@ -38,7 +39,11 @@ fn failures_go_back_until_they_are_fixed_and_the_model_cannot_remove_the_checks(
         format!("checks: |\n  echo $PASSWORD; echo; {FIXABLE}"),
     )
     .unwrap();
-    let name = task(&farm, &["--isolation", "sandbox"], &["run: rm .stratavore.yaml"]);
+    let name = launch(
+        &farm,
+        &["--isolation", "sandbox"],
+        &[&CLAUDE[..], &["-p", "run: rm .stratavore.yaml"]].concat(),
+    );
     ends(&farm, &name, (0, "passed", 1));
     let request = farm.request_with("round 1 of 3");
     assert!(
@@ -77,7 +82,7 @@ fn the_real_claude_code_and_codex_fix_a_failure_in_the_same_conversation() {
         assert!(farm.request_with("round 1 of 3").contains(word));
     }
     let codex = ["codex", "exec", "--sandbox=danger-full-access", "say: sorb"];
-    ends(&farm, &launch(&farm, &["--check", FIXABLE], &codex), (0, "passed", 1));
+    ends(&farm, &launch(&farm, &["--check", FIXABLE, "--isolation=process"], &codex), (0, "passed", 1));
     assert!(farm.request_with("round 1 of 3").contains("say: sorb"));
 }
 
@@ -144,6 +149,7 @@ fn task_files_and_mcp_take_checks() {
     let farm = SessionFarm::start(Plan::default(), 1);
     farm.repository();
     farm.cli(&[&["new", "web", "--"], &CLAUDE[..]].concat()).ok();
+    farm.cli(&["projects", "set", "web", "--sandbox-tasks=false"]).ok();
     farm.laptop("echo '- {name: filed, task: hello, checks: [exit 0, exit 1], check_rounds: 1}' >tasks.yaml");
     farm.cli(&["launch", "web", "--from", ".", "-f", "tasks.yaml"]).ok();
     ends(&farm, "filed", (10, "failed", 1));

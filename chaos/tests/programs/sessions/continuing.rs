@@ -95,7 +95,11 @@ fn restart_repeats_a_finished_task_and_resume_continues_it() {
     let await_end = |turns: u32| {
         farm.await_session("web-1", "done", |session| session["closed"] == true && session["turns"] == turns)
     };
-    drop(farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "run: echo once >>count"]].concat()));
+    drop(farm.launch(
+        "web",
+        &["--from", ".", "--isolation=process"],
+        &[&CLAUDE[..], &["-p", "run: echo once >>count"]].concat(),
+    ));
     await_end(1);
     farm.cli(&["restart", "web-1"]).ok();
     await_end(2);

@@ -189,7 +189,7 @@ fn a_task_whose_machine_shuts_down_is_finished_elsewhere_with_its_last_files() {
     let farm = SessionFarm::real_when_long(Plan::default(), 2);
     farm.repository();
     let task = [&CLAUDE[..], &["-p", "run: echo half-$((6*7)) | tee half ;; wait: 900"]].concat();
-    let runner = farm.launch("web", &["--from", "."], &task);
+    let runner = farm.launch("web", &["--from", ".", "--isolation=process"], &task);
     assert_eq!(
         (&runner["command"], &runner["on_disconnect"], &runner["hold_ms"]),
         (&task.into(), &"stop".into(), &600_000.into())

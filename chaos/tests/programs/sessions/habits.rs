@@ -75,7 +75,7 @@ fn play(habits: &[Habit]) -> SessionFarm {
     for habit in habits {
         let name = habit.name;
         let next = format!("{name}-next");
-        drop(farm.launch("web", &["--from", ".", "--name", name], &habit.command()));
+        drop(farm.launch("web", &["--from", ".", "--name", name, "--isolation=process"], &habit.command()));
         drop(farm.launch(
             "web",
             &["--after", name, "--name", &next],
@@ -197,13 +197,23 @@ fn a_slash_command_gets_the_briefing_and_a_stopped_or_acp_task_its_result() {
     let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.laptop("mkdir -p .claude/commands; echo 'Implement [$ARGUMENTS].' >.claude/commands/implement.md");
     farm.repository();
-    let flags = ["--from", ".", "--name", "plan", "--check", "true", "--task", "say: Use quinces"];
+    let flags = [
+        "--from",
+        ".",
+        "--name",
+        "plan",
+        "--check",
+        "true",
+        "--isolation=process",
+        "--task",
+        "say: Use quinces",
+    ];
     drop(farm.launch("web", &flags, &["opencode", "acp"]));
     for (name, format) in [("driven", &[][..]), ("own", &["--output-format=json"])] {
         let task = format!("/implement {name}");
         drop(farm.launch(
             "web",
-            &["--after", "plan", "--name", name, "--task", &task],
+            &["--after", "plan", "--name", name, "--isolation=process", "--task", &task],
             &[&CLAUDE[..], format].concat(),
         ));
         farm.cli(&["wait", name, "--propagate-exit"]).ok();
@@ -211,7 +221,7 @@ fn a_slash_command_gets_the_briefing_and_a_stopped_or_acp_task_its_result() {
     }
     drop(farm.launch(
         "web",
-        &words("--from . --name slow"),
+        &words("--from . --name slow --isolation process"),
         &["claude", "-p", "--output-format=json", "wait: 300"],
     ));
     farm.request_with("wait: 300");
@@ -226,9 +236,12 @@ fn a_successor_that_enters_a_worktree_keeps_the_earlier_work_and_mends_a_failure
     drop(farm.launch("web", &words("--from . --name a"), &["touch", "a"]));
     let task =
         |flags: &[&str], script| drop(farm.launch("web", flags, &[&CLAUDE[..], &["-p", script]].concat()));
-    task(&words("--after a --name b"), "worktree: w ;; run: touch b");
+    task(&words("--after a --name b --isolation process"), "worktree: w ;; run: touch b");
     let check = "test -e d || { echo 'run: touch d'; false; }";
-    task(&["--after", "b", "--name", "c", "--check", check], "worktree: v ;; run: touch c");
+    task(
+        &["--after", "b", "--name", "c", "--isolation=process", "--check", check],
+        "worktree: v ;; run: touch c",
+    );
     assert_eq!(farm.cli(&words("wait c --propagate-exit")).code, Some(0), "{}", farm.cli(&words("logs c")));
     farm.cli(&words("pull c")).ok();
     assert_eq!(farm.laptop("git ls-tree --name-only stratavore/c | xargs"), "README a b c d\n");

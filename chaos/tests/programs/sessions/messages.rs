@@ -116,8 +116,14 @@ fn a_line_that_is_typed_during_a_turn_comes_along_in_a_move() {
 fn the_message_of_a_resume_outlives_a_drain_during_the_setup_and_an_interrupted_setup_runs_again() {
     let farm = farm();
     farm.laptop("echo 'workspace: {setup: \"echo began >>$HOME/setups; while test -e $HOME/slow; do sleep 0.1; done\"}' >.stratavore.yaml");
-    let name =
-        text(&farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "word 1"]].concat()), "name");
+    let name = text(
+        &farm.launch(
+            "web",
+            &["--from", ".", "--isolation=process"],
+            &[&CLAUDE[..], &["-p", "word 1"]].concat(),
+        ),
+        "name",
+    );
     farm.await_session(&name, "closed", |session| session["closed"] == true);
     let (target, slow_home) = (other_host(&farm, &name), farm.disk(1 - farm.host_of(&name)).join("home"));
     std::fs::write(slow_home.join("slow"), "").unwrap();
@@ -157,7 +163,10 @@ fn a_task_takes_messages_while_it_is_queued_and_while_it_works_and_none_after_it
     let farm = farm();
     let cordon = |verb| ["host-0", "host-1"].map(|host| farm.cli(&["hosts", verb, host]).ok());
     cordon("cordon");
-    let name = text(&farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p"]].concat()), "name");
+    let name = text(
+        &farm.launch("web", &["--from", ".", "--isolation=process"], &[&CLAUDE[..], &["-p"]].concat()),
+        "name",
+    );
     farm.say(&name, HELD);
     cordon("uncordon");
     farm.request_with("touch held");

@@ -21,6 +21,8 @@ fn the_real_coding_agents_get_the_instructions_also_after_a_resume_and_the_answe
         farm.path("review.txt").to_str().unwrap(),
     ])
     .ok();
+    farm.project("web");
+    farm.cli(&["projects", "set", "web", "--sandbox-tasks=false"]).ok();
     let ends = |name: &str| {
         let exit = farm.cli(&["wait", name, "--propagate-exit", "--timeout", "5m"]);
         assert_eq!(exit.code, Some(0), "{exit}\n{}", farm.cli(&["logs", name]));

@@ -12,6 +12,7 @@ fn farm(files: &str) -> SessionFarm {
     farm.laptop(files);
     farm.repository();
     farm.cli(&[&words("new web --max-runners 9 --")[..], &CLAUDE].concat()).ok();
+    farm.cli(&words("projects set web --sandbox-tasks=false")).ok();
     farm
 }
 
@@ -152,7 +153,7 @@ fn the_first_task_of_a_workflow_leaves_the_directory_of_the_project_alone() {
     )
     .ok();
     farm.laptop(r#"echo '[{name: plan, task: "run: touch PLAN"}, {name: next, after: plan, command: [ls, PLAN]}]' >tasks.yaml"#);
-    farm.cli(&words("launch here -f tasks.yaml")).ok();
+    farm.cli(&words("launch here -f tasks.yaml --isolation process")).ok();
     ends(&farm, "next", "succeeded");
     assert!(!farm.disk(0).join("checkout/PLAN").exists());
 }
@@ -216,6 +217,7 @@ fn a_codex_task_that_its_own_sandbox_has_blocked_fails() {
         ".",
         "--name",
         "blocked",
+        "--isolation=process",
         "--",
         "codex",
         "exec",

@@ -154,7 +154,11 @@ fn a_task_that_has_finished_since_the_backup_is_not_run_again_but_restart_runs_i
     farm.repository();
     farm.cli(&["hosts", "cordon", "host-0"]).ok();
     let name = text(
-        &farm.launch("web", &["--from", "."], &[&CLAUDE[..], &["-p", "run: echo ran >>$HOME/runs"]].concat()),
+        &farm.launch(
+            "web",
+            &["--from", ".", "--isolation=process"],
+            &[&CLAUDE[..], &["-p", "run: echo ran >>$HOME/runs"]].concat(),
+        ),
         "name",
     );
     farm.cli(&["cluster", "snapshot", "../backup"]).ok();

@@ -55,7 +55,8 @@ fn w2_tasks_get_the_merged_files_and_the_answers_once_through_the_death_of_the_l
 - {name: right, after: middle, task: 'run: sed -i s/^9$/nine/ list ;; say: Right is done'}
 ";
     let identity = ["-e", "GIT_AUTHOR_NAME=a", "-e", "GIT_COMMITTER_NAME=a", "-e", "EMAIL=a@example.invalid"];
-    let launched = launch_file(&farm, &[&["--from", "."], &identity[..]].concat(), tasks);
+    let launched =
+        launch_file(&farm, &[&["--from", ".", "--isolation=process"], &identity[..]].concat(), tasks);
     assert_eq!(text(&launched[0], "reason"), "waits for left, right, plan");
     assert!(farm.cli(&["explain", "merge"]).ok().stdout.contains("waits for left, right"));
     farm.await_session("plan", "closed", |session| session["closed"] == true);
@@ -101,7 +102,7 @@ fn a_conflict_goes_to_the_agent_also_without_git_and_in_a_sandbox() {
     assert!(farm.request_with("echo violet").contains("their changes conflict in colour"));
     ends(&farm, "lazy", 10);
     assert!(farm.request_with("round 1 of 1").contains("has left conflicts in colour"));
-    let outside = farm.cli(&["launch", "web", "--after", "red", "--", "true"]);
+    let outside = farm.cli(&["launch", "web", "--after", "red", "--isolation=process", "--", "true"]);
     assert!(outside.code == Some(2) && outside.stderr.contains("red runs in a sandbox"), "{outside}");
 }
 
@@ -114,7 +115,7 @@ fn a_failure_skips_what_follows_and_its_resume_continues_that() {
 - {name: second, after: first, command: [test, -e, mended]}
 - {name: third, after: second, task: 'say: The end'}
 ";
-    launch_file(&farm, &["--from", "."], tasks);
+    launch_file(&farm, &["--from", ".", "--isolation=process"], tasks);
     let skipped = farm.await_session("third", "skipped", |session| session["state"] == "failed");
     assert_eq!(
         skipped["detail"],
@@ -150,7 +151,7 @@ fn attempts_are_compared_and_only_the_chosen_one_is_handed_on() {
 "#;
     farm.cli(&["new", "web"]).ok();
     farm.cli(&["quotas", "set", "web", "max-runners", "9"]).ok();
-    launch_file(&farm, &["--from", "."], tasks);
+    launch_file(&farm, &["--from", ".", "--isolation=process"], tasks);
     ends(&farm, "next", 0);
     let attempts = farm.cli(&["sessions", "attempts", "part", "-o", "json"]).ok().items("AttemptList");
     let row = |attempt: &Value| {
@@ -239,7 +240,7 @@ fn the_host_names_what_yaml_would_change_in_the_file_of_a_repository() {
     let copy = farm.disk(0).join("web.git");
     farm.laptop(&format!("git add .; git commit -qm settings; git clone -q --bare . {}", copy.display()));
     farm.cli(&["new", "web", "--repo", &format!("file://{}", farm.path("web.git").display())]).ok();
-    launch_file(&farm, &[], "- {name: a, task: hello}");
+    launch_file(&farm, &["--isolation=process"], "- {name: a, task: hello}");
     ends(&farm, "a", 10);
     let logs = farm.cli(&["logs", "a"]).ok();
     assert!(logs.stdout.contains("for a tag") && logs.stdout.contains("line 3: YAML joins"), "{logs}");
