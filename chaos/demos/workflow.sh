@@ -98,11 +98,12 @@ typed "cat tasks.yaml"
 sed 's/^/    | /' "$own/tasks.yaml"
 typed "stratavore launch --from . -f tasks.yaml -- claude"
 quietly stratavore launch --from . -f "$own/tasks.yaml" -e "ANTHROPIC_BASE_URL=$(cat "$own/url")" -e CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC=1 \
-  -e "CLAUDE_CODE_TMPDIR=$own" -- claude --permission-mode manual --allowedTools=Bash
+  -- claude --permission-mode manual --allowedTools=Bash
 shown stratavore sessions
 shown stratavore explain merge
 until_so "the plan is made" is plan closed true
-held "The pool has created a host, and Claude Code $(claude --version | cut -d ' ' -f 1) has made the plan there."
+stratavore sessions show plan -o json | grep -F '"/workspace/shop"' >/dev/null || fail "the plan was not made in a sandbox"
+held "The pool has created a host, and Claude Code $(claude --version | cut -d ' ' -f 1) has made the plan there, in a sandbox."
 
 first=$(leader)
 typed "kill -9 $first, which leads"
