@@ -6,6 +6,7 @@ mod mcp;
 pub(crate) mod peer;
 mod refusals;
 mod runner;
+mod tasks;
 
 use stratavore_chaos::farm::LocalFarm;
 
