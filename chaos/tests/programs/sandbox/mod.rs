@@ -2,6 +2,7 @@
 //! a test aims at is one that the test has started in there.
 
 mod agents;
+mod defaults;
 mod disk;
 mod docker;
 mod egress;
