@@ -16,11 +16,12 @@ const PREFIX: &str = "stratavore-";
 
 /// The exact workspace dependencies of each crate, including those of its tests. No crate depends on the last two, which
 /// test the others. The tests of any crate may use `needs`.
-const EDGES: [(&str, &[&str]); 32] = [
+const EDGES: [(&str, &[&str]); 33] = [
     ("needs", &[]),
     ("suite", &[]),
-    ("model", &[]),
-    ("proto", &[]),
+    ("check-status", &[]),
+    ("model", &["check-status"]),
+    ("proto", &["check-status"]),
     ("certs", &[]),
     ("settings", &[]),
     ("screen", &[]),

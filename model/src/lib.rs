@@ -64,6 +64,7 @@ pub use identity::secret::SecretRecord;
 pub use identity::token::{TokenRecord, TokenState};
 pub use identity::{Actor, KeyRecord, Role, SpkiHash, UserRecord};
 pub use limits::*;
+pub use migration::OldNeeds;
 pub use project::ProjectRecord;
 pub use quota::{ProjectFile, Quotas};
 pub use runner::isolation::Isolation;
@@ -73,6 +74,8 @@ pub use runner::{
     EarlierBoot, Exit, LostReason, OnDisconnect, QueuePlace, RestartPolicy, RunDetails, RunnerRecord,
     RunnerSpec, RunnerState, ShownState, Want,
 };
+pub use session::run::RunOrders;
+pub use session::task::TaskRecord;
 pub use session::{SessionRecord, SessionSpec};
 pub use state::row::{Row, RowKey, Table};
 pub use state::{EventTotals, State};

@@ -6,6 +6,7 @@
 
 pub mod assessment;
 pub mod change;
+pub mod check_run;
 pub mod checks;
 pub(crate) mod failed_start;
 mod lookup;
@@ -19,10 +20,12 @@ pub mod plan;
 pub mod preview;
 pub mod report;
 pub mod result;
-pub mod resume;
-pub mod stage;
+pub mod run;
+mod spec_layout;
 pub mod start;
 mod state;
+pub mod status;
+pub mod task;
 pub mod unsaved;
 pub mod variables;
 
@@ -73,8 +76,26 @@ pub enum Workspace {
     Scratch,
 }
 
-/// The part of a launch that asks for a session.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+/// Where a session's hold comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Hold {
+    #[default]
+    Named,
+    /// The launch named none, so a task can get the shorter one of [`crate::command::Assign`].
+    Default,
+}
+
+/// Who has chosen a session's cost limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum LimitSource {
+    #[default]
+    Person,
+    /// A lower limit in its `.stratavore.yaml` replaces it.
+    Model,
+}
+
+/// The part of a launch that asks for a session: its lasting settings, and the orders for one run.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SessionSpec {
     /// The id of the session to resume. If the launch creates new sessions, this is a seed from which their ids are derived.
     pub id: Uuid,
@@ -89,78 +110,37 @@ pub struct SessionSpec {
     pub needs: String,
     /// The name under which the store keeps the user's personal settings for the coding agent. Empty if there are none.
     pub home: String,
-    /// The first message to send to the coding agent. Empty if there is none.
-    pub message: String,
     pub origin: Option<Origin>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub repository: Option<Box<crate::repository::SessionRepository>>,
     /// Only in a request: the [`start::Start::inputs`] of its uploaded tree.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub inputs: String,
     /// Hosts that have one of these features are preferred.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub environments: Vec<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub checks: Option<Box<checks::Checks>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub publishing: Option<Box<crate::forge::Publishing>>,
     /// A session is *guarded* once it has been given text from a forge, and so are its forks (rule G5).
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub guarded: bool,
     /// Set if the session only runs another session's web application. A client cannot set it.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub preview: Option<Box<preview::PreviewSpec>>,
     /// The name of the [profile](crate::profile) that it was launched with.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub profile: String,
     /// What the coding agent is told in every turn.
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub instructions: String,
     /// Its first files are those of other tasks. Only apply sets this.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_predecessors: bool,
     /// `None` if it was launched before modes were stored.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
     /// What a coding agent's task is to do.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub prompt: Option<String>,
     /// A chat with a first message runs as a task if its files name checks, which only its host can see.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub task_if_checked: bool,
-    /// A task that was launched with `no_queue`, and so does not wait for a busy host. Only apply sets this.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub no_queue: bool,
-    /// Keeps `no_queue` from being set.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub waits_for_busy_host: bool,
-    /// Like the next two, it matters only to [`crate::migration`].
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub needs_test_reports: bool,
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub needs_check_port: bool,
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub needs_services: bool,
     /// What a new session may spend before it asks, in millionths of a dollar.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub cost_limit: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost_limit_source: LimitSource,
     pub plan: Option<plan::Plan>,
-    /// Holds for one runner only.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub action: Option<Box<change::ChangeAction>>,
-    /// The launch named no hold, so a task can get the shorter one of [`crate::command::Assign`].
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub has_default_hold: bool,
-    /// Holds for one runner only, like the next.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub is_fresh: bool,
-    /// This resume makes `cost_limit` the session's limit.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub replaces_cost_limit: bool,
-    /// A lower limit in its `.stratavore.yaml` replaces `cost_limit`, which a model has chosen.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub yields_to_cost_limit_of_file: bool,
+    pub hold: Hold,
+    pub old_needs: crate::migration::OldNeeds,
+    pub run: run::RunOrders,
 }
 
 impl SessionSpec {
@@ -367,17 +347,8 @@ pub struct SessionRecord {
     /// Whether its last runner has exited with 0, for when that runner's row is gone.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_succeeded: bool,
-    /// Read it with [`Self::result`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub result: Option<Box<result::TaskResult>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub kept_acceptance: Option<Box<change::KeptAcceptance>>,
-    /// The ids of the warnings that a person has dismissed.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub dismissed_warnings: Vec<String>,
-    /// A person has said that it needs no more attention.
-    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
-    pub is_archived: bool,
+    #[serde(rename = "(inline)")]
+    pub task: task::TaskRecord,
     /// Those of `losses` whose host may only have been disconnected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub fences: Vec<losses::Fence>,

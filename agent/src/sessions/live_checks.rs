@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use stratavore_journal::CheckpointReason;
 use stratavore_journal::change::{self, CheckedTree};
-use stratavore_proto::{CheckState, v1};
+use stratavore_proto::{CheckStatus, v1};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::core::Event;
@@ -104,7 +104,7 @@ impl SessionRun {
             if after.steps != before.steps || !verdict.is_final() {
                 return Ok(());
             }
-            let is_provisional = verdict.state == CheckState::Failed;
+            let is_provisional = verdict.state == CheckStatus::Failed;
             let checked = CheckedTree { is_provisional, ..journal.checked(after.tree, verdict) };
             journal
                 .append([change::Event::Tests(tests).into(), change::Event::Checked(checked.into()).into()])

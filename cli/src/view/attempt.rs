@@ -1,7 +1,7 @@
 //! Prints the attempts at one task side by side, as a table or as JSON.
 
 use serde::Serialize;
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{Attempt, ListAttemptsResponse};
 use stratavore_settings::amount::format_dollars;
 
@@ -83,14 +83,14 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         1 => ", 1 fix".into(),
         rounds => format!(", {rounds} fixes"),
     };
-    let checks = match CheckState::parse(&attempt.checks) {
-        CheckState::NotRun if !attempt.edited_tests.is_empty() => Cell::styled(CAUTION, "edited"),
-        CheckState::Passed if !attempt.edited_tests.is_empty() => {
+    let checks = match CheckStatus::parse(&attempt.checks) {
+        CheckStatus::Unknown if !attempt.edited_tests.is_empty() => Cell::styled(CAUTION, "edited"),
+        CheckStatus::Passed if !attempt.edited_tests.is_empty() => {
             Cell::styled(CAUTION, format!("passed, edited{fixes}"))
         }
-        CheckState::NotRun => nothing(),
-        CheckState::Passed => Cell::styled(GOOD, format!("passed{fixes}")),
-        CheckState::Failed => Cell::styled(BAD, format!("failed{fixes}")),
+        CheckStatus::Unknown => nothing(),
+        CheckStatus::Passed => Cell::styled(GOOD, format!("passed{fixes}")),
+        CheckStatus::Failed => Cell::styled(BAD, format!("failed{fixes}")),
         other => super::work::check_state(other).into(),
     };
     let lines =

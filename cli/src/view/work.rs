@@ -1,8 +1,8 @@
 //! What has become of a session's work: its checks, its pull, its overlaps, and its place among other tasks.
 
 use serde::Serialize;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{CheckReport, CheckResult, Overlap, Pull, Session};
-use stratavore_proto::{CheckState, CheckStatus};
 
 use super::change;
 use super::forge::{PullJson, reference};
@@ -106,8 +106,8 @@ impl From<CheckResult> for CheckJson {
 }
 
 /// A state of [`CheckReport`], to follow the word "checks".
-pub(super) fn check_state(state: CheckState) -> &'static str {
-    if state == CheckState::FailsOnBase { "fail on the base too" } else { state.as_str() }
+pub(super) fn check_state(state: CheckStatus) -> &'static str {
+    if state == CheckStatus::FailsOnBase { "fail on the base too" } else { state.as_report_word() }
 }
 
 impl From<&Overlap> for OverlapJson {
@@ -153,7 +153,7 @@ pub(crate) fn brief(session: &Session) -> String {
         .map(|result| result.outcome.as_str())
         .filter(|outcome| pull.is_none() && *outcome != "checks_failed");
     words.extend(outcome.map(|outcome| outcome.replace('_', " ")));
-    let checks = checks(session).filter(|checks| pull.is_none() || checks.state() != CheckState::Passed);
+    let checks = checks(session).filter(|checks| pull.is_none() || checks.state() != CheckStatus::Passed);
     words.extend(checks.map(|checks| format!("checks {}", check_state(checks.state()))));
     words.extend((change::check_status(session) == CheckStatus::Outdated).then(|| "checks outdated".into()));
     words.extend(match change::warnings(session).len() {
@@ -186,7 +186,7 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
     let CheckReport { state: outcome, round, results, .. } = checks(session).cloned().unwrap_or_default();
     let outcome = change::missing_checks(session)
-        .unwrap_or_else(|| check_state(CheckState::parse(&outcome)))
+        .unwrap_or_else(|| check_state(CheckStatus::parse(&outcome)))
         .to_owned();
     let mut rows = vec![
         ("profile", crate::session::session_launch_settings(session).profile),

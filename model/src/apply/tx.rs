@@ -202,7 +202,11 @@ impl<'a> Tx<'a> {
         place
     }
 
-    pub(crate) fn put(&mut self, row: Row) {
+    pub(crate) fn put(&mut self, mut row: Row) {
+        if self.state.has_old_rule(crate::migration::OldRule::GuessedTasks) {
+            crate::migration::tasks::guess_kind_again(&mut row);
+        }
+        crate::migration::tasks::fill_in_kind(&mut row);
         let (key, after) = (row.key(), Some(row.clone()));
         let before = self.state.put(row);
         self.track_change(key, RowChange { before, after });

@@ -78,7 +78,7 @@ impl CommandHandler for AcceptTask {
         let acceptance =
             Acceptance { by: tx.actor.clone(), at: tx.now(), reason: self.reason.clone(), checkpoint };
         session.keep_acceptance(tx.state(), &result, &acceptance);
-        session.result =
+        session.task.result =
             Some(Box::new(TaskResult { outcome: Outcome::Accepted, acceptance: Some(acceptance), ..result }));
         tx.emit_session_event(EventKind::TaskAccepted, &session);
         // Until the leader has looked at the acceptance, nobody must take the failure for the pull request's state.

@@ -38,7 +38,7 @@ impl CommandHandler for ArchiveSession {
             let message = format!("{} has not ended, and would go on unseen", session.name);
             return Err(Rejected::new(Code::SessionOwned, message, "stop it first"));
         }
-        session.is_archived = self.is_archived;
+        session.task.is_archived = self.is_archived;
         tx.put(session.into());
         Ok(Success::done(Reply::Done))
     }

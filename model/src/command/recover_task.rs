@@ -55,7 +55,7 @@ impl SessionRecord {
     pub fn recovery_time(&self, state: &State) -> Option<Millis> {
         // A host that found the store full has closed the run, and would have stored it later.
         let is_upload_pending = !self.summary.problem.is_empty()
-            && self.result.as_ref().is_some_and(|result| result.outcome == Outcome::Unstored);
+            && self.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::Unstored);
         let is_unstored = !self.summary.closed || is_upload_pending;
         let runner =
             state.runner(self.runner.filter(|_| self.has_succeeded && is_unstored && !self.deleted)?)?;

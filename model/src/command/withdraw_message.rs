@@ -63,7 +63,7 @@ impl CommandHandler for WithdrawMessage {
         }
         let id = message.id.clone();
         if let Some(mut runner) = launched.cloned() {
-            Arc::make_mut(&mut runner.spec).session.iter_mut().for_each(|spec| spec.message.clear());
+            Arc::make_mut(&mut runner.spec).session.iter_mut().for_each(|spec| spec.run.message.clear());
             tx.put_runner(runner);
         }
         mailbox::remove(tx, self.session, &id);

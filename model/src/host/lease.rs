@@ -82,7 +82,7 @@ pub(crate) fn task_hold_at_placement(
     let applies = spec.is_agent_task()
         && spec.unattended
         && spec.isolation.is_sandboxed()
-        && spec.session.as_ref().is_some_and(|session| session.has_default_hold)
+        && spec.session.as_ref().is_some_and(|session| session.hold == crate::session::Hold::Default)
         && host.features.iter().any(|feature| feature == STEP_CHECKPOINTS_FEATURE);
     offered_ms.filter(|_| applies).map(|hold_ms| hold_ms.min(lease.hold_max_ms).max(lease.ttl_ms))
 }

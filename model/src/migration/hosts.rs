@@ -8,6 +8,7 @@ use crate::host::HostRecord;
 use crate::identity::secret;
 use crate::project::ProjectRecord;
 use crate::session::checks::CheckReport;
+use crate::session::run::Conversation;
 use crate::session::{SessionRecord, SessionSpec, mailbox};
 
 /// The version that the agents of the first two releases report. They raise their connection number only by one with each attempt.
@@ -16,6 +17,14 @@ const FIRST_AGENT_VERSION: &str = "0.1.0";
 /// The features in the order of [`RequiredFeatures`].
 const FEATURES: [&str; 6] =
     ["repositories", "test-reports", "check-port", "services", "changes", "fresh-conversations"];
+
+/// The features that a launch or its project has asked for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct OldNeeds {
+    pub test_reports: bool,
+    pub check_port: bool,
+    pub services: bool,
+}
 
 /// Which of those features a session needs of its host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,11 +39,11 @@ impl RequiredFeatures {
             || !session.instructions.is_empty();
         Self([
             uses_repository,
-            session.needs_test_reports,
-            session.needs_check_port,
-            session.needs_services,
-            session.action.is_some(),
-            session.is_fresh,
+            session.old_needs.test_reports,
+            session.old_needs.check_port,
+            session.old_needs.services,
+            session.run.action.is_some(),
+            session.run.conversation == Conversation::Fresh,
         ])
     }
 
@@ -80,12 +89,12 @@ pub(crate) fn add_needs_to_launch(tx: &Tx<'_>, project: &ProjectRecord, session:
         return;
     }
     if !session.resumes {
-        session.needs_test_reports |= project.needs_test_reports;
-        session.needs_check_port |= project.needs_check_port;
-        session.needs_services |= project.needs_services;
+        session.old_needs.test_reports |= project.needs_test_reports;
+        session.old_needs.check_port |= project.needs_check_port;
+        session.old_needs.services |= project.needs_services;
     }
     // Hosts learned about plans, providers and test reports in the same release.
-    session.needs_test_reports |= session.is_planning()
+    session.old_needs.test_reports |= session.is_planning()
         || secret::stored_for(tx.state(), tx.actor, &project.name).any(|row| row.provider.is_some());
 }
 
@@ -98,9 +107,9 @@ pub(crate) fn add_needs_to_project(tx: &mut Tx<'_>, session: &SessionRecord) {
     let mut updated = project.clone();
     updated.needs_test_reports |= session.summary.checks.as_deref().is_some_and(uses_test_reports);
     if let Some(spec) = &session.spec.session {
-        updated.needs_test_reports |= spec.needs_test_reports;
-        updated.needs_check_port |= spec.needs_check_port;
-        updated.needs_services |= spec.needs_services;
+        updated.needs_test_reports |= spec.old_needs.test_reports;
+        updated.needs_check_port |= spec.old_needs.check_port;
+        updated.needs_services |= spec.old_needs.services;
     }
     if updated != *project {
         tx.put(updated.into());

@@ -12,10 +12,11 @@ pub(crate) mod hosts;
 pub(crate) mod presets;
 mod rules;
 pub(crate) mod summaries;
+pub(crate) mod tasks;
 
 use std::sync::Arc;
 
-pub use self::hosts::RequiredFeatures;
+pub use self::hosts::{OldNeeds, RequiredFeatures};
 pub(crate) use self::rules::OldRule;
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;

@@ -123,6 +123,10 @@ pub(crate) enum OldRule {
     WholeDollars,
     /// Sessions and projects record which features they need of a host: see [`super::hosts`].
     SessionsNeedFeatures,
+    /// Whether a session is a task is guessed from its spec and its summary: see [`super::tasks`].
+    GuessedTasks,
+    /// A check or an update needs its coding agent and a budget from the start, and no task has check runs.
+    ChecksNeedModel,
 }
 
 impl OldRule {
@@ -186,7 +190,7 @@ impl OldRule {
             | Self::LossesAreFinal
             | Self::RotationScopesSecrets
             | Self::WholeDollars => 10,
-            Self::SessionsNeedFeatures => 11,
+            Self::SessionsNeedFeatures | Self::GuessedTasks | Self::ChecksNeedModel => 11,
         };
         version < replaced_in
     }

@@ -37,7 +37,7 @@ fn p22_a_launch_inherits_the_features_of_its_project_only_until_the_upgrade_is_f
         launch.spec.session = Some(session.into());
         let runner = launch.ids[0];
         lab.apply_as_admin(Command::Launch(launch)).unwrap();
-        lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().needs_services
+        lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().old_needs.services
     };
     let marked = Row::from(crate::ProjectRecord { needs_services: true, ..project });
     let rows = lab.state.rows().filter(|row| row.key() != marked.key());

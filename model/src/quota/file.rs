@@ -158,7 +158,9 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     }
     match session.cost_limit {
         Some(amount) if !session.resumes => cost_limit::create(tx, session.id, amount),
-        Some(amount) if session.replaces_cost_limit => cost_limit::replace(tx, session.id, amount),
+        Some(amount) if session.run.cost_limit == crate::session::run::LimitOrder::Replace => {
+            cost_limit::replace(tx, session.id, amount)
+        }
         _ => {}
     }
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {

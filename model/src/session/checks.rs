@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+pub use stratavore_check_status::CheckStatus;
 
 use crate::apply::reply::Rejected;
 
@@ -13,43 +14,6 @@ const COMMAND_BYTES_MAX: usize = 4096;
 const ROUNDS_MAX: u32 = 100;
 const SUMMARY_BYTES_MAX: usize = 2048;
 const VERDICTS_MAX: usize = 16;
-
-/// The values of [`CheckReport::state`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum CheckState {
-    /// Also stands for a word of a later release.
-    #[default]
-    NotRun,
-    Running,
-    /// The coding agent has been told of a failure.
-    Fixing,
-    Passed,
-    Failed,
-    /// Something fails, but none of it counts against the task.
-    FailsOnBase,
-}
-
-impl CheckState {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NotRun => "",
-            Self::Running => "running",
-            Self::Fixing => "fixing",
-            Self::Passed => "passed",
-            Self::Failed => "failed",
-            Self::FailsOnBase => "fails_on_base",
-        }
-    }
-
-    #[must_use]
-    pub fn parse(word: &str) -> Self {
-        [Self::Running, Self::Fixing, Self::Passed, Self::Failed, Self::FailsOnBase]
-            .into_iter()
-            .find(|state| state.as_str() == word)
-            .unwrap_or_default()
-    }
-}
 
 /// What a launch adds to the checks of `.stratavore.yaml`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -138,8 +102,8 @@ impl Checks {
 
 impl CheckReport {
     #[must_use]
-    pub fn state(&self) -> CheckState {
-        CheckState::parse(&self.state)
+    pub fn state(&self) -> CheckStatus {
+        CheckStatus::parse(&self.state)
     }
 
     #[must_use]
@@ -203,7 +167,7 @@ impl CheckReport {
 
 impl super::Summary {
     #[must_use]
-    pub fn check_state(&self) -> CheckState {
+    pub fn check_state(&self) -> CheckStatus {
         self.checks.as_deref().map(CheckReport::state).unwrap_or_default()
     }
 }

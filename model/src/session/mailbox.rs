@@ -226,7 +226,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, session: Uuid, id: &str) {
 /// Queues the message that a runner was launched with, behind those that wait already.
 pub(crate) fn add_launch_message(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     let Some(spec) =
-        runner.spec.session.as_ref().filter(|spec| spec.has_conversation() && !spec.message.is_empty())
+        runner.spec.session.as_ref().filter(|spec| spec.has_conversation() && !spec.run.message.is_empty())
     else {
         return;
     };
@@ -235,7 +235,7 @@ pub(crate) fn add_launch_message(tx: &mut Tx<'_>, runner: &RunnerRecord) {
         kind: MessageKind::Launch,
         sender: runner.created_by.clone(),
         sent_at: tx.now(),
-        parts: vec![Part::inline(spec.message.clone())],
+        parts: vec![Part::inline(spec.run.message.clone())],
         is_taken: false,
     };
     change(tx, spec.id, |mailbox| mailbox.messages.push(message));

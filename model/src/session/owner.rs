@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use uuid::Builder;
 
-use super::{SessionRecord, SessionSpec, Summary, Workspace, require_session, session_of_runner};
+use super::task::TaskRecord;
+use super::{Hold, SessionRecord, SessionSpec, Summary, Workspace, require_session, session_of_runner};
 use crate::apply::reply::{Code, Rejected};
 use crate::apply::tx::Tx;
 use crate::event::EventKind;
@@ -53,7 +54,7 @@ pub(crate) fn validate_and_complete_session_spec(
     .map(String::len)
     .max();
     if longest_name > Some(NAME_BYTES_MAX)
-        || session_spec.message.len().max(session_spec.instructions.len()) > MESSAGE_BYTES_MAX
+        || session_spec.run.message.len().max(session_spec.instructions.len()) > MESSAGE_BYTES_MAX
     {
         let message = format!(
             "a name is longer than {NAME_BYTES_MAX} bytes, or the message or the instructions are longer than {MESSAGE_BYTES_MAX} bytes"
@@ -77,7 +78,7 @@ pub(crate) fn validate_and_complete_session_spec(
         }
         let session = require_session(state, session_spec.id)?;
         session.check_no_owner(state)?;
-        if !session_spec.message.is_empty()
+        if !session_spec.run.message.is_empty()
             && mailbox::waiting_count(state, session.id) >= mailbox::MESSAGES_MAX
         {
             return Err(mailbox::full_error(session));
@@ -93,13 +94,17 @@ pub(crate) fn validate_and_complete_session_spec(
     // A resume or fork sends back the hold that its source was given.
     let inherits_default = session_spec.source(state).is_some_and(|source| {
         source.spec.hold_ms == spec.hold_ms
-            && source.spec.session.as_ref().is_some_and(|own| own.has_default_hold)
+            && source.spec.session.as_ref().is_some_and(|own| own.hold == Hold::Default)
     });
-    session_spec.has_default_hold =
-        (session_spec.has_default_hold || inherits_default) && !state.has_old_rule(OldRule::NoTaskHold);
+    if state.has_old_rule(OldRule::NoTaskHold) {
+        session_spec.hold = Hold::Named;
+    } else if inherits_default {
+        session_spec.hold = Hold::Default;
+    }
     session_spec.complete_plan(state)?;
     session_spec.check_action(state)?;
-    session_spec.check_resume_choices(state)?;
+    session_spec.check_orders(state)?;
+    session_spec.run.coding_agent = session_spec.agent_need(state);
     if session_spec.workspace == Workspace::Auto
         && (count > 1 || session_spec.origin.is_some() || state.is_workdir_in_use(&spec.workdir))
     {
@@ -189,9 +194,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .unwrap_or_default();
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let step = previous.as_ref().and_then(|previous| previous.step.clone());
-    let kept_acceptance = previous.as_ref().and_then(|previous| previous.kept_acceptance.clone());
-    let dismissed_warnings =
-        previous.iter().flat_map(|previous| previous.dismissed_warnings.clone()).collect();
+    let task = TaskRecord::for_run(&runner.spec, previous.as_ref().map(|previous| previous.task.clone()));
     let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),
         None => (runner.created_by.clone(), now, None, Summary::default()),
@@ -227,10 +230,7 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         overlaps: Vec::new(),
         step,
         has_succeeded: false,
-        result: None,
-        kept_acceptance,
-        dismissed_warnings,
-        is_archived: false,
+        task,
         fences: Vec::new(),
     };
     tx.emit_session_event(kind, &session);

@@ -31,7 +31,7 @@ impl SessionSpec {
     pub fn approve(&mut self, id: String) {
         self.plan = Some(Plan::Approving(id));
         self.chat = false;
-        self.message = format!("{APPROVAL_TEXT}\n\n{}", self.message).trim_end().into();
+        self.run.message = format!("{APPROVAL_TEXT}\n\n{}", self.run.message).trim_end().into();
     }
 
     pub(crate) const fn approves(&self) -> Option<&String> {

@@ -14,6 +14,10 @@ use serde::ser::{self, Serialize};
 
 use crate::migration::OldRule;
 
+/// The serde name of a field whose value is a struct, and whose fields are written as if the outer struct had them. This lets a type
+/// group adjacent fields without changing its bytes.
+const INLINE: &str = "(inline)";
+
 /// How the fields of a struct are written. Its number is the first byte of every encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
@@ -105,6 +109,15 @@ impl Encoder<'_> {
             self.out
                 .push(u8::try_from(name.len()).map_err(|_| NotCanonical(format!("the long name {name}")))?);
             self.out.extend_from_slice(name.as_bytes());
+        }
+        Ok(())
+    }
+
+    fn write_inline<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NotCanonical> {
+        value.serialize(&mut *self)?;
+        if self.format == Format::Tagged {
+            // The zero that ends the inner struct.
+            self.out.pop();
         }
         Ok(())
     }
@@ -297,6 +310,9 @@ macro_rules! impl_for_named_fields {
             type Error = NotCanonical;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), NotCanonical> {
+                if name == INLINE {
+                    return self.write_inline(value);
+                }
                 self.write_tag(name)?;
                 value.serialize(&mut **self)
             }
@@ -369,6 +385,23 @@ mod tests {
         a: u8,
         #[serde(skip_serializing_if = "is_zero")]
         z: u8,
+    }
+
+    #[test]
+    fn p22_grouping_fields_inline_keeps_the_bytes() {
+        #[derive(serde::Serialize)]
+        struct Grouped {
+            before: u8,
+            #[serde(rename = "(inline)")]
+            group: Older,
+            z: u8,
+        }
+        for format in [Format::Untagged, Format::Tagged] {
+            assert_eq!(
+                format.to_bytes(&Grouped { before: 1, group: Older { a: 0 }, z: 9 }),
+                format.to_bytes(&Newer { before: 1, a: 0, z: 9 })
+            );
+        }
     }
 
     #[test]

@@ -106,6 +106,7 @@ impl State {
     pub fn from_rows(rows: impl IntoIterator<Item = Row>) -> Self {
         let mut state = Self::new();
         for mut row in rows {
+            crate::migration::tasks::fill_in_kind(&mut row);
             if let Row::Runner(runner) = &mut row {
                 // Runners that were launched by the same request share one copy of their settings, to save memory.
                 state.share_spec_within_launch(runner);

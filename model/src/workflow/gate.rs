@@ -162,9 +162,15 @@ fn set_skipped(tx: &mut Tx<'_>, mut session: SessionRecord, cause: String) -> bo
 /// Resumes a skipped session for its person, who must still be allowed to.
 fn relaunch(tx: &mut Tx<'_>, session: SessionRecord) -> bool {
     let (mut spec, person) = ((*session.spec).clone(), session.person(tx.state()).clone());
-    // The first message still waits in its mailbox.
-    spec.session.iter_mut().for_each(|own| (own.resumes, own.message) = (true, String::new()));
-    spec.session.iter_mut().for_each(|own| own.forget_resume_choices());
+    if let Some(own) = &mut spec.session {
+        own.resumes = true;
+        // The first message still waits in its mailbox.
+        own.run = crate::RunOrders {
+            action: own.run.action.take(),
+            busy_host: own.run.busy_host,
+            ..Default::default()
+        };
+    }
     let hash = canonical::hash(&(session.id, session.runner, tx.epoch()));
     let ids = vec![RunnerId::from_random(std::array::from_fn(|at| hash[at]))];
     let launch = Launch { project: session.project.clone(), ids, name: None, spec, no_queue: false };

@@ -1,6 +1,7 @@
 //! What version 10 adds to failover: the short hold of tasks, and fences that are taken back when their host returns.
 
 use stratavore_model::command::{Assign, Placement};
+use stratavore_model::session::Hold;
 
 use stratavore_model::session::{Mode, STEP_CHECKPOINTS_FEATURE, Workspace};
 use stratavore_model::workflow::Task;
@@ -25,7 +26,7 @@ fn unattended(name: &str) -> Task {
         needs: "sessions".into(),
         mode: Some(Mode::Task),
         workspace: Workspace::Worktree,
-        has_default_hold: true,
+        hold: Hold::Default,
         ..SessionSpec::default()
     };
     task.spec.session = Some(session.into());
@@ -67,7 +68,7 @@ fn only_some_tasks_get_the_short_hold(lab: &mut Lab) {
         task.spec.unattended = name != "attended";
         let session = task.spec.session.as_mut().unwrap();
         session.chat = name == "chat";
-        session.has_default_hold = name != "own-hold";
+        session.hold = if name == "own-hold" { Hold::Named } else { Hold::Default };
         lab.launch_tasks(vec![task]).unwrap();
         assert_eq!(place(lab, name, host, offer), expected, "{name}");
         end(lab, name, host);
@@ -79,7 +80,7 @@ fn only_some_tasks_get_the_short_hold(lab: &mut Lab) {
         launch.spec.hold_ms = hold_ms;
         let session = launch.spec.session.as_mut().unwrap();
         session.resumes = true;
-        session.has_default_hold = false;
+        session.hold = Hold::Named;
         lab.apply_as_admin(Command::Launch(launch)).unwrap();
         assert_eq!(place(lab, "short", new, offer), expected);
         end(lab, "short", new);

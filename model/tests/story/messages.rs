@@ -20,7 +20,7 @@ pub(super) fn life(lab: &mut Lab) {
     let spec = SessionSpec {
         chat: true,
         needs: "program:claude".into(),
-        message: "first".into(),
+        run: stratavore_model::RunOrders { message: "first".into(), ..Default::default() },
         ..SessionSpec::default()
     };
     launch.spec.session = Some(Box::new(spec));

@@ -6,6 +6,7 @@ use stratavore_model::command::{
     RedeemToken, RemoveHost, Restart, RevokeToken, Selector, SetQuota, SetResourceQuotas,
 };
 use stratavore_model::quota::Resource;
+use stratavore_model::session::run::{Conversation, LimitOrder};
 use stratavore_model::{Command, HostId, NodeAddresses, Rejected, RunnerId, RunnerName};
 use stratavore_proto::v1;
 
@@ -74,11 +75,15 @@ pub(crate) fn parse_launch(request: v1::LaunchRunnersRequest) -> Result<Launch, 
     let name = parse_runner_name(&request.name, count)?;
     let mut spec = runner::spec_from_proto(request.spec.unwrap_or_default())?;
     if let Some(session) = &mut spec.session {
-        session.action =
+        session.run.action =
             request.action.and_then(|action| super::change::action_from_proto(*action)).map(Box::new);
         let resume = request.resume.unwrap_or_default();
-        session.is_fresh = resume.fresh;
-        session.replaces_cost_limit = resume.cost_limit_micro_usd.is_some();
+        if resume.fresh {
+            session.run.conversation = Conversation::Fresh;
+        }
+        if resume.cost_limit_micro_usd.is_some() {
+            session.run.cost_limit = LimitOrder::Replace;
+        }
     }
     Ok(Launch {
         project,

@@ -65,7 +65,7 @@ impl ImageOwners {
 }
 
 fn is_launched_with(runner: &RunnerRecord, image: &str) -> bool {
-    let message = runner.spec.session.as_ref().map(|spec| &spec.message);
+    let message = runner.spec.session.as_ref().map(|spec| &spec.run.message);
     runner.spec.command.iter().chain(message).any(|text| text.contains(image))
 }
 

@@ -23,7 +23,7 @@ impl Sessions {
     pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
         let (SessionRecord { project, spec, .. }, _) = self.current_run(run)?;
         let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
-        let fetched = match spec.session.as_ref().and_then(|session| session.action.as_deref()) {
+        let fetched = match spec.session.as_ref().and_then(|session| session.run.action.as_deref()) {
             Some(ChangeAction::Fetch { url, .. }) => Some(url),
             _ => None,
         };

@@ -34,12 +34,12 @@ pub(crate) trait Field: Sized {
     fn take(field: Self::Pb, name: &'static str) -> Result<Self, RecordError>;
 }
 
-/// Converts a value that is stored as an enum, and also in the field that earlier releases read and write in its place.
+/// Converts a value that has outgrown the field in which earlier releases stored it, and now takes a second one.
 pub(crate) trait Widened: Sized {
-    /// The type of that earlier field.
+    type Later;
     type Earlier;
-    fn put_both(&self) -> (i32, Self::Earlier);
-    fn take_either(number: i32, earlier: Self::Earlier) -> Result<Self, RecordError>;
+    fn put_both(&self) -> (Self::Later, Self::Earlier);
+    fn take_either(later: Self::Later, earlier: Self::Earlier) -> Result<Self, RecordError>;
 }
 
 impl<T: Stored> Field for Option<T> {
@@ -193,7 +193,8 @@ macro_rules! numbered {
 ///
 /// - `a`: the field has this name in the struct and in the message.
 /// - `a: b`: the struct's field `a` is the message's field `b`.
-/// - `a: T { c: d }`: the field `a` is a nested struct `T`, whose field `c` is stored directly in the message's field `d`.
+/// - `a: T { c: d }`: the field `a` is a nested struct `T`, whose field `c` is stored directly in the message's field `d`. Its last
+///   field can be [`Widened`], and then follows a semicolon: `; e: f | g`.
 /// - `a | b`: the field `a` is [`Widened`], and earlier releases know only the message's field `b`.
 ///
 /// The rules that start with `@` are internal, and process one item at a time. They accumulate the body of a struct pattern in
@@ -201,8 +202,9 @@ macro_rules! numbered {
 macro_rules! message {
     ($model:ty as $pb:ident { $($fields:tt)* }) => { message!(@ $model, $pb, [] [] [] $($fields)*); };
     (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*]
-        $field:ident: $inner:ident { $($part:ident: $name:ident),* } $(, $($rest:tt)*)?) => {
-        message!(@ $model, $pb, [$($pattern)* $field: model::$inner { $($part: $name),* },] [$($names)* $($name)*] [$($pairs)*] $($($rest)*)?);
+        $field:ident: $inner:ident { $($part:ident: $name:ident),* $(; $split:ident: $first:ident | $second:ident)? } $(, $($rest:tt)*)?) => {
+        message!(@ $model, $pb, [$($pattern)* $field: model::$inner { $($part: $name,)* $($split: $first)? },] [$($names)* $($name)*]
+            [$($pairs)* $(($first $second))?] $($($rest)*)?);
     };
     (@ $model:ty, $pb:ident, [$($pattern:tt)*] [$($names:ident)*] [$($pairs:tt)*] $field:ident: $name:ident $(, $($rest:tt)*)?) => {
         message!(@ $model, $pb, [$($pattern)* $field: $name,] [$($names)* $name] [$($pairs)*] $($($rest)*)?);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{
     Baseline, CheckSettings, Checkpoint, MergePlan, PreviewSettings, Side, TestChanges,
 };
-use stratavore_proto::{CheckState, v1};
+use stratavore_proto::{CheckStatus, v1};
 
 /// A byte offset in the journal of one epoch of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -154,7 +154,7 @@ pub struct Terms {
 pub struct Verdict {
     /// As in `CheckReport`, like the next two.
     #[serde(with = "as_word")]
-    pub state: CheckState,
+    pub state: CheckStatus,
     pub round: u32,
     pub results: Vec<CheckResult>,
     /// Why the run fails.
@@ -189,7 +189,7 @@ impl Verdict {
     /// Whether the checks have run to their end.
     #[must_use]
     pub const fn is_final(&self) -> bool {
-        matches!(self.state, CheckState::Passed | CheckState::Failed | CheckState::FailsOnBase)
+        matches!(self.state, CheckStatus::Passed | CheckStatus::Failed | CheckStatus::FailsOnBase)
     }
 
     #[must_use]
@@ -215,7 +215,7 @@ impl Verdict {
             text: summary.to_string(),
         };
         v1::CheckReport {
-            state: self.state.as_str().into(),
+            state: self.state.as_report_word().into(),
             round: self.round,
             results: self.results.iter().cloned().map(result).collect(),
             tests: self.tests.iter().map(tests).collect(),
@@ -231,14 +231,14 @@ impl Verdict {
 
 mod as_word {
     use serde::{Deserialize, Deserializer, Serializer};
-    use stratavore_proto::CheckState;
+    use stratavore_proto::CheckStatus;
 
-    pub(super) fn serialize<S: Serializer>(state: &CheckState, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(state.as_str())
+    pub(super) fn serialize<S: Serializer>(state: &CheckStatus, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(state.as_report_word())
     }
 
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckState, D::Error> {
-        String::deserialize(deserializer).map(|word| CheckState::parse(&word))
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckStatus, D::Error> {
+        String::deserialize(deserializer).map(|word| CheckStatus::parse(&word))
     }
 }
 

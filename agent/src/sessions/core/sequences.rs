@@ -7,7 +7,7 @@ use stratavore_adapter::Kind;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::change::{Event, Run, Target, WarningKind};
 use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Ending, Record, Terms, Totals, Verdict};
-use stratavore_proto::{CheckState, CheckStatus};
+use stratavore_proto::CheckStatus;
 
 use super::{Entry, History};
 
@@ -143,11 +143,11 @@ impl World {
         self.edit(edit);
     }
 
-    fn verdict(&self) -> CheckState {
+    fn verdict(&self) -> CheckStatus {
         match (self.files.is_broken, self.main[self.files.fork_point], self.main[self.newest_base]) {
-            (false, false, _) => CheckState::Passed,
-            (false, true, true) => CheckState::FailsOnBase,
-            _ => CheckState::Failed,
+            (false, false, _) => CheckStatus::Passed,
+            (false, true, true) => CheckStatus::FailsOnBase,
+            _ => CheckStatus::Failed,
         }
     }
 

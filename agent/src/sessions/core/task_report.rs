@@ -4,7 +4,7 @@ use stratavore_adapter::answer::fit;
 use stratavore_adapter::failure::Cause;
 use stratavore_journal::Verdict;
 use stratavore_journal::assessment::{Assessment, Evidence, Opinion};
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{self, TaskReport};
 
 use super::{History, JournalFacts, evidence, verdict};
@@ -65,7 +65,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
 /// A session can forge its verdict, so the summaries of its tests come from the evidence where there is some (rule G8).
 pub(super) fn verdict_with_evidence(history: &History) -> Verdict {
     let mut verdict = history.verdict.clone();
-    let has_passed = matches!(verdict.state, CheckState::Passed | CheckState::FailsOnBase);
+    let has_passed = matches!(verdict.state, CheckStatus::Passed | CheckStatus::FailsOnBase);
     if let Some(assessment) =
         current_assessment(history).filter(|found| has_passed && !found.tests.is_empty())
     {
@@ -96,7 +96,7 @@ impl Expectations {
     fn missing_assessment(&self, journal: &JournalFacts) -> Option<Box<v1::Assessment>> {
         let checks = verdict::report(&journal.verdict, true);
         let why = match &checks {
-            Some(checks) if checks.state() == CheckState::Failed => "the checks fail in the session already",
+            Some(checks) if checks.state() == CheckStatus::Failed => "the checks fail in the session already",
             Some(_) => "files have changed after the checks",
             None => "the task has not ended with a change to assess",
         };

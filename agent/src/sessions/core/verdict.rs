@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::{REPLY_ADVICE, ROUND_MARK};
 use stratavore_journal::{CheckResult, Verdict};
-use stratavore_proto::{CheckState, v1};
+use stratavore_proto::{CheckStatus, v1};
 use stratavore_test_report::{CoverageReports, Execution, Judgement, Report, TestVerdict};
 
 use super::check_runs::{self, CheckFacts};
@@ -91,14 +91,14 @@ pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<
             "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. {REPLY_ADVICE} This is round {} of {rounds}.{quotes}",
             round + 1
         );
-        return (Verdict { state: CheckState::Fixing, round: round + 1, ..verdict }, Some(message));
+        return (Verdict { state: CheckStatus::Fixing, round: round + 1, ..verdict }, Some(message));
     }
     let first = told.first().filter(|found| found.counts());
     let state = match findings {
-        [] => CheckState::NotRun,
-        _ if first.is_some() => CheckState::Failed,
-        _ if findings.iter().any(|found| found.result.fails_on_base) => CheckState::FailsOnBase,
-        _ => CheckState::Passed,
+        [] => CheckStatus::Unknown,
+        _ if first.is_some() => CheckStatus::Failed,
+        _ if findings.iter().any(|found| found.result.fails_on_base) => CheckStatus::FailsOnBase,
+        _ => CheckStatus::Passed,
     };
     let problem =
         first.map(|found| format!("a check has failed: `{:.80}` {}", found.label(), found.result.failure));
@@ -135,7 +135,7 @@ pub fn failing_tests(findings: &[Finding]) -> Option<BTreeSet<(String, String)>>
 
 /// A run that has ended in the middle of its checks has no result.
 pub(super) fn report(verdict: &Verdict, has_ended: bool) -> Option<v1::CheckReport> {
-    let is_under_way = matches!(verdict.state, CheckState::Running | CheckState::Fixing) && !has_ended;
+    let is_under_way = matches!(verdict.state, CheckStatus::Running | CheckStatus::Fixing) && !has_ended;
     (verdict.is_final() || is_under_way).then(|| verdict.to_proto())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::Verdict;
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_test_report::{JudgedTest, TestVerdict};
 
 use super::git::Git;
@@ -60,7 +60,7 @@ impl Steward<'_> {
         if !is_due || self.commit_early().is_err() {
             return Ok(None);
         }
-        self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
+        self.save(&Verdict { state: CheckStatus::Running, round, ..Verdict::default() });
         let excused = findings
             .iter()
             .filter(|found| found.result.fails_on_base)

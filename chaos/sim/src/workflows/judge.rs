@@ -62,7 +62,7 @@ impl World {
             Standing::Succeeded(_) => ensure!(is_done, "the success of {name} does not count"),
             other => ensure!(!is_done, "{name} counts as a success, but is {other:?}"),
         }
-        let stored = row.result.as_ref().map(|result| result.outcome);
+        let stored = row.task.result.as_ref().map(|result| result.outcome);
         ensure!(
             stored.is_some_and(Outcome::is_success) == is_done,
             "the stored result of {name} is {stored:?}"

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::answer::{Answer, is_feedback};
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{ConversationMessage, GetConversationRequest, Session};
 
@@ -214,7 +214,7 @@ impl Followed {
     async fn new_output(&mut self, app: &App, elapsed: Duration) -> Option<Vec<String>> {
         let report = session::latest_report(&self.session);
         let is_starting = report.start.is_some_and(|start| !start.waits_for.is_empty());
-        if !is_starting && report.checks?.state() != CheckState::Running {
+        if !is_starting && report.checks?.state() != CheckStatus::Running {
             return None;
         }
         let read = cluster_reads::fetch_last_output(app, &self.session.runner, OUTPUT_LINES_READ);
@@ -275,8 +275,8 @@ fn status_of(session: &Session) -> Option<String> {
         (SessionState::Parked, _) => Some(format!("parked: {}", report.detail)),
         (SessionState::Pending, _) => None,
         _ if start.is_some() => start,
-        (_, CheckState::Running) => Some("running the checks".into()),
-        (_, CheckState::Fixing) => {
+        (_, CheckStatus::Running) => Some("running the checks".into()),
+        (_, CheckStatus::Fixing) => {
             let failed =
                 checks.results.iter().find(|check| !check.failure.is_empty() && !check.is_explained)?;
             Some(format!(
@@ -286,7 +286,7 @@ fn status_of(session: &Session) -> Option<String> {
                 checks.round
             ))
         }
-        (SessionState::Working, CheckState::NotRun) => Some(format!("working on {}", session.host)),
+        (SessionState::Working, CheckStatus::Unknown) => Some(format!("working on {}", session.host)),
         _ => None,
     }
 }

@@ -48,11 +48,8 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
         resumed_by: None,
         step: None,
         has_succeeded: false,
-        kept_acceptance: None,
-        dismissed_warnings: Vec::new(),
-        is_archived: false,
+        task: crate::TaskRecord::default(),
         fences: Vec::new(),
-        result: None,
     };
     (runner, from_store)
 }

@@ -40,7 +40,7 @@ impl Chat {
         let spec = SessionSpec {
             chat: true,
             needs: "program:claude".into(),
-            message: message.into(),
+            run: crate::RunOrders { message: message.into(), ..Default::default() },
             ..Default::default()
         };
         (launch.spec.session, launch.spec.on_disconnect) = (Some(Box::new(spec)), OnDisconnect::Stop);

@@ -1,0 +1,88 @@
+//! What the cluster keeps about a session's work across all of its runs: whether it is a task, how it has ended, and what people have
+//! decided about it.
+
+use serde::Serialize;
+
+use super::change::KeptAcceptance;
+use super::check_run::CheckRun;
+use super::result::TaskResult;
+use super::run::Purpose;
+use super::{Mode, SessionRecord, Summary};
+use crate::runner::RunnerSpec;
+use crate::state::canonical::is_zero;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct TaskRecord {
+    /// It is not hashed, because the rows of cluster version 10 have no such field.
+    #[serde(skip)]
+    pub kind: Kind,
+    /// Read it with [`SessionRecord::result`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub result: Option<Box<TaskResult>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_acceptance: Option<Box<KeptAcceptance>>,
+    /// The ids of the warnings that a person has dismissed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub dismissed_warnings: Vec<String>,
+    /// A person has said that it needs no more attention.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub is_archived: bool,
+    /// The newest last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub check_runs: Vec<CheckRun>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Kind {
+    /// People judge it by its result.
+    Task,
+    /// A chat, a terminal, a preview or a check run.
+    Other,
+    /// Only on its way into the state, from an old row or from the store: see [`crate::migration`].
+    #[default]
+    Unrecorded,
+}
+
+impl TaskRecord {
+    /// The record with which a run begins. `previous` is that of the session which it resumes.
+    pub(super) fn for_run(spec: &RunnerSpec, previous: Option<Self>) -> Self {
+        let previous = previous.unwrap_or_default();
+        Self { kind: Kind::of_launch(spec, previous.kind), result: None, is_archived: false, ..previous }
+    }
+
+    /// A chat becomes a task when its host finds checks to run, which the node cannot see.
+    pub(crate) fn note_report(&mut self, summary: &Summary) {
+        if summary.task || summary.checks.is_some() {
+            self.kind = Kind::Task;
+        }
+    }
+}
+
+impl Kind {
+    fn of_launch(spec: &RunnerSpec, previous: Self) -> Self {
+        let Some(session) = spec.session.as_deref() else { return Self::Other };
+        let is_task = match session.purpose() {
+            Purpose::Check if spec.is_helper() => false,
+            Purpose::Work | Purpose::Plan | Purpose::Check | Purpose::Update => true,
+            // A person can take a task over as a chat.
+            Purpose::Chat => {
+                session.mode == Some(Mode::Task)
+                    || session.is_planning()
+                    || (session.task_if_checked && previous == Self::Task)
+            }
+            // A request with a complete spec need not name the mode of a plain command.
+            Purpose::Terminal => {
+                session.mode.is_none() && !session.has_conversation() && !spec.command.is_empty()
+            }
+            Purpose::Preview => false,
+        };
+        if is_task { Self::Task } else { Self::Other }
+    }
+}
+
+impl SessionRecord {
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        self.task.kind == Kind::Task
+    }
+}
