@@ -120,12 +120,17 @@ fn the_inbox_has_reviews_and_failures_until_they_are_settled_or_dismissed() {
 }
 
 #[test]
+fn all_views_count_a_mixed_set_of_tasks_alike() {
+    drive_with_team("counts");
+}
+
+#[test]
 fn projects_and_pools_are_shown_and_the_unknown_never_looks_empty() {
     drive_with_team("projects");
 }
 
 #[test]
-fn the_form_launches_what_the_node_has_resolved_and_names_obstacles_first() {
+fn the_form_sends_only_what_was_entered_and_names_obstacles_first() {
     drive_with_team("form");
 }
 

@@ -41,6 +41,7 @@ pub(crate) fn to_proto(
             .cloned()
             .collect(),
         joined_at_unix_ms: id::millis_to_proto(record.joined_at),
+        state_since_unix_ms: id::millis_to_proto(record.since),
         agent_version: record.agent_version.clone(),
         // With a `bounded` lease, the host has deadlines at which it kills its runners unless the lease is renewed. The host of a
         // single-host cluster needs no deadlines, so its lease is `unbounded`. When a second host joins, the lease is `bounding`

@@ -12,7 +12,7 @@ const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetCon
     GetRunner GetScreen GetSession GetSessionCosts ListTests GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
     SetProvider RemoveProvider
-    ArchiveSession DeleteSession GetPrices ListBranches ListSessions
+    StartTask ContinueTask ArchiveSession DeleteSession GetPrices ListBranches ListSessions
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
     ClearEnvironments ListEnvironments ListPools ListPreviews ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";

@@ -4,7 +4,7 @@ import { capital, compact } from "./format";
 import { PLACES } from "./keyboard";
 import { Icon, type IconName } from "./parts/Icon";
 import { Heading } from "./parts/small";
-import { grouped } from "./state/groups";
+import { queue } from "./state/groups";
 import { inboxCount } from "./state/inbox";
 import { me } from "./state/me";
 import { narrow } from "./state/screen";
@@ -17,7 +17,7 @@ const furtherPlaces = (): IconName[] => [...places().slice(TABS), "settings"];
 export const labelOf = (place: string): string => ({ sessions: "Tasks", new: "New task" })[place] ?? capital(place);
 
 function PlaceLink({ name, isCurrent }: { name: IconName; isCurrent?: boolean }) {
-  const total = name === "inbox" ? inboxCount.value : name === "queue" ? grouped.value.queued.length : 0;
+  const total = name === "inbox" ? inboxCount.value : name === "queue" ? queue.value.length : 0;
   return (
     <a href={`#/${name}`} title={labelOf(name)} aria-current={isCurrent ? "page" : undefined}>
       <Icon name={name} />

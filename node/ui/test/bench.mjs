@@ -102,7 +102,7 @@ await scenario(async () => {
   await go(page, "#/sessions");
   for (let launched = 0; launched < RUNNERS; launched += 500)
     await cli("launch bench --detach --count 500 --label nowhere=yes -- true");
-  await page.getByRole("button", { name: /^10,00\d Working/ }).waitFor();
+  await page.getByRole("button", { name: /^10,00\d Queued/ }).waitFor();
   await sleep(2000);
   figures.scroll = await longestFrame(page, (frame) => document.querySelector(".list").scrollTo(0, frame * 1900), 300);
   figures.filter = await longestFrame(

@@ -27,7 +27,13 @@ async function check(page, files) {
 await scenario(async () => {
   for (const [name, , text] of FILES) writeFileSync(name, text);
   execFileSync("git", ["add", ...FILES.map(([name]) => name)]);
-  await cli("launch web --detach --from . --task", "run: sed -i s/OLD/NEW/ ?.*", "--", "claude", "--allowedTools=Bash");
+  await cli(
+    "launch web --detach --from . --isolation process --task",
+    "run: sed -i s/OLD/NEW/ ?.*",
+    "--",
+    "claude",
+    "--allowedTools=Bash",
+  );
   await cli("wait web-1");
   const page = await visit(await serve().link());
   await go(page, "#/sessions/web-1/changes");

@@ -67,14 +67,14 @@ async function start(page) {
   await page.getByLabel("Cost limit").fill("$3,50");
   await press(page, "Start");
 
-  await stage(page, /failed|Needs you/);
+  await stage(page, "Needs you");
   await look(page, "no-branch");
   await act(page, "Edit and retry");
   assert.equal(await page.getByLabel("Describe the task").inputValue(), REQUEST);
   await page.getByAltText("Image 1").waitFor();
   await page.getByLabel("Branch").fill("main");
-  const [launch] = await Promise.all([page.waitForRequest(/LaunchRunners/), press(page, "Start")]);
-  const { model, cost_limit, plan } = launch.postDataJSON().choices;
+  const [launch] = await Promise.all([page.waitForRequest(/StartTask/), press(page, "Start")]);
+  const { model, cost_limit, plan } = launch.postDataJSON();
   assert.deepEqual([model, cost_limit, plan], ["claude-sonnet-5", { micro_usd: 3_500_000 }, true]);
   await page.getByRole("heading", { name: REQUEST }).waitFor();
   id = page.url().split("/").at(-1);
@@ -88,7 +88,7 @@ async function plan(page) {
   await afterRun(page, () => confirm(page, "Send correction"), "Needs you");
   await act(page, "Approve");
   await sees(page.getByRole("dialog"), WORD);
-  await afterRun(page, () => confirm(page, "Approve"), /Needs you|failed/);
+  await afterRun(page, () => confirm(page, "Approve"), "Needs you");
 
   await follow(page, "Conversation");
   await page.locator(".notice-said", { hasText: "I approve your last plan" }).waitFor();

@@ -1,4 +1,4 @@
-// The form launches what the node has resolved for the present choices, and names obstacles before anything starts.
+// The form shows the node's defaults, sends only what the person has entered, and names obstacles before anything starts.
 
 import assert from "node:assert/strict";
 import { cli, go, inspect, press, rewrite, scenario, sees, serve, unfold, visit } from "./browser.mjs";
@@ -22,14 +22,23 @@ async function launch(page) {
   return launches.pop();
 }
 
+/** Checks the isolation and the permissions that the node has given the task in view. */
+async function storedAs(page, wanted) {
+  const { spec } = await page.evaluate(async () => {
+    const headers = { "Content-Type": "application/json", "Stratavore-Key": localStorage.getItem("stratavore.key") };
+    const body = JSON.stringify({ session: location.hash.split("/")[2] });
+    const response = await fetch("api/v1/rpc/GetSession", { method: "POST", headers, body });
+    return (await response.json()).session;
+  });
+  assert.deepEqual([spec.isolation, spec.unattended], wanted);
+}
+
 async function defaults(page) {
   await open(page);
   await inspect(page, "form");
-  const { spec, choices } = await launch(page);
-  assert.deepEqual(
-    [choices.agent, spec.command, spec.isolation, spec.unattended],
-    ["claude", ["claude"], "ISOLATION_SANDBOX", true],
-  );
+  assert.equal(await isolation(page).inputValue(), "SANDBOX");
+  assert.deepEqual(Object.keys(await launch(page)).sort(), ["project", "prompt", "request_id"]);
+  await storedAs(page, ["ISOLATION_SANDBOX", true]);
   await sees(page.getByRole("group", { name: "Its result" }), "succeeded");
 }
 
@@ -43,7 +52,7 @@ async function lateAnswer(page) {
   await isolation(page).selectOption("SANDBOX");
   await start(page).click({ force: true });
   release();
-  assert.equal((await launch(page)).spec.isolation, "ISOLATION_SANDBOX");
+  assert.equal((await launch(page)).isolation, "ISOLATION_SANDBOX");
   await page.unrouteAll({ behavior: "ignoreErrors" });
 }
 
@@ -68,8 +77,9 @@ async function leastIsolation(page) {
   await cli("projects set web --isolation sandbox");
   await sees(page, "The project allows no less");
   await page.getByLabel("Do not ask for permissions").uncheck();
-  const { spec } = await launch(page);
-  assert.deepEqual([spec.isolation, spec.unattended], ["ISOLATION_SANDBOX", false]);
+  const request = await launch(page);
+  assert.deepEqual([request.isolation, request.unattended], ["ISOLATION_PROCESS", false]);
+  await storedAs(page, ["ISOLATION_SANDBOX", false]);
 }
 
 async function missingProgram(page) {
@@ -79,7 +89,7 @@ async function missingProgram(page) {
   await press(page, "Start");
   await sees(page, "Nothing was started");
   await page.getByLabel("Start anyway").check();
-  assert.equal((await launch(page)).choices.agent, "codex");
+  assert.equal((await launch(page)).agent, "codex");
 }
 
 async function missingLogin(page) {
@@ -97,7 +107,7 @@ async function missingLogin(page) {
 
 await scenario(async () => {
   const page = await visit(await serve().link());
-  page.on("request", (request) => request.url().endsWith("LaunchRunners") && launches.push(request.postDataJSON()));
+  page.on("request", (request) => request.url().endsWith("StartTask") && launches.push(request.postDataJSON()));
   for (const step of [defaults, lateAnswer, changedOrNoAnswer, leastIsolation, missingProgram, missingLogin])
     await step(page);
 });

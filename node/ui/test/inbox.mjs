@@ -23,11 +23,17 @@ import {
 } from "./browser.mjs";
 
 const [colleague, viewer] = process.argv.slice(2).map((file) => ["--context", file]);
-const [REVIEW, FAILED] = ["Ready for review", "Failed or stuck"];
+const [REVIEW, PULLS, FAILED] = ["Ready for review", "Pull requests to review", "Failed or stuck"];
 
 const task = (words, script, context) =>
   run(
-    [...`launch web --detach --name ${words} --task`.split(" "), script, "--", "claude", "--allowedTools=Bash"],
+    [
+      ...`launch web --detach --isolation process --name ${words} --task`.split(" "),
+      script,
+      "--",
+      "claude",
+      "--allowedTools=Bash",
+    ],
     context,
   );
 const entry = (page, name) => page.locator(".entries > li", { has: page.getByRole("link", { name, exact: true }) });
@@ -52,7 +58,8 @@ async function fill(page) {
   await task("killed", "run: sleep 600");
   await cli("kill killed");
   await task("theirs", "run: echo e >e", colleague);
-  await lists(page, REVIEW, "docs parser speed");
+  await lists(page, REVIEW, "parser speed");
+  await lists(page, PULLS, "docs");
   await lists(page, "Waiting for your reply", "unsure");
   await lists(page, FAILED, "flaky late");
   await entry(page, "parser").getByText("Fixed __init__.py, see the notes.", { exact: true }).waitFor();
@@ -63,7 +70,7 @@ async function fill(page) {
   await sees(page.locator(".list"), "Fixed __init__.py, see the notes.");
   await follow(page, "Inbox");
   await press(page, "Show everybody's");
-  await lists(page, REVIEW, "docs parser speed theirs");
+  await lists(page, REVIEW, "parser speed theirs");
   await page.getByLabel("Whose work").selectOption("mine");
 }
 
@@ -72,10 +79,12 @@ async function dismiss(page) {
   await press(page, "Dismiss docs");
   await page.reload();
   await lists(page, REVIEW, "speed");
+  await lists(page, PULLS, "");
   await page.getByText("Dismissed, or older").click();
   await press(page, "Restore docs");
   await cli("resume parser --detach -m", "run: echo more >>a");
-  await lists(page, REVIEW, "docs parser speed");
+  await lists(page, REVIEW, "parser speed");
+  await lists(page, PULLS, "docs");
 }
 
 async function settle(page) {
@@ -100,7 +109,7 @@ async function settle(page) {
   await confirm(page, "Choose");
   await follow(page, "Back to the inbox");
   await task("next --after parser", "run: echo f >f");
-  await lists(page, REVIEW, "docs flaky next speed-1 unsure");
+  await lists(page, REVIEW, "flaky next speed-1 unsure");
   await lists(page, FAILED, "late");
 }
 
@@ -108,13 +117,25 @@ async function settle(page) {
 async function madeUp(page) {
   await rewrite(page, "GetOverview", (answer) => {
     const real = answer.rows.find(({ name }) => name === "docs");
-    const row = (name, more) => ({ ...real, id: name, name, pull: undefined, stage: "review", ...more });
-    const pull = (state) => row(state, { pull: { ...real.pull, state, detail: MARKUP }, active_at_unix_ms: 1 });
-    const many = Array.from({ length: 5000 }, (_, at) => row(`many-${at}`));
-    const lost = row("lost", { state: "lost", live: true, outcome: "" });
-    answer.rows = answer.reset
-      ? [...["merged", "closed", "draft", "stuck"].map(pull), row("old", { active_at_unix_ms: 1 }), lost, ...many]
-      : [];
+    const row = (name, stage, kind, more) => ({
+      ...real,
+      id: name,
+      name,
+      pull: undefined,
+      stage,
+      status_reason: { kind, text: `${kind}: ${MARKUP}` },
+      ...more,
+    });
+    const many = Array.from({ length: 5000 }, (_, at) => row(`many-${at}`, "review", "changes"));
+    const old = { active_at_unix_ms: 1 };
+    const others = [
+      row("merged", "done", "merged", { is_in_inbox: false }),
+      row("moved", "working", "drain", { is_in_inbox: false, live: true, state: "working" }),
+      row("stuck", "needs_you", "pull_stuck", old),
+      row("old", "review", "changes", old),
+      row("lost", "needs_you", "host_lost", { state: "lost", live: true, outcome: "", next: "hosts" }),
+    ];
+    answer.rows = answer.reset ? [...others, ...many] : [];
   });
   await page.reload();
   await sees(page, "Show more (4,992 left)");
@@ -123,6 +144,13 @@ async function madeUp(page) {
   await lists(page, REVIEW, "");
   await lists(page, FAILED, "lost stuck");
   await inspect(page, "inbox-stuck");
+  await sees(entry(page, "lost"), "Host_lost: <img");
+  await follow(entry(page, "lost"), "See host");
+  const interrupted = page.getByRole("region", { name: "Interrupted work" });
+  await sees(interrupted, "Host_lost: <img");
+  await follow(interrupted, "moved");
+  await page.locator(".one-session > .note", { hasText: "Drain: <img" }).waitFor();
+  await go(page, "#/inbox");
   await press(page, "Dismiss all");
   await sees(page, "Nothing needs you");
   await page.unrouteAll({ behavior: "ignoreErrors" });

@@ -25,9 +25,9 @@ async function read(page) {
   await cli("new notes --repo https://forge.invalid/team/notes.git");
   await cli("launch web --detach --isolation sandbox --unattended --pr --task", "run: echo a >a ;; say: It is added.");
   await cli("launch web --cron", "0 3 29 2 *", "--task", `update the dependencies ${MARKUP}`);
-  await sees(page, "Ready for review");
+  await sees(page, "Pull requests to review");
   await follow(page, "Projects");
-  await sees(page, "1 resting");
+  await sees(page, "1 in a pull request");
   await inspect(page, "projects");
   await follow(page, "web");
   await sees(part(page, "Pull requests"), "#1 on the forge");

@@ -59,11 +59,11 @@ async function many(page) {
   await cli(`quotas set web max-runners ${2 * MANY}`);
   for (let launched = 0; launched < MANY; launched += 500)
     await cli("launch web --detach --count 500 --label nowhere=yes -- true");
-  const counted = () => page.getByRole("button", { name: "2,502 Working" }).click();
+  const counted = () => page.getByRole("button", { name: "2,500 Queued" }).click();
   await counted();
   await page.reload();
   await counted();
-  await go(page, "#/sessions?state=queued");
+  await go(page, "#/sessions?stage=queued");
   await page.locator(".list").evaluate((list) => list.scrollTo(0, list.scrollHeight));
   await page.locator(`li[aria-posinset="${MANY + 1}"]`).waitFor();
   assert.ok((await page.locator(".row").count()) < 50);

@@ -19,10 +19,8 @@ await scenario(async () => {
   for (const { name, result } of (await items("sessions")).filter(({ after }) => after.length === 0)) {
     await open(name);
     await shown.getByText(result.outcome.replace("_", " "), { exact: true }).waitFor();
-    // The reason of a failure may be in the note above.
-    const texts = shown.or(page.locator("p.note.failed"));
     for (const text of [result.reason, ...result.remarks].filter(Boolean))
-      await texts.getByText(text.replaceAll("`", "")).waitFor();
+      await shown.getByText(text.replaceAll("`", "")).waitFor();
   }
   await open(process.argv[2]);
   await shown.waitFor();

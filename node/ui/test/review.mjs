@@ -77,13 +77,13 @@ async function send(page) {
   await page.getByRole("button", { name: /^Review/ }).click();
   await page.getByLabel("About the whole change").fill("Nearly there.");
   const error = { code: "RESOURCE_EXHAUSTED", message: "too many messages wait", next_step: "wait", reason: "" };
-  await page.route("**/rpc/SendInput", (route) => route.fulfill({ status: 429, json: { error } }), { times: 1 });
+  await page.route("**/rpc/ContinueTask", (route) => route.fulfill({ status: 429, json: { error } }), { times: 1 });
   await press(page, "Send 2 comments");
   await sees(page, "Too many messages wait.");
   await inspect(page, "review-send");
 
   // The answer to the second try is lost, so the page repeats it.
-  await page.route("**/rpc/SendInput", (route) => route.fetch().then(() => route.abort()), { times: 1 });
+  await page.route("**/rpc/ContinueTask", (route) => route.fetch().then(() => route.abort()), { times: 1 });
   await press(page, "Send 2 comments");
   await showsLines(page, "added", [CORRECTED[0]]);
   // The first try has arrived, so the agent can be done before the repeated one is answered.

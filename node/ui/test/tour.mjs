@@ -123,8 +123,9 @@ async function stopAndResume(page) {
   await act(page, "Stop");
   await inspect(page, "stop");
   await page.getByRole("dialog").getByRole("button", { name: "Stop" }).click();
-  await page.locator(".titles").getByText("Ready for review").waitFor();
   await follow(page, "Conversation");
+  await page.locator(".composer").getByPlaceholder("Write a message to resume it").waitFor();
+  await page.locator(".titles").getByText("Ready for review").waitFor();
   await say(page, "say: Here again.");
   await page.locator(".agent-said", { hasText: "Here again." }).waitFor();
   assert.equal(await page.locator(".person-said").count(), 3);

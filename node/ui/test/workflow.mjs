@@ -25,13 +25,17 @@ async function launch() {
   const script = String.raw`run: if mkdir ${process.argv[2]}; then echo right; else printf 'wrong\ntwice\n'; fi >answer`;
   const check = ["--check", "grep -q right answer", "--check-rounds", "0"];
   await cli(
-    "launch web --detach --from . --name fix --attempts 2 --choose manual",
+    "launch web --detach --from . --isolation process --name fix --attempts 2 --choose manual",
     ...check,
     "--task",
     script,
     ...CLAUDE,
   );
-  await cli("launch web --detach --name after-fix --after fix --task", "run: cat answer", ...CLAUDE);
+  await cli(
+    "launch web --detach --isolation process --name after-fix --after fix --task",
+    "run: cat answer",
+    ...CLAUDE,
+  );
   await cli("profiles set careful --description", "Checks its work", "--check", "test -e made", ...CLAUDE);
 }
 

@@ -62,8 +62,8 @@ fn spend_the_day(device: &str) {
     farm.line("quotas set web max-runners 20");
     for number in 0..49 {
         let task = format!("say: Chore {number} needs no change.");
-        farm.cli(&["launch", "web", "--detach", "--workspace", "scratch", "--task", &task, "--", "claude"])
-            .ok();
+        let launch = ["launch", "web", "--detach", "--isolation", "process", "--workspace", "scratch"];
+        farm.cli(&[&launch[..], &["--task", &task, "--", "claude"]].concat()).ok();
     }
     teach(&farm);
     let link = device_link(&farm, &crate::roles::person(&farm, "colleague", "--as developer"));

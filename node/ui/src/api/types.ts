@@ -85,6 +85,8 @@ export interface Answers {
   SetSecret: SetSecretResponse;
   SetProvider: SetProviderResponse;
   RemoveProvider: RemoveProviderResponse;
+  StartTask: StartTaskResponse;
+  ContinueTask: ContinueTaskResponse;
   ArchiveSession: ArchiveSessionResponse;
   DeleteSession: DeleteSessionResponse;
   GetPrices: PriceList;
@@ -202,6 +204,12 @@ export interface Budget {
   until_unix_ms: number;
 }
 
+export interface BudgetKey {
+  period: string;
+  scope: string;
+  unit: string;
+}
+
 export interface BudgetUser {
   granted?: Cost;
   host: string;
@@ -243,6 +251,14 @@ export interface CheckResult {
   failure: string;
   is_explained: boolean;
   name?: string;
+}
+
+export interface CheckRun {
+  base?: string;
+  checks: string;
+  report?: CheckReport;
+  runner: string;
+  tree: string;
 }
 
 export interface Checks {
@@ -293,6 +309,41 @@ export interface Constraints {
   resources: Record<string, number>;
   spread: string;
   tolerations: string[];
+}
+
+export interface ContinueTaskRequest {
+  action?: ChangeAction;
+  approve_plan?: string;
+  check_turn?: number;
+  command: string[];
+  cost_limit_micro_usd?: number;
+  env: EnvVar[];
+  fork?: SessionOrigin;
+  fresh: boolean;
+  god: string;
+  home: string;
+  host: string;
+  image?: string;
+  interactive?: Interaction;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  max_runtime_ms?: number;
+  message: string;
+  model?: string;
+  name: string;
+  no_queue: boolean;
+  only_if_ended: boolean;
+  plan?: boolean;
+  request_id: string;
+  task: string;
+  unattended?: boolean;
+}
+
+export interface ContinueTaskResponse {
+  check_run?: string;
+  notes: string[];
+  queued_reason: string;
+  runner?: Runner;
+  task?: Session;
 }
 
 export interface ConversationMessage {
@@ -674,6 +725,7 @@ export interface Host {
   slots: number;
   slots_used: number;
   state: ("HOST_STATE_UNSPECIFIED" | "HOST_STATE_JOINED" | "HOST_STATE_READY" | "HOST_STATE_UNREACHABLE" | "HOST_STATE_REMOVED");
+  state_since_unix_ms: number;
   taints: string[];
 }
 
@@ -682,6 +734,12 @@ export interface HostVerdict {
   host: string;
   reasons: string[];
   score: number;
+}
+
+export interface Interaction {
+  cols: number;
+  rows: number;
+  style: ("INTERACTION_STYLE_UNSPECIFIED" | "INTERACTION_STYLE_CHAT" | "INTERACTION_STYLE_HEADLESS_CHAT" | "INTERACTION_STYLE_HEADLESS");
 }
 
 export interface KillRunnersRequest {
@@ -1094,10 +1152,13 @@ export interface OverviewRow {
   edited_tests: boolean;
   files_changed: number;
   has_plan: boolean;
+  held_by?: BudgetKey;
   host: string;
   id: string;
   is_archived: boolean;
   is_cost_estimated: boolean;
+  is_in_inbox: boolean;
+  is_queued: boolean;
   live: boolean;
   name: string;
   next: string;
@@ -1112,6 +1173,7 @@ export interface OverviewRow {
   session: boolean;
   stage: string;
   state: string;
+  status_reason?: StatusReason;
   task_title?: string;
   title: string;
   tokens: number;
@@ -1263,6 +1325,7 @@ export interface Project {
   sandbox?: SandboxRules;
   tells_overlaps: boolean;
   time_zone: string;
+  unsandboxed_tasks: boolean;
   weight: number;
 }
 
@@ -1466,6 +1529,8 @@ export interface Requests {
   SetSecret: SetSecretRequest;
   SetProvider: SetProviderRequest;
   RemoveProvider: RemoveProviderRequest;
+  StartTask: StartTaskRequest;
+  ContinueTask: ContinueTaskRequest;
   ArchiveSession: ArchiveSessionRequest;
   DeleteSession: DeleteSessionRequest;
   GetPrices: GetPricesRequest;
@@ -1672,6 +1737,7 @@ export interface Session {
   cost_micro_usd?: number;
   created_at_unix_ms: number;
   created_by: string;
+  earlier_pulls: Pull[];
   excerpt: string;
   has_weak_fence: boolean;
   host: string;
@@ -1693,6 +1759,7 @@ export interface Session {
   spec?: RunnerSpec;
   stage: string;
   state: string;
+  status_reason?: StatusReason;
   summary?: SessionSummary;
   unsaved_on: string;
   wait?: string;
@@ -1704,7 +1771,9 @@ export interface Session {
 export interface SessionChange {
   base?: string;
   branch?: string;
+  check_runs: CheckRun[];
   checks: string;
+  commands?: string;
   description?: string;
   description_is_cut: boolean;
   has_gap: boolean;
@@ -1851,6 +1920,47 @@ export interface StartPhase {
   name: string;
 }
 
+export interface StartTaskRequest {
+  after: string[];
+  agent: string;
+  attempts: AttemptChoices[];
+  branch: string;
+  chat_if_unchecked: boolean;
+  checks?: Checks;
+  choose: string;
+  command: string[];
+  cost_limit?: CostLimit;
+  god: string;
+  home: string;
+  host: string;
+  isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
+  max_runtime_ms: number;
+  model: string;
+  name: string;
+  no_queue: boolean;
+  plan: boolean;
+  profile: string;
+  project: string;
+  prompt: string;
+  pull_request: boolean;
+  request_id: string;
+  token_limit: number;
+  unattended?: boolean;
+  upload?: Upload;
+  workspace: ("WORKSPACE_UNSPECIFIED" | "WORKSPACE_PATH" | "WORKSPACE_WORKTREE" | "WORKSPACE_SCRATCH");
+}
+
+export interface StartTaskResponse {
+  notes: string[];
+  queued_reason: string;
+  tasks: Session[];
+}
+
+export interface StatusReason {
+  kind: string;
+  text: string;
+}
+
 export interface StoreKey {
   epoch: number;
   file: string;
@@ -1982,11 +2092,19 @@ export interface UpdateProjectRequest {
   sets_command: boolean;
   tells_overlaps?: boolean;
   time_zone?: string;
+  unsandboxed_tasks?: boolean;
   weight?: number;
 }
 
 export interface UpdateProjectResponse {
   project?: Project;
+}
+
+export interface Upload {
+  file?: ProjectFile;
+  inputs: string;
+  origin?: SessionOrigin;
+  workdir: string;
 }
 
 export interface UploadedBranch {

@@ -3,8 +3,8 @@
 import type { ComponentChildren } from "preact";
 import type { Failure } from "../api/http";
 import { moment, number, sentence, span } from "../format";
-import { groupOf, stateOf, type Group } from "../state/groups";
-import { now, type Item } from "../state/live";
+import type { Tone } from "../state/groups";
+import { now } from "../state/live";
 import { isDeveloper } from "../state/me";
 import type { Query } from "../state/query";
 import { parameter, setParameter } from "../state/route";
@@ -58,19 +58,8 @@ export function NeedsDeveloper({ what }: { what: string }) {
   return <p class="note">{what} are shown only to developers of this project.</p>;
 }
 
-export function Badge({ tone, children }: Children & { tone: Group | "good" }) {
+export function Badge({ tone, children }: Children & { tone: Tone }) {
   return <span class={`badge ${tone}`}>{children}</span>;
-}
-
-const STATE_WORDS: Record<string, string> = {
-  pending: "queued",
-  terminated: "ended",
-  resting: "ended",
-  throttled: "delayed",
-};
-
-export function State({ row }: { row: Item }) {
-  return <Badge tone={groupOf(row)}>{STATE_WORDS[row.state] ?? stateOf(row)}</Badge>;
 }
 
 export function Age({ at, ago }: { at: number; ago?: boolean }) {
@@ -182,7 +171,7 @@ export function Choice({
   );
 }
 
-export function Meter({ used, of, label, tone }: { used: number; of: number; label: string; tone?: Group }) {
+export function Meter({ used, of, label, tone }: { used: number; of: number; label: string; tone?: Tone }) {
   const percent = Math.min(100, of > 0 ? (100 * used) / of : 100);
   return (
     <div class={`meter ${tone ?? ""}`} role="meter" aria-label={label} aria-valuenow={Math.round(percent)}>

@@ -1,77 +1,79 @@
-// Rows by what they mean to a person.
+// Rows by the status that the node gives them. Every list and count of tasks reads these groups.
 
 import { computed } from "@preact/signals";
+import type { BudgetKey, OverviewRow } from "../api/types";
 import { loaded, rows, type Item } from "./live";
-import { openQuestions } from "./questions";
 
-/** What its process is doing. */
+export type Tone = "waiting" | "working" | "queued" | "resting" | "failed" | "good";
+
+/** The node's stages. Work that waits in the queue is listed apart from work that runs. */
 export const GROUPS = {
-  waiting: "Waiting for you",
-  working: "Working",
-  queued: "Queued",
-  resting: "Idle or ended",
-  failed: "Failed",
-} as const;
-
-export type Group = keyof typeof GROUPS;
-
-/** How far its work has got, with the colour of each stage. */
-export const STAGES = {
   needs_you: { label: "Needs you", short: "You", tone: "waiting" },
   working: { label: "Working", short: "Working", tone: "working" },
+  queued: { label: "Queued", short: "Queued", tone: "queued" },
   review: { label: "Ready for review", short: "Review", tone: "good" },
   pull_request: { label: "In a pull request", short: "PR", tone: "queued" },
   done: { label: "Done", short: "Done", tone: "resting" },
 } as const;
 
-export type Stage = keyof typeof STAGES;
+export type Group = keyof typeof GROUPS;
 
-const OF_STATE: Record<string, Group> = {
-  waiting: "waiting",
-  pending: "queued",
-  parked: "queued",
-  idle: "resting",
-  resting: "resting",
-  paused: "resting",
-  terminated: "resting",
-  failed: "failed",
-  lost: "failed",
-};
+export const GROUP_NAMES = Object.keys(GROUPS) as Group[];
 
-const asking = computed(() => new Set(openQuestions.value.map((question) => question.session)));
-
-/** A question is known a moment before the state of its session says so. */
-export const stateOf = (row: Item) => (asking.value.has(row.id) && row.state !== "lost" ? "waiting" : row.state);
-
-export const groupOf = (row: Item): Group => OF_STATE[stateOf(row)] ?? "working";
-
-/** The node gives the stage of a session. A plain runner has none. */
-export function stageOf(row: Item): Stage {
-  const group = groupOf(row);
-  if (group === "waiting" || row.state === "lost") return "needs_you";
-  if (row.stage in STAGES) return row.stage as Stage;
-  return group === "failed" ? "needs_you" : row.live ? "working" : "done";
+export function groupOf({ stage, is_queued }: OverviewRow): Group {
+  // A stage that this page does not know must not look finished.
+  if (!(stage in GROUPS)) return "needs_you";
+  return stage === "working" && is_queued ? "queued" : (stage as Group);
 }
+
+export const kindOf = (row: OverviewRow): string => row.status_reason?.kind ?? "";
 
 const byName = (a: Item, b: Item) => (a.order < b.order ? -1 : a.order > b.order ? 1 : 0);
 const oldestFirst = (a: Item, b: Item) => a.active_at_unix_ms - b.active_at_unix_ms || byName(a, b);
 const newestFirst = (a: Item, b: Item) => b.active_at_unix_ms - a.active_at_unix_ms || byName(a, b);
 
-export const grouped = computed(() => {
-  const groups: Record<Group, Item[]> = { waiting: [], working: [], queued: [], resting: [], failed: [] };
-  for (const row of rows.value.values()) groups[groupOf(row)].push(row);
-  groups.waiting.sort(oldestFirst);
-  groups.working.sort(byName);
-  groups.queued.sort((a, b) => b.priority - a.priority || oldestFirst(a, b));
+export function byGroup(items: Iterable<Item>): Record<Group, Item[]> {
+  const groups: Record<Group, Item[]> = {
+    needs_you: [],
+    working: [],
+    queued: [],
+    review: [],
+    pull_request: [],
+    done: [],
+  };
+  for (const row of items) groups[groupOf(row)].push(row);
   return groups;
+}
+
+/** All rows, in the order of the list of tasks. */
+export const sorted = computed(() => {
+  const groups = byGroup(rows.value.values());
+  // By time, those at work would change places all the time.
+  return GROUP_NAMES.flatMap((name) =>
+    groups[name].sort(name === "working" || name === "queued" ? byName : newestFirst),
+  );
 });
 
-export const staged = computed(() => {
-  const stages: Record<Stage, Item[]> = { needs_you: [], working: [], review: [], pull_request: [], done: [] };
-  for (const row of rows.value.values()) stages[stageOf(row)].push(row);
-  // By time, those at work would change places all the time.
-  for (const [stage, items] of Object.entries(stages)) items.sort(stage === "working" ? byName : newestFirst);
-  return stages;
+/** The rows that counts include. */
+export const counted = computed(() => sorted.value.filter((row) => !row.is_archived));
+
+/** Unlike the group `queued`, it also has the tasks that need a person to raise a budget. */
+export const queue = computed(() =>
+  counted.value.filter((row) => row.is_queued).sort((a, b) => b.priority - a.priority || oldestFirst(a, b)),
+);
+
+export const budgetId = ({ scope, period, unit }: BudgetKey): string => [scope, period, unit].join();
+
+/** The tasks that each budget holds, by `budgetId`. */
+export const heldByBudget = computed(() => {
+  const held = new Map<string, Item[]>();
+  for (const row of queue.value) {
+    if (!row.held_by) continue;
+    const id = budgetId(row.held_by);
+    if (!held.has(id)) held.set(id, []);
+    held.get(id)!.push(row);
+  }
+  return held;
 });
 
 /** `make up` leaves a shell running, which is no session. */
@@ -81,10 +83,14 @@ export const isNewFarm = computed(
 
 /** Every word must occur; `host:NAME` and `project:NAME` mean the whole name. */
 export function matcher(filter: string): (row: Item) => boolean {
-  const words = filter
+  const tests = filter
     .toLowerCase()
     .split(/\s+/)
     .filter(Boolean)
-    .map((word) => (/^(host|project):./.test(word) ? `${word} ` : word));
-  return (row) => words.every((word) => row.words.includes(word));
+    .map((word): ((row: Item) => boolean) => {
+      const [, field, name] = /^(host|project):(.+)/.exec(word) ?? [];
+      if (field === "host" || field === "project") return (row) => row[field].toLowerCase() === name;
+      return (row) => row.words.includes(word);
+    });
+  return (row) => tests.every((test) => test(row));
 }

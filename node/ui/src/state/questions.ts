@@ -14,6 +14,9 @@ export const unlistedQuestions = signal(0);
 export const questionsFailure = signal<Failure | undefined>(undefined);
 export const openQuestions = computed(() => (questions.value ?? []).filter((question) => question.state === "open"));
 
+/** The ids of the sessions that have an open question. */
+export const asking = computed(() => new Set(openQuestions.value.map(({ session }) => session)));
+
 export const refreshQuestions = refresher(async () => {
   if (refusal.peek()) return;
   try {

@@ -1,7 +1,5 @@
 // One line of Markdown as plain text, for lists. The parser is too large for the first page, and a line may be cut anywhere.
 
-import type { OverviewRow } from "../api/types";
-
 const BLOCK_MARKS = /^(?:(?:#{1,6}|>|[-*+](?: \[[ x]\])?|\d{1,3}[.)])\s+)+/;
 /** Code and escapes come first, so that nothing in them counts as a mark. */
 const INLINE = new RegExp(
@@ -30,7 +28,3 @@ export function plain(line: string): string {
   const cells = /^\|(.*)\|$/.exec(line)?.[1]?.split(" | ");
   return inline(cells?.join(" · ").trim() ?? line.replace(BLOCK_MARKS, ""));
 }
-
-/** A plain runner's detail is an error, and a session that waits names the command that it wants to run. */
-export const plainDetail = ({ session, state, detail }: OverviewRow): string =>
-  session && state !== "waiting" ? plain(detail) : detail;

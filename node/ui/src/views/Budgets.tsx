@@ -1,8 +1,9 @@
 import type { BillLine, Budget } from "../api/types";
-import { capital, compact, dollars, moment, span, tokens } from "../format";
+import { capital, compact, count, dollars, moment, span, tokens } from "../format";
 import { lazy } from "../parts/lazy";
 import { Badge, Choice, Empty, Heading, Loaded, Meter, Problem, Table } from "../parts/small";
 import { UsageTable } from "../parts/UsageTable";
+import { budgetId, heldByBudget } from "../state/groups";
 import { now, rows } from "../state/live";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
@@ -13,6 +14,8 @@ const DAY_MS = 86_400_000;
 const BUDGETS_MAX = 60;
 const WHEN = { topics: ["budget"], every: 10_000 };
 const ACTIONS: Record<string, string> = { park: "sessions wait", stop: "sessions stop", warn: "it only warns" };
+
+const heldCount = (budget: Budget): number => heldByBudget.value.get(budgetId(budget))?.length ?? 0;
 
 export function Budgets() {
   const budgets = useQuery("ListBudgets", {}, WHEN);
@@ -34,7 +37,7 @@ export function Budgets() {
             <>
               <div class="grid">
                 {shown
-                  .toSorted((a, b) => share(b) - share(a))
+                  .toSorted((a, b) => heldCount(b) - heldCount(a) || share(b) - share(a))
                   .slice(0, BUDGETS_MAX)
                   .map((budget) => (
                     <BudgetCard budget={budget} />
@@ -66,7 +69,8 @@ function BudgetCard({ budget }: { budget: Budget }) {
   const { spent, amount, exhausted, since_unix_ms: since, until_unix_ms: until } = budget;
   const show = budget.unit === "tokens" ? compact : dollars;
   const endsAt = spent > 0 ? since + ((now.value - since) * amount) / spent : Infinity;
-  const isShort = !exhausted && endsAt < until;
+  const held = heldCount(budget);
+  const isShort = !exhausted && held === 0 && endsAt < until;
   return (
     <section class="card padded budget">
       <header>
@@ -84,8 +88,14 @@ function BudgetCard({ budget }: { budget: Budget }) {
         used={spent}
         of={amount}
         label={`${scopeName(budget.scope)}, ${budget.period}`}
-        tone={exhausted ? "failed" : isShort ? "waiting" : undefined}
+        tone={exhausted ? "failed" : isShort || held > 0 ? "waiting" : undefined}
       />
+      {held > 0 && (
+        <p class="note waiting">
+          It holds <a href={`#/queue?budget=${encodeURIComponent(budgetId(budget))}`}>{count(held, "task")}</a>, because
+          it does not cover {held === 1 ? "its next request" : "their next requests"}.
+        </p>
+      )}
       <p class="quiet">
         {isShort && `At this rate it is used up in ${span(endsAt - now.value)}. `}
         {budget.period !== "total" && `Renews in ${span(until - now.value)}. `}At the limit{" "}

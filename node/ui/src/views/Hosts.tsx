@@ -1,8 +1,10 @@
 import { useMemo, useState } from "preact/hooks";
 import type { Host } from "../api/types";
-import { count, number } from "../format";
-import { Badge, Empty, Filter, Heading, Loaded, Meter } from "../parts/small";
-import { grouped, groupOf, stateOf } from "../state/groups";
+import { count, moment, number, revealed, sentence } from "../format";
+import { Paged } from "../parts/Paged";
+import { Badge, Empty, Filter, Heading, Loaded, Meter, Prose, Section } from "../parts/small";
+import { labelOf, reasonOf, toneOf } from "../parts/Status";
+import { counted, kindOf } from "../state/groups";
 import type { Item } from "../state/live";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
@@ -22,11 +24,11 @@ export function Hosts() {
   const [limit, setLimit] = useState(STEP);
   const byHost = useMemo(() => {
     const byHost = new Map<string, Item[]>();
-    for (const row of Object.values(grouped.value).flat()) {
+    for (const row of counted.value) {
       if (row.live) (byHost.get(row.host) ?? byHost.set(row.host, []).get(row.host)!).push(row);
     }
     return byHost;
-  }, [grouped.value]);
+  }, [counted.value]);
   const filter = parameter("q").trim().toLowerCase();
   const hosts = useMemo(
     () =>
@@ -63,8 +65,29 @@ export function Hosts() {
       {hosts.length > limit && (
         <button onClick={() => setLimit(limit + STEP)}>Show more ({number(hosts.length - limit)} left)</button>
       )}
+      <Interrupted />
       <Pools />
     </div>
+  );
+}
+
+/** What has become of the work on hosts that are drained or do not answer. */
+function Interrupted() {
+  const tasks = counted.value.filter((row) => ["drain", "host_lost", "recovering"].includes(kindOf(row)));
+  if (tasks.length === 0) return null;
+  return (
+    <Section title="Interrupted work" total={tasks.length}>
+      <Paged items={tasks} first={RUNNERS_MAX}>
+        {(shown) =>
+          shown.map((row) => (
+            <p key={row.id} class={`note ${toneOf(row)}`}>
+              <a href={`#/sessions/${row.id}`}>{row.name}</a>
+              {row.host && ` on ${row.host}`}: <Prose text={sentence(revealed(reasonOf(row) || labelOf(row)))} />
+            </p>
+          ))
+        }
+      </Paged>
+    </Section>
   );
 }
 
@@ -86,6 +109,9 @@ function HostCard({ host, runners }: { host: Host; runners: Item[] }) {
         {host.memory_pressure && <Badge tone="waiting">short of memory</Badge>}
         <Badge tone={isReady(host) ? "good" : state === "joined" ? "resting" : "failed"}>{state}</Badge>
       </header>
+      {host.state === "HOST_STATE_UNREACHABLE" && (
+        <p>It has been unreachable since {moment(host.state_since_unix_ms)}.</p>
+      )}
       <Meter used={host.slots_used} of={host.slots} label={`Slots in use on ${host.name}`} />
       <p class="quiet">
         {[`${number(host.slots_used)} of ${count(host.slots, "slot")}`, ...size, ...tagsOf(host)]
@@ -94,14 +120,14 @@ function HostCard({ host, runners }: { host: Host; runners: Item[] }) {
       </p>
       <div class="chips">
         {runners.slice(0, RUNNERS_MAX).map((row) => (
-          <a key={row.id} class={`badge ${groupOf(row)}`} href={`#/sessions/${row.id}`} title={stateOf(row)}>
+          <a key={row.id} class={`badge ${toneOf(row)}`} href={`#/sessions/${row.id}`} title={labelOf(row)}>
             {row.name}
-            <span class="unseen">, {stateOf(row)}</span>
+            <span class="unseen">, {labelOf(row)}</span>
           </a>
         ))}
         {runners.length > RUNNERS_MAX && (
-          <a href={`#/sessions?q=${encodeURIComponent(`host:${host.name}`)}`}>
-            and {number(runners.length - RUNNERS_MAX)} more
+          <a href={`#/sessions?q=${encodeURIComponent(`host:${host.name}`)}&live=1`}>
+            See all {number(runners.length)}
           </a>
         )}
         {runners.length === 0 && <span class="quiet">Nothing runs here.</span>}

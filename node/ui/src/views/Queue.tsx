@@ -1,20 +1,42 @@
 import { useMemo } from "preact/hooks";
+import { number } from "../format";
 import { Explanation } from "../parts/Explanation";
-import { Age, Empty, Filter, Heading, Loading, State } from "../parts/small";
+import { Age, Empty, Filter, Heading, Loading } from "../parts/small";
+import { StatusBadge, summaryOf } from "../parts/Status";
 import { VirtualList } from "../parts/VirtualList";
-import { grouped, matcher } from "../state/groups";
+import { byGroup, heldByBudget, matcher, queue } from "../state/groups";
 import { loaded } from "../state/live";
 import { parameter, setParameter } from "../state/route";
 
 const height = () => 58;
 
+/** Says why the queue is longer than the group "Queued" in the list of tasks. */
+function Totals() {
+  const { queued, needs_you: held } = byGroup(queue.value);
+  if (held.length === 0) return null;
+  return (
+    <p class="quiet">
+      <a href="#/sessions?stage=queued">{number(queued.length)} queued</a>, and {number(held.length)} that a budget or
+      cost limit holds. Those count as “Needs you”.
+    </p>
+  );
+}
+
 export function Queue() {
-  const [all, filter] = [grouped.value.queued, parameter("q")];
-  const queued = useMemo(() => all.filter(matcher(filter)), [all, filter]);
+  const [all, filter, budget] = [queue.value, parameter("q"), parameter("budget")];
+  const listed = budget ? heldByBudget.value.get(budget) : all;
+  const queued = useMemo(() => listed?.filter(matcher(filter)) ?? [], [listed, filter]);
   const chosen = queued.find((row) => row.id === parameter("why")) ?? queued[0];
   return (
     <div class="view fills">
       <Heading title="Queue">{all.length > 0 && <Filter label="Filter the queue" />}</Heading>
+      {budget ? (
+        <p class="quiet">
+          These are the tasks that one budget holds. <a href="#/queue">Show the whole queue</a>
+        </p>
+      ) : (
+        <Totals />
+      )}
       {!loaded.value ? (
         <Loading />
       ) : all.length === 0 ? (
@@ -34,11 +56,13 @@ export function Queue() {
                 <span class="what">
                   <strong class="line">{row.name}</strong>
                   <bdi class="line quiet">
-                    {[row.project, row.priority && `priority ${row.priority}`, row.detail].filter(Boolean).join(" · ")}
+                    {[row.project, row.priority && `priority ${row.priority}`, summaryOf(row)]
+                      .filter(Boolean)
+                      .join(" · ")}
                   </bdi>
                 </span>
                 <span class="when">
-                  <State row={row} />
+                  <StatusBadge row={row} />
                   <span class="quiet">
                     <Age at={row.active_at_unix_ms} />
                   </span>

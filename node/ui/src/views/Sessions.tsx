@@ -3,31 +3,29 @@
 import { useCallback, useMemo } from "preact/hooks";
 import { compact, count, dollars, number, person } from "../format";
 import { lazy } from "../parts/lazy";
-import { Age, Empty, Filter, Heading, Loading, NewSession, Problem, State } from "../parts/small";
+import { Age, Empty, Filter, Heading, Loading, NewSession, Problem } from "../parts/small";
+import { StatusBadge, summaryOf } from "../parts/Status";
 import { VirtualList } from "../parts/VirtualList";
-import { groupOf, isNewFarm, matcher, staged, STAGES, type Stage } from "../state/groups";
+import { byGroup, counted, GROUP_NAMES, GROUPS, isNewFarm, matcher, sorted, type Group } from "../state/groups";
 import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
 import { usePreviews } from "../state/previews";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
 import { useSearch, type Search } from "../state/search";
-import { plainDetail } from "../text/plain";
 import { WorkMarks } from "./session/Work";
 
 const FirstSteps = lazy(() => import("./FirstSteps").then((module) => module.FirstSteps));
 
-type Line = Item | Stage;
+type Line = Item | Group;
 
-const NAMES = Object.keys(STAGES) as Stage[];
 const SCOPES = /(?:^|\s)(?:host|project):\S+/gi;
 
-/** The rows of each stage that the address asks for. A search also finds archived ones. */
-function useFound(): [Map<Stage, Item[]>, Search] {
+/** The rows of each group that the address asks for. A search also finds archived ones. */
+function useFound(): [Record<Group, Item[]>, Search] {
   const filter = parameter("q");
   const showsArchive = Boolean(parameter("archived"));
-  // Links of earlier releases name the state of the process.
-  const state = parameter("state");
+  const onlyLive = Boolean(parameter("live"));
   const words = filter.replace(SCOPES, "").trim();
   const search = useSearch(words);
   const found = useMemo(() => {
@@ -35,10 +33,10 @@ function useFound(): [Map<Stage, Item[]>, Search] {
     const isInScope = matcher(filter.match(SCOPES)?.join(" ") ?? "");
     const isShown = (row: Item) =>
       (showsArchive ? row.is_archived : !row.is_archived || words) &&
-      (!state || groupOf(row) === state) &&
+      (!onlyLive || row.live) &&
       (matches(row) || (search.excerpts.has(row.id) && isInScope(row)));
-    return new Map(NAMES.map((stage) => [stage, staged.value[stage].filter(isShown)]));
-  }, [staged.value, filter, showsArchive, state, search.excerpts]);
+    return byGroup(sorted.value.filter(isShown));
+  }, [sorted.value, filter, showsArchive, onlyLive, search.excerpts]);
   return [found, search];
 }
 
@@ -46,8 +44,8 @@ export function Sessions() {
   const only = parameter("stage");
   const [found, search] = useFound();
   const lines = useMemo(() => {
-    const shown = [...found].filter(([stage, items]) => items.length > 0 && (!only || stage === only));
-    return ([] as Line[]).concat(...shown.flatMap(([stage, items]) => [[stage], items]));
+    const shown = GROUP_NAMES.filter((name) => found[name].length > 0 && (!only || name === only));
+    return ([] as Line[]).concat(...shown.flatMap((name) => [[name], found[name]]));
   }, [found, only]);
   const height = useCallback((line: Line) => (typeof line === "string" ? 34 : narrow.value ? 64 : 58), [narrow.value]);
   const isNew = isDeveloper() && isNewFarm.value;
@@ -73,15 +71,15 @@ export function Sessions() {
       ) : (
         <>
           <div hidden={isNew} class="tiles" role="group" aria-label="Show only">
-            {NAMES.map((stage) => (
+            {GROUP_NAMES.map((stage) => (
               <button
                 key={stage}
-                class={`card tile ${found.get(stage)!.length ? STAGES[stage].tone : "resting"}`}
+                class={`card tile ${found[stage].length ? GROUPS[stage].tone : "resting"}`}
                 aria-pressed={only === stage}
                 onClick={() => setParameter("stage", only === stage ? "" : stage)}
               >
-                <strong>{(narrow.value ? compact : number)(found.get(stage)!.length)}</strong>
-                <span>{STAGES[stage][narrow.value ? "short" : "label"]}</span>
+                <strong>{(narrow.value ? compact : number)(found[stage].length)}</strong>
+                <span>{GROUPS[stage][narrow.value ? "short" : "label"]}</span>
               </button>
             ))}
           </div>
@@ -104,7 +102,7 @@ export function Sessions() {
               {(line) =>
                 typeof line === "string" ? (
                   <h2 class="group">
-                    {STAGES[line].label} <span>{number(found.get(line)!.length)}</span>
+                    {GROUPS[line].label} <span>{number(found[line].length)}</span>
                   </h2>
                 ) : (
                   <SessionRow row={line} excerpt={search.excerpts.get(line.id)} />
@@ -121,9 +119,9 @@ export function Sessions() {
 /** Names what the list leaves out. */
 function Aside({ search }: { search: Search }) {
   const previews = usePreviews().data?.previews.length ?? 0;
-  const archived = staged.value.done.filter((row) => row.is_archived).length;
+  const archived = sorted.value.length - counted.value.length;
   const older = [...search.excerpts.keys()].filter((id) => !rows.value.has(id)).length;
-  const isPartial = parameter("archived") || parameter("state");
+  const isPartial = parameter("archived") || parameter("live");
   if (!isPartial && !search.isCut && previews + archived + older === 0) return null;
   return (
     <p class="chips quiet beside-list">
@@ -145,9 +143,9 @@ function Aside({ search }: { search: Search }) {
 
 function SessionRow({ row, excerpt }: { row: Item; excerpt?: string }) {
   const { task_title: title, cost_micro_usd: cost } = row;
-  const detail = excerpt || plainDetail(row) || (title ? "" : row.title || "shell");
+  const detail = excerpt || summaryOf(row) || (title ? "" : row.title || "shell");
   // For work that has ended, the stage says more than the state of its process.
-  const hasState = row.live || !row.stage || groupOf(row) !== "resting";
+  const hasState = row.live || !row.session || row.stage === "needs_you" || row.state === "storing";
   return (
     <a class="row session" href={`#/sessions/${row.id}`}>
       <span class="what">
@@ -171,7 +169,7 @@ function SessionRow({ row, excerpt }: { row: Item; excerpt?: string }) {
         <span class="line">{cost !== undefined && `${row.is_cost_estimated ? "about " : ""}${dollars(cost)}`}</span>
       </span>
       <span class="when">
-        {row.is_archived ? <span class="badge resting">archived</span> : hasState && <State row={row} />}
+        {row.is_archived ? <span class="badge resting">archived</span> : hasState && <StatusBadge row={row} />}
         <span class="quiet">
           <Age at={row.active_at_unix_ms} />
         </span>

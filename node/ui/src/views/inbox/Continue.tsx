@@ -1,17 +1,18 @@
 // Lets a task go on, as `stratavore run --continue` does: with a message, another model, a new limit or a fresh conversation.
 
 import { useState } from "preact/hooks";
+import { change } from "../../api/http";
 import type { OverviewRow, Session } from "../../api/types";
 import { revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Loaded, Problem, Prose } from "../../parts/small";
+import { kindOf } from "../../state/groups";
 import { kept } from "../../state/kept";
 import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
 import { reportText } from "../../text/report";
-import { advises, needsKey } from "../session/change";
+import { advises, inOwnMode, needsKey } from "../session/change";
 import { Plan } from "../session/Plan";
-import { continuation, resume } from "../session/relaunch";
 import { editAndRetry } from "../start/earlier";
 import { Field, Tick } from "../start/Field";
 import { costLimitOf } from "../start/launchForm";
@@ -24,8 +25,8 @@ interface Props {
   close(): void;
 }
 
-export const verbOf = ({ outcome }: OverviewRow): string =>
-  outcome === "needs_answer" ? "Answer" : outcome === "checks_failed" ? "Fix" : "Continue";
+export const verbOf = (row: OverviewRow): string =>
+  row.next === "answer" ? "Answer" : kindOf(row) === "checks_failed" ? "Fix" : "Continue";
 
 export function Continue({ row, isRetry, close }: Props) {
   const showsPlan = row.has_plan && !isRetry;
@@ -46,21 +47,26 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
   const set = (changes: Partial<typeof options>) => setOptions({ ...options, ...changes });
   const action = useAction();
   const text = draft.read().trim();
-  const asks = row.outcome === "needs_answer" && !isRetry;
+  const asks = advises(session, "answer") && !isRetry;
   // Without a conversation there is nobody to tell, and the task begins again.
   const startsOver = !session.summary?.own_id;
   const model = options.model.trim() || undefined;
   const send = async () => {
-    const choices = { model, cost_limit_micro_usd: costLimitOf(options.cost), fresh: options.fresh && !startsOver };
-    const changes = { choices: Object.values(choices).some(Boolean) ? choices : undefined, plan: options.plan };
-    const request = action.idFor(JSON.stringify([text, changes]));
-    await resume(session, startsOver ? "" : text || continuation(session), request, changes);
+    const request = {
+      task: session.id,
+      message: (!startsOver && text) || undefined,
+      model,
+      cost_limit_micro_usd: costLimitOf(options.cost),
+      fresh: (!startsOver && options.fresh) || undefined,
+      ...(options.plan ? { plan: true } : inOwnMode(session)),
+    };
+    await change("ContinueTask", request, action.idFor(JSON.stringify(request)));
     draft.change(() => "");
     close();
   };
   const { result, spec, summary } = session;
   const question = asks && result?.report && reportText(result.report).split("\n").map(plain).join("\n");
-  const why = question || (result?.succeeded ? "" : sentence(result?.reason || row.detail));
+  const why = question || (result?.succeeded ? "" : sentence(session.status_reason?.text || row.detail));
   const modelField = (
     <Field label="Model" hint={summary?.model ? `So far it has used ${summary.model}.` : undefined}>
       <ModelPicker

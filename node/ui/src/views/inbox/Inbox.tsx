@@ -3,11 +3,11 @@
 import { count, number } from "../../format";
 import { lazy } from "../../parts/lazy";
 import { Empty, Heading, Loading, NewSession, Problem, Section } from "../../parts/small";
-import { grouped, isNewFarm } from "../../state/groups";
+import { Counts } from "../../parts/Status";
+import { byGroup, counted, isNewFarm, kindOf } from "../../state/groups";
 import { inbox, setDismissed, setShowsEverybody, showsEverybody } from "../../state/inbox";
-import { loaded, staleness } from "../../state/live";
+import { loaded, staleness, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
-import { isReview, type Need } from "../../state/needs";
 import { questions, questionsFailure } from "../../state/questions";
 import { NeedList } from "./NeedList";
 import { EarlierQuestions, Questions, useCards } from "./Questions";
@@ -46,16 +46,19 @@ export function Inbox() {
 }
 
 function Contents() {
-  const { current, aside, ofOthers } = inbox.value;
+  const { waiting, current, aside, ofOthers } = inbox.value;
+  const groups = byGroup(current);
+  const wantsReply = (row: Item) => ["needs_answer", "plan"].includes(kindOf(row));
   const cards = useCards();
-  const isEmpty = cards.all.length + cards.inTerminals.length + current.length === 0;
+  const isEmpty = cards.all.length + waiting.length + current.length === 0;
   return (
     <>
       <Problem failure={questionsFailure.value} />
-      <Needs title="Waiting for your reply" needs={current.filter(({ kind }) => kind === "answer")} />
+      <Needs title="Waiting for your reply" needs={groups.needs_you.filter(wantsReply)} />
       <Questions cards={cards} />
-      <Needs title="Ready for review" needs={current.filter(isReview)} />
-      <Needs title="Failed or stuck" needs={current.filter((need) => !isReview(need) && need.kind !== "answer")} />
+      <Needs title="Ready for review" needs={groups.review} />
+      <Needs title="Pull requests to review" needs={groups.pull_request} />
+      <Needs title="Failed or stuck" needs={groups.needs_you.filter((row) => !wantsReply(row))} />
       {!loaded.value || !(questions.value || questionsFailure.value) ? (
         <Loading />
       ) : isNewFarm.value ? (
@@ -84,7 +87,7 @@ function Contents() {
   );
 }
 
-function Needs({ title, needs }: { title: string; needs: Need[] }) {
+function Needs({ title, needs }: { title: string; needs: Item[] }) {
   if (needs.length === 0) return null;
   const dismissAll = needs.length > 1 && (
     <button class="small" onClick={() => setDismissed(needs, true)}>
@@ -99,16 +102,16 @@ function Needs({ title, needs }: { title: string; needs: Need[] }) {
 }
 
 function Calm() {
-  const { working, queued } = grouped.value;
+  const { working, queued } = byGroup(counted.value);
   if (staleness.value) return <Empty icon="queue" title="It is not known whether something needs you" />;
   return (
     <Empty icon="check" title="Nothing needs you">
       <p>Questions, work that is ready for review, and failures appear here at once.</p>
-      <a href="#/sessions">
-        {working.length + queued.length > 0
-          ? `${number(working.length)} working, ${number(queued.length)} queued`
-          : "See the tasks"}
-      </a>
+      {working.length + queued.length > 0 ? (
+        <Counts groups={{ working, queued }} />
+      ) : (
+        <a href="#/sessions">See the tasks</a>
+      )}
     </Empty>
   );
 }

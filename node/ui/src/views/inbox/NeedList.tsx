@@ -6,82 +6,86 @@ import { Icon } from "../../parts/Icon";
 import { lazy } from "../../parts/lazy";
 import { Paged } from "../../parts/Paged";
 import { Age, Prose } from "../../parts/small";
+import { reasonOf, StatusBadge, summaryOf } from "../../parts/Status";
+import { kindOf } from "../../state/groups";
 import { isOld, setDismissed } from "../../state/inbox";
+import type { Item } from "../../state/live";
 import { me } from "../../state/me";
-import { hasSucceeded, type Need } from "../../state/needs";
 import { plain } from "../../text/plain";
-import { Link, Mark, WorkMarks } from "../session/Work";
+import { Link, WorkMarks } from "../session/Work";
 
 const Continue = lazy(() => import("./Continue").then((module) => module.Continue));
 
 /** Few enough that the failures are not far below the reviews. */
 const FIRST = 8;
 
-interface Advice {
-  what: string;
-  step: string;
+interface Step {
+  label: string;
   /** Without one, the step is a message that continues the task. */
   href?: string;
 }
 
-function adviceFor({ kind, row, attempts = [] }: Need): Advice {
+/** The button for the first action that the node advises. */
+function stepOf(row: Item): Step {
   const tab = (name: string) => `#/sessions/${row.id}/${name}`;
-  const what = row.reason || row.detail;
-  switch (kind) {
-    case "changes":
-    case "pull":
-      return { what: plain(row.detail), step: "Review", href: tab("changes") };
-    case "choice": {
-      const what = `${attempts.filter(hasSucceeded).length} of ${count(attempts.length, "attempt")} succeeded, and none is chosen.`;
-      return { what, step: "Choose", href: tab("attempts") };
-    }
-    case "attempts":
-      return { what: "No attempt has succeeded.", step: "Compare", href: tab("attempts") };
-    case "stuck":
-      return { what: row.pull!.detail, step: "Reply", href: tab("conversation") };
+  if (row.next === "choose") return { label: "Choose", href: tab("attempts") };
+  // The review has the buttons for the advised actions.
+  if (row.stage !== "needs_you") return { label: "Review", href: tab("changes") };
+  if (kindOf(row) === "pull_stuck") return { label: "Reply", href: tab("conversation") };
+  switch (row.next) {
+    case "read_plan":
+      return { label: "Review plan" };
     case "answer":
-      return { what: plain(what), step: row.has_plan ? "Review plan" : "Answer" };
+      return { label: "Answer" };
+    case "continue":
+    case "fresh":
+    case "other_model":
+    case "rerun":
+      return { label: kindOf(row) === "checks_failed" ? "Fix" : "Continue" };
+    case "attempts":
+      return { label: "Compare", href: tab("attempts") };
     case "update":
-      return { what, step: "Update", href: tab("changes") };
-    case "budget":
-      return { what, step: "See budgets", href: "#/budgets" };
-    case "lost": {
-      const href = `#/hosts?q=${encodeURIComponent(row.host)}`;
-      return { what: "Its host does not answer. It may still be running there.", step: "See host", href };
-    }
-    case "unfinished":
-      return { what, step: row.outcome === "checks_failed" ? "Fix" : "Continue" };
-    case "failed":
-      return { what, step: "See output", href: tab("terminal") };
+      return { label: "Update", href: tab("changes") };
+    case "budgets":
+      return { label: "See budgets", href: "#/budgets" };
+    case "hosts":
+      return { label: "See host", href: `#/hosts?q=${encodeURIComponent(row.host)}` };
+    case "logs":
+    case "allow":
+      return { label: "See output", href: tab("terminal") };
+    default:
+      return { label: "Open", href: `#/sessions/${row.id}` };
   }
 }
 
-export function NeedList({ needs, isAside }: { needs: Need[]; isAside?: boolean }) {
+export function NeedList({ needs, isAside }: { needs: Item[]; isAside?: boolean }) {
   // Kept here, because newer items can push its own out of sight while the person writes.
-  const [continued, setContinued] = useState<Need>();
+  const [continued, setContinued] = useState<Item>();
   return (
     <>
       <Paged items={needs} first={FIRST}>
         {(shown) => (
           <ul class="card entries">
             {shown.map((need) => (
-              <Entry key={need.id} need={need} isAside={isAside} onContinue={() => setContinued(need)} />
+              <Entry key={need.id} row={need} isAside={isAside} onContinue={() => setContinued(need)} />
             ))}
           </ul>
         )}
       </Paged>
-      {continued && <Continue row={continued.row} close={() => setContinued(undefined)} />}
+      {continued && <Continue row={continued} close={() => setContinued(undefined)} />}
     </>
   );
 }
 
-function Entry({ need, isAside, onContinue }: { need: Need; isAside?: boolean; onContinue(): void }) {
-  const { row, attempts } = need;
-  const { what, step, href } = adviceFor(need);
+function Entry({ row, isAside, onContinue }: { row: Item; isAside?: boolean; onContinue(): void }) {
+  const { label, href } = stepOf(row);
+  // An agent's own words are Markdown, and the node's have commands between backticks.
+  const what = (kindOf(row) !== "needs_answer" && reasonOf(row)) || summaryOf(row);
+  // One attempt stands for all.
+  const attempts = ["choice", "attempts_failed"].includes(kindOf(row));
   const name = attempts ? row.attempt_of : row.name;
   const owner = person(row.created_by);
   const files = !attempts && row.files_changed > 0 && count(row.files_changed, "file");
-  const hasFailed = row.outcome === "failed" || need.kind === "failed";
   return (
     <li>
       <div>
@@ -89,7 +93,7 @@ function Entry({ need, isAside, onContinue }: { need: Need; isAside?: boolean; o
           <a class="name" href={attempts ? href : `#/sessions/${row.id}`}>
             {name}
           </a>
-          {!attempts && hasFailed && <Mark of="" state="failed" />}
+          {row.stage === "needs_you" && <StatusBadge row={row} />}
           {!attempts && <WorkMarks row={row} />}
         </p>
         <bdi class="line quiet">{row.pull?.title || plain(row.task_title ?? row.title)}</bdi>
@@ -114,18 +118,18 @@ function Entry({ need, isAside, onContinue }: { need: Need; isAside?: boolean; o
       <div class="buttons">
         {href ? (
           <a class="button" href={href}>
-            {step}
+            {label}
           </a>
         ) : (
-          <button onClick={onContinue}>{step}</button>
+          <button onClick={onContinue}>{label}</button>
         )}
-        {!isOld(need) && (
+        {!isOld(row) && (
           <button
             class="plain"
             title={isAside ? "Restore" : "Dismiss until it changes"}
             aria-label={`${isAside ? "Restore" : "Dismiss"} ${name}`}
             // The second half of a double click would hit the item that has moved up.
-            onClick={(event) => event.detail < 2 && setDismissed([need], !isAside)}
+            onClick={(event) => event.detail < 2 && setDismissed([row], !isAside)}
           >
             <Icon name={isAside ? "rewind" : "cross"} />
           </button>

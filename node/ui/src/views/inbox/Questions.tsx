@@ -4,12 +4,11 @@ import { count, revealed } from "../../format";
 import { Paged } from "../../parts/Paged";
 import { outcome, QuestionCard } from "../../parts/QuestionCard";
 import { Age, Section } from "../../parts/small";
-import { grouped } from "../../state/groups";
+import { summaryOf } from "../../parts/Status";
+import { kindOf } from "../../state/groups";
 import { inbox, isInScope } from "../../state/inbox";
-import type { Item } from "../../state/live";
-import { isDeveloper } from "../../state/me";
 import { useQuery } from "../../state/query";
-import { openQuestions, questions, unlistedQuestions } from "../../state/questions";
+import { openQuestions, unlistedQuestions } from "../../state/questions";
 import { route } from "../../state/route";
 
 const FIRST = 50;
@@ -18,8 +17,6 @@ const EARLIER_MAX = 20;
 interface Cards {
   all: Question[];
   answered: Set<string>;
-  /** Sessions that wait without a listed question, such as in a dialog of their own. */
-  inTerminals: Item[];
   clearAnswered(): void;
 }
 
@@ -32,30 +29,35 @@ export function useCards(): Cards {
   const all = [...cards.values()];
   const answered = new Set(cards.keys());
   for (const { id } of openQuestions.value) answered.delete(id);
-  const asking = new Set([...all, ...(questions.value ?? [])].map(({ session }) => session));
-  const inTerminals = (questions.value ? grouped.value.waiting : []).filter(
-    ({ id, project, created_by }) => !asking.has(id) && isDeveloper(project) && isInScope(created_by, project),
-  );
-  return { all, answered, inTerminals, clearAnswered: () => (answered.forEach((id) => cards.delete(id)), redraw({})) };
+  return { all, answered, clearAnswered: () => (answered.forEach((id) => cards.delete(id)), redraw({})) };
 }
 
-export function Questions({ cards: { all, answered, inTerminals, clearAnswered } }: { cards: Cards }) {
-  if (all.length + inTerminals.length + unlistedQuestions.value === 0) return null;
+export function Questions({ cards: { all, answered, clearAnswered } }: { cards: Cards }) {
+  const { waiting } = inbox.value;
+  if (all.length + waiting.length + unlistedQuestions.value === 0) return null;
   const clear = answered.size > 0 && (
     <button class="small" onClick={clearAnswered}>
       Clear answered
     </button>
   );
   return (
-    <Section title="Questions" total={all.length - answered.size + inTerminals.length} action={clear}>
+    <Section title="Questions" total={all.length - answered.size + waiting.length} action={clear}>
       <Paged items={all} first={FIRST}>
         {(shown) => shown.map((it) => <QuestionCard key={it.id} question={it} gone={answered.has(it.id)} />)}
       </Paged>
-      {inTerminals.slice(0, FIRST).map((row) => (
-        <p key={row.id} class="note waiting">
-          <a href={`#/sessions/${row.id}/terminal`}>{row.name}</a> waits in its terminal: <bdi>{row.detail}</bdi>
-        </p>
-      ))}
+      <Paged items={waiting} first={FIRST}>
+        {(shown) =>
+          shown.map((row) => {
+            const isInTerminal = kindOf(row) === "terminal_dialog";
+            return (
+              <p key={row.id} class="note waiting">
+                <a href={`#/sessions/${row.id}${isInTerminal ? "/terminal" : ""}`}>{row.name}</a> waits
+                {isInTerminal && " in its terminal"}: <bdi>{revealed(summaryOf(row))}</bdi>
+              </p>
+            );
+          })
+        }
+      </Paged>
       {unlistedQuestions.value > 0 && (
         <p class="note waiting">
           The farm has {count(unlistedQuestions.value, "newer question")}, for which answering older ones makes room.

@@ -1,26 +1,25 @@
 // The list of projects, or with a name in the address that one project.
 
 import { computed } from "@preact/signals";
-import { count, number } from "../../format";
+import { count } from "../../format";
 import { Paged } from "../../parts/Paged";
 import { Badge, Empty, Filter, Heading, Loaded, NewSession } from "../../parts/small";
-import { groupOf, GROUPS, type Group } from "../../state/groups";
-import { loaded, rows } from "../../state/live";
+import { Counts } from "../../parts/Status";
+import { byGroup, counted } from "../../state/groups";
+import { loaded, type Item } from "../../state/live";
 import { me } from "../../state/me";
 import { useQuery } from "../../state/query";
 import { parameter, route } from "../../state/route";
 import { ProjectView, sourceOf } from "./Project";
 import "../../style/projects.css";
 
-/** How many rows each project has in each group. */
-const totals = computed(() => {
-  const totals = new Map<string, Partial<Record<Group, number>>>();
-  for (const row of rows.value.values()) {
-    const [own, group] = [totals.get(row.project) ?? {}, groupOf(row)];
-    own[group] = (own[group] ?? 0) + 1;
-    totals.set(row.project, own);
+const byProject = computed(() => {
+  const tasks = new Map<string, Item[]>();
+  for (const row of counted.value) {
+    if (!tasks.has(row.project)) tasks.set(row.project, []);
+    tasks.get(row.project)!.push(row);
   }
-  return totals;
+  return tasks;
 });
 
 export function Projects() {
@@ -78,23 +77,12 @@ function List() {
 }
 
 function Activity({ project }: { project: string }) {
-  const own = totals.value.get(project);
+  const own = byProject.value.get(project);
   if (!own)
     return (
       <p class="chips">
-        <Badge tone="resting">{loaded.value ? "no sessions" : "loading"}</Badge>
+        <Badge tone="resting">{loaded.value ? "no tasks" : "loading"}</Badge>
       </p>
     );
-  return (
-    <p class="chips">
-      {(Object.keys(GROUPS) as Group[]).map(
-        (group) =>
-          own[group] && (
-            <a key={group} class={`badge ${group}`} href={`#/sessions?q=project:${project}&state=${group}`}>
-              {number(own[group])} {group}
-            </a>
-          ),
-      )}
-    </p>
-  );
+  return <Counts groups={byGroup(own)} project={project} />;
 }

@@ -13,10 +13,10 @@ import { go } from "../../state/route";
 import { narrow } from "../../state/screen";
 import { Continue, verbOf } from "../inbox/Continue";
 import { editAndRetry } from "../start/earlier";
+import { inOwnMode } from "./change";
 import { downloadPatch } from "./download";
 import { hasOpenPull, offersOf, type Offer } from "./offers";
 import { Publish } from "./Publish";
-import { act, resumeAsItWas } from "./relaunch";
 import { Accept } from "./Result";
 
 /** Without `run` and `href`, the button opens its dialog. */
@@ -30,13 +30,16 @@ interface Button {
 const QUIET: Offer[] = ["stop", "resume", "download", "archive", "output", "delete"];
 
 function buttonsOf(row: Item, session: Session | undefined, idFor: (what: string) => string): Record<Offer, Button> {
-  const start = (asked: Sparse<ChangeAction>) => () => act(session!, asked, idFor(JSON.stringify(asked) + row.runner));
+  const start = (action: Sparse<ChangeAction>) => () =>
+    change("ContinueTask", { task: row.id, action }, idFor(JSON.stringify(action) + row.runner));
   const archive = (undo: boolean) => () => change("ArchiveSession", { session: row.id, undo });
   const url = row.pull?.url ?? "";
   return {
     stop: { label: "Stop" },
     edit: { label: "Edit and retry", run: async () => editAndRetry(session!) },
     key: { label: "Set a key", href: "#/settings" },
+    budgets: { label: "See budgets", href: "#/budgets" },
+    hosts: { label: "See host", href: `#/hosts?q=${encodeURIComponent(row.host)}` },
     approve: { label: "Approve" },
     continue: { label: verbOf(row) },
     retry: { label: "Retry with another model" },
@@ -155,10 +158,11 @@ function Confirmation({ row, offer, verb, close }: ConfirmationProps) {
       effect: row.session
         ? `It goes on with its conversation and its files${row.outcome ? ", as a task that ends with its checks" : ""}.`
         : "Its command starts from the beginning.",
-      run: async () =>
-        row.session
-          ? resumeAsItWas((await call("GetSession", { session: row.id })).session!)
-          : change("RestartRunner", { runner: row.runner }),
+      run: async () => {
+        if (!row.session) return change("RestartRunner", { runner: row.runner });
+        const { session } = await call("GetSession", { session: row.id });
+        return change("ContinueTask", { task: row.id, ...inOwnMode(session!) }, action.idFor(row.runner));
+      },
     },
     delete: {
       effect: `Its conversation and files are deleted for good.${

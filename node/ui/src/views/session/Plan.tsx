@@ -1,6 +1,7 @@
 // Shows a task's whole plan, and approves or corrects it.
 
 import { useState } from "preact/hooks";
+import { change } from "../../api/http";
 import type { Session } from "../../api/types";
 import { revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
@@ -9,7 +10,6 @@ import { kept } from "../../state/kept";
 import { useAction, useQuery } from "../../state/query";
 import { Markdown } from "../../text/Markdown";
 import { Field } from "../start/Field";
-import { answerPlan } from "./relaunch";
 
 export function Plan({ id, name, close }: { id: string; name: string; close(): void }) {
   const query = useQuery("GetSession", { session: id });
@@ -38,7 +38,8 @@ function Decision({ latest, close }: { latest: Session; close(): void }) {
   const isCut = report.answer_is_cut && (!whole || whole.truncated);
   const correction = draft.read().trim();
   const send = async () => {
-    await answerPlan(session, correction, action.idFor(correction));
+    const answer = correction ? { message: correction, plan: true } : { approve_plan: result.plan };
+    await change("ContinueTask", { task: session.id, ...answer }, action.idFor(correction));
     draft.change(() => "");
     close();
   };

@@ -6,24 +6,22 @@ import type { Session } from "../../api/types";
 import { person, revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
 import { Badge, Problem, Prose } from "../../parts/small";
-import type { Item } from "../../state/live";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
 import { isOutdated } from "./change";
 import { KnownFailures } from "./Tests";
 import { Mark } from "./Work";
 
-export function Result({ row, session }: { row: Item; session?: Session }) {
+export function Result({ session }: { session?: Session }) {
   const result = session?.result;
   if (!result) return null;
   const because = result.accepted_because && `: ${result.accepted_because}`;
   const accepted = result.accepted_by && `by ${person(result.accepted_by)}${because}`;
   const noEvidence = result.no_evidence ? `no evidence, because ${result.no_evidence}` : "";
-  const isInHeader = row.state === "failed" && row.detail === result.reason;
   // A rewind brings back the result of the checks on those files.
   const failsNow = result.succeeded && !result.accepted_by && session.change?.checks === "failed";
   const isCurrent = !isOutdated(session) && !failsNow;
-  const texts = [accepted, isInHeader ? "" : result.reason, ...result.remarks, noEvidence].filter(Boolean);
+  const texts = [accepted, result.reason, ...result.remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">

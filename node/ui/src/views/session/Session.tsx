@@ -1,15 +1,18 @@
 // One session or plain runner: what it is, what it asks, and its tabs.
 
 import { useEffect, useState } from "preact/hooks";
-import { capital, dollars, person } from "../../format";
+import type { StatusReason } from "../../api/types";
+import { capital, dollars, person, revealed, sentence } from "../../format";
 import { Explanation } from "../../parts/Explanation";
 import { Icon } from "../../parts/Icon";
 import { lazy } from "../../parts/lazy";
 import { QuestionCard } from "../../parts/QuestionCard";
-import { Badge, Empty, Loading, Prose, State } from "../../parts/small";
-import { groupOf, stageOf, STAGES } from "../../state/groups";
+import { Badge, Empty, Loading, Prose } from "../../parts/small";
+import { reasonOf, StatusBadge, toneOf } from "../../parts/Status";
+import { groupOf, GROUPS, kindOf } from "../../state/groups";
 import { loaded, rows, type Item } from "../../state/live";
 import { isDeveloper } from "../../state/me";
+import { launchNotes } from "../../state/notes";
 import { useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
 import { cameFrom, route } from "../../state/route";
@@ -89,7 +92,7 @@ function Known({ row }: { row: Item }) {
   const question = openQuestions.value.find((question) => question.session === row.id);
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
-  const isQueued = groupOf(row) === "queued" && !(row.state === "parked" && parked.data?.runner?.host);
+  const isQueued = row.is_queued && !(row.state === "parked" && parked.data?.runner?.host);
   const cost =
     row.cost_micro_usd !== undefined && `${row.is_cost_estimated ? "about " : ""}${dollars(row.cost_micro_usd)}`;
   // The review shows these itself, where they scroll with the diff.
@@ -103,13 +106,7 @@ function Known({ row }: { row: Item }) {
             <h1 class="line" title={row.task_title}>
               <bdi>{row.task_title || row.name}</bdi>
             </h1>
-            {row.stage && groupOf(row) === "resting" && !row.live ? (
-              <Badge tone={STAGES[stageOf(row)].tone}>
-                {row.is_archived ? "Archived" : STAGES[stageOf(row)].label}
-              </Badge>
-            ) : (
-              <State row={row} />
-            )}
+            <Badges row={row} />
           </div>
           <p class="line quiet">
             {[row.task_title && row.name, row.project, person(row.created_by), cost].filter(Boolean).join(" · ")}
@@ -124,15 +121,14 @@ function Known({ row }: { row: Item }) {
         {mayUse && <Actions row={row} session={session} />}
       </div>
 
-      {["failed", "lost", "throttled", "parked"].includes(row.state) && !isQueued && (
-        <p class={`note ${groupOf(row) === "failed" ? "failed" : "waiting"}`}>
-          {row.state === "lost" && !row.detail ? (
-            "Its host does not answer. It may still be running there."
-          ) : (
-            <Prose text={capital((row.state === "throttled" && session?.wait) || row.detail || row.state)} />
-          )}
-        </p>
-      )}
+      <Reason row={row} whole={session?.status_reason} />
+      {launchNotes.value.id === row.id &&
+        row.live &&
+        launchNotes.value.notes.map((note) => (
+          <p key={note} class="note waiting">
+            <Prose text={sentence(revealed(note))} />
+          </p>
+        ))}
       <Order row={row} />
       <nav class="tabs" aria-label="Session">
         {tabs.map((name) => (
@@ -142,7 +138,7 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
-      {!row.live && hasSummary && <Result row={row} session={session} />}
+      {!row.live && hasSummary && <Result session={session} />}
       {hasSummary && <Warnings session={session} />}
       {hasSummary && <Preview session={session} />}
       <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
@@ -161,6 +157,33 @@ function Known({ row }: { row: Item }) {
       {tab === "costs" && <Costs row={row} query={query} />}
       {tab === "details" && <Details row={row} session={session} />}
     </div>
+  );
+}
+
+/** Its group, and what its process does if the group does not say that. */
+function Badges({ row }: { row: Item }) {
+  const group = groupOf(row);
+  if (group === "working" || group === "queued") return <StatusBadge row={row} />;
+  return (
+    <>
+      <Badge tone={toneOf(row)}>{row.is_archived ? "Archived" : GROUPS[group].label}</Badge>
+      {row.live && row.state === "idle" && <Badge tone="resting">idle</Badge>}
+    </>
+  );
+}
+
+/** Other parts of the page explain these reasons. */
+const SHOWN_ELSEWHERE = ["plan", "predecessors", "pull_stuck", "waiting_for_host"];
+
+/** A row has only the beginning of a long reason, and the session has the `whole`. */
+function Reason({ row, whole }: { row: Item; whole?: StatusReason }) {
+  const text = reasonOf(row);
+  const isInResult = !row.live && text === row.reason;
+  if (!text || isInResult || SHOWN_ELSEWHERE.includes(kindOf(row))) return null;
+  return (
+    <p class={`note ${toneOf(row)}`}>
+      <Prose text={sentence(revealed(whole?.kind === kindOf(row) ? whole.text : text))} />
+    </p>
   );
 }
 

@@ -1,7 +1,7 @@
 // Going back to the end of a turn: in a new session, or with this one's files.
 
 import { useState } from "preact/hooks";
-import { Failure } from "../../api/http";
+import { call, change, Failure } from "../../api/http";
 import { open } from "../../api/stream";
 import type { Session } from "../../api/types";
 import { Dialog } from "../../parts/Dialog";
@@ -9,7 +9,6 @@ import { Icon } from "../../parts/Icon";
 import { Problem } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { go } from "../../state/route";
-import { fork } from "./relaunch";
 
 interface Props {
   session: Session;
@@ -18,6 +17,16 @@ interface Props {
 }
 
 const when = (turn: number): string => (turn ? `after turn ${turn}` : "at the start");
+
+/** Returns the id of a new session with the conversation and the files as they were after `turn`. */
+async function fork(session: Session, turn: number, message: string, requestId: string): Promise<string> {
+  const { origin } = await call("GetConversation", { session: session.id, newest: 1 });
+  if (!origin) throw new Failure("nothing of this session is stored yet", "try again in a moment", "NOT_FOUND");
+  // The copy keeps the session's mode, and without a message it waits for one.
+  const request = { task: session.id, fork: { ...origin, turn }, message, interactive: {} };
+  const { task } = await change("ContinueTask", request, requestId);
+  return task!.id;
+}
 
 /** The host does it. Server-sent events get through where WebSockets do not, and only the first message is needed. */
 function rewind(session: Session, turn: number): Promise<void> {

@@ -3,10 +3,10 @@
 import type { OverviewRow } from "../../api/types";
 import { count, reference, revealed } from "../../format";
 import { Badge } from "../../parts/small";
-import type { Group } from "../../state/groups";
+import { kindOf, type Tone } from "../../state/groups";
 import type { Item } from "../../state/live";
 
-const TONES: Record<string, Group | "good"> = {
+const TONES: Record<string, Tone> = {
   working: "working",
   running: "working",
   fixing: "working",
@@ -49,8 +49,9 @@ export function Link({ url, text }: { url: string; text: string }) {
 /** For a row of the list, where a pull's state already says that all is well. */
 export function WorkMarks({ row }: { row: OverviewRow }) {
   const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests, warnings = 0 } = row;
-  // The state and the checks say the others.
-  const outcome = pull || ["failed", "checks_failed"].includes(row.outcome) ? "" : row.outcome;
+  // The badge of its status and the checks say the others.
+  const isEvident = pull || row.stage === "needs_you" || row.outcome === "checks_failed";
+  const outcome = isEvident ? "" : row.outcome;
   if (!outcome && !pull && !checks && !attempt_of && overlaps.length + after.length + warnings === 0) return null;
   const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
   return (
@@ -68,7 +69,7 @@ export function WorkMarks({ row }: { row: OverviewRow }) {
         <Mark of={pull.number ? reference(pull) : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
       )}
       {overlaps.length > 0 && <Badge tone="waiting">overlaps</Badge>}
-      {!(pull && checks === "passed") && <Mark of="checks" state={checks} />}
+      {!(pull && checks === "passed") && kindOf(row) !== "checks_failed" && <Mark of="checks" state={checks} />}
       {open?.ci !== "passed" && <Mark of="CI" state={open?.ci} />}
       <Mark of="" state={open?.review} />
     </span>

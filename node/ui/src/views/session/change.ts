@@ -1,6 +1,7 @@
 // Reads the summary of a session's whole change.
 
-import type { CheckReport, Session } from "../../api/types";
+import type { Sparse } from "../../api/http";
+import type { CheckReport, ContinueTaskRequest, Session } from "../../api/types";
 
 export const isOutdated = (session?: Session): boolean => session?.change?.checks === "outdated";
 
@@ -12,6 +13,9 @@ export const checksOf = (session?: Session): CheckReport | undefined =>
 export const advises = (session: Session | undefined, kind: string): boolean =>
   session?.next.some((action) => action.kind === kind) ?? false;
 
-/** Whether it has failed for a key that is missing or refused. Only the reason says that one is missing. */
-export const needsKey = ({ result }: Session): boolean =>
-  result?.report?.cause === "key" || Boolean(result?.reason.includes("stratavore secrets set"));
+/** Whether it has failed for a model key that is missing or refused. */
+export const needsKey = (session: Session): boolean => session.status_reason?.kind === "key";
+
+/** The purpose for `ContinueTask` with which an ended session keeps its mode. Without one, a chat would go on as a task. */
+export const inOwnMode = ({ spec, summary }: Session): Sparse<ContinueTaskRequest> =>
+  spec?.session?.mode === "task" || summary?.task ? {} : { interactive: {} };

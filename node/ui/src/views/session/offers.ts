@@ -8,6 +8,8 @@ export type Offer =
   | "stop"
   | "edit"
   | "key"
+  | "budgets"
+  | "hosts"
   | "approve"
   | "continue"
   | "retry"
@@ -25,6 +27,8 @@ export type Offer =
 
 /** For each kind of action in `Session.next` that has a button. */
 const ADVISED: Record<string, Offer> = {
+  budgets: "budgets",
+  hosts: "hosts",
   approve: "approve",
   answer: "continue",
   continue: "continue",
@@ -58,7 +62,7 @@ export function offersOf(row: Item, session: Session | undefined, hasForge: bool
     ["edit", hasNotBegun && own?.prompt],
     ...advised.map((offer): [Offer, unknown] => [
       offer,
-      offer === "forge" ? row.pull?.url : hasEnded || offer === "publish",
+      offer === "forge" ? row.pull?.url : hasEnded || ["publish", "budgets", "hosts"].includes(offer),
     ]),
     ["stop", row.live],
     ["check", hasEnded && ["outdated", "missing"].includes(session.change?.checks ?? "")],

@@ -2,15 +2,19 @@
 
 import { call, change, sleep, toBase64 } from "../../api/http";
 import type { Session } from "../../api/types";
-import { stateOf } from "../../state/groups";
 import type { Item } from "../../state/live";
-import { resume } from "./relaunch";
+import { asking } from "../../state/questions";
+import { inOwnMode } from "./change";
 
 const ECHO_LOOKS_MAX = 100;
 
 /** Whether the program shows its own screen, and not lines of text. */
 export const hasScreen = ({ spec, summary }: Session): boolean =>
   Boolean(spec?.tty) && !spec?.session?.chat && spec?.session?.agent !== "acp" && !summary?.task;
+
+/** The state of its process. A question is known a moment before the row says so. */
+export const stateOf = (row: Item): string =>
+  asking.value.has(row.id) && row.state !== "lost" ? "waiting" : row.state;
 
 /** Why no message can be sent at the moment; empty if one can. */
 export function obstacle(row: Item, session: Session): string {
@@ -25,7 +29,10 @@ export function obstacle(row: Item, session: Session): string {
 }
 
 export async function send(row: Item, session: Session, text: string, request: string): Promise<void> {
-  if (!row.live) return void (await resume(session, text, request));
+  if (!row.live || (session.summary?.takes_messages && !hasScreen(session))) {
+    await change("ContinueTask", { task: session.id, message: text, ...(row.live ? {} : inOwnMode(session)) }, request);
+    return;
+  }
   const type = (text: string, request?: string) =>
     change("SendInput", { runner: row.runner, data: toBase64(new TextEncoder().encode(text)) }, request);
   const plain = text.replace(/[\0-\x08\x0b-\x1f\x7f-\x9f]/g, "");

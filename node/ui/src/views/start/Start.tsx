@@ -1,10 +1,11 @@
 import { useState } from "preact/hooks";
-import { change, Failure } from "../../api/http";
-import type { Project } from "../../api/types";
+import { change, Failure, type Sparse } from "../../api/http";
+import type { LaunchRunnersRequest, Project, StartTaskRequest } from "../../api/types";
 import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
 import { withImages } from "../../images/marks";
 import { Heading, Loaded, Problem } from "../../parts/small";
 import { isDeveloper } from "../../state/me";
+import { launchNotes, type Started } from "../../state/notes";
 import { useAction, useQuery } from "../../state/query";
 import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
@@ -12,7 +13,17 @@ import { isSubmit, Unkept } from "../session/Writing";
 import { draftImages, draftPrompt, takeEarlierChoices } from "./earlier";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
-import { isAddress, launchOf, SHELL, formOf, type Farm, type Text, type Typed, type LaunchForm } from "./launchForm";
+import {
+  isAddress,
+  launchOf,
+  SHELL,
+  formOf,
+  taskOf,
+  type Farm,
+  type Text,
+  type Typed,
+  type LaunchForm,
+} from "./launchForm";
 import { Obstacles, useObstacles } from "./Obstacles";
 import { BranchField, ModelPicker } from "./Pickers";
 import { useResolution } from "./resolution";
@@ -75,6 +86,17 @@ function firstChoice(projects: Project[]): string {
   return names.find((name) => name === wanted) ?? names.find((name) => name !== "demo") ?? "";
 }
 
+/** Of several attempts, it returns the first. */
+async function startTask(request: Sparse<StartTaskRequest>, requestId: string): Promise<Started> {
+  const { tasks, notes } = await change("StartTask", request, requestId);
+  return { id: tasks[0]!.id, notes };
+}
+
+async function launch(request: Sparse<LaunchRunnersRequest>, requestId: string): Promise<Started> {
+  const { runners, notes } = await change("LaunchRunners", request, requestId);
+  return { id: runners[0]!.spec?.session?.id ?? runners[0]!.id, notes };
+}
+
 function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "profiles"> }) {
   const [chosen, setChosen] = useState<Typed>(() => takeEarlierChoices() ?? { project: firstChoice(projects) });
   const prompt = draftPrompt();
@@ -110,7 +132,12 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
     if (attached.length > 0 && !form.isShell && form.mode === "terminal") throw needsChat();
     const [name, source] = [project?.name ?? form.newName.trim(), form.source.trim()];
     const resolved = await resolution.confirm(name);
-    const launch = launchOf({ ...form, prompt: withImages(form.prompt, attached) }, resolved);
+    const filled = { ...form, prompt: withImages(form.prompt, attached) };
+    const request = {
+      project: name,
+      name: form.name.trim() || undefined,
+      ...(form.isTask ? taskOf(filled, typed) : launchOf(filled, resolved)),
+    };
     await obstacles.overcome(resolved.obstacles);
     if (!project) {
       await change("CreateProject", {
@@ -119,14 +146,15 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
       });
       set({ project: name });
     }
-    const request = { project: name, name: form.name.trim(), ...launch };
-    const runner = (await change("LaunchRunners", request, action.idFor(JSON.stringify(request)))).runners[0]!;
+    const requestId = action.idFor(JSON.stringify(request));
+    const started = await (form.isTask ? startTask(request, requestId) : launch(request, requestId));
+    launchNotes.value = started;
     store("project", name);
     if (!form.isShell) {
       prompt.change(() => "");
       keptImages.change(() => []);
     }
-    go(`#/sessions/${runner.spec?.session?.id ?? runner.id}`);
+    go(`#/sessions/${started.id}`);
   };
   const submit = () => resolution.isCurrent && action.run(start);
   return (
@@ -136,9 +164,7 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
       {!project && <NewProject {...part} />}
       <div class="chips">
         {!form.isShell && <AttachButton {...images} />}
-        {form.mode === "task" && !form.isShell && (
-          <Tick label="Plan first" checked={form.plans} onChange={(plans) => set({ plans })} />
-        )}
+        {form.isTask && <Tick label="Plan first" checked={form.plans} onChange={(plans) => set({ plans })} />}
         <button class="primary" aria-disabled={action.busy || !resolution.isCurrent}>
           {action.busy ? "Starting…" : "Start"}
         </button>
@@ -235,7 +261,7 @@ function Limits({ form, bind }: Part) {
       <Field label="Time limit in minutes" hint="It is stopped then.">
         <input inputMode="numeric" placeholder="none" {...bind("minutes")} />
       </Field>
-      {form.mode === "task" && !form.isShell && (
+      {form.isTask && (
         <Field label="Attempts" hint="They run side by side, and the best one counts.">
           <select {...bind("attempts")}>
             <option value="">1</option>

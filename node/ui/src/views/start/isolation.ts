@@ -1,5 +1,7 @@
 // The levels of isolation, in the page's words.
 
+import type { RunnerSpec } from "../../api/types";
+
 export const ISOLATIONS: Record<string, string> = {
   PROCESS: "None",
   USER: "Your own Unix account",
@@ -16,4 +18,5 @@ export const ISOLATION_HINTS: Record<string, string> = {
 
 export const levelOf = (isolation: string): string =>
   isolation.replace("ISOLATION_", "").replace("UNSPECIFIED", "PROCESS");
+export const isolationOf = (level?: string) => (level ? (`ISOLATION_${level}` as RunnerSpec["isolation"]) : undefined);
 export const isSandboxed = (level: string): boolean => level === "SANDBOX" || level === "CONTAINER";

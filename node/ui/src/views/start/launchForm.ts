@@ -11,10 +11,11 @@ import type {
   Project,
   ResolveLaunchResponse,
   RunnerSpec,
+  StartTaskRequest,
 } from "../../api/types";
-import { joinCommand } from "../../format";
+import { joinCommand, splitCommand } from "../../format";
 import type { Resolution } from "./resolution";
-import { isSandboxed, levelOf } from "./isolation";
+import { isolationOf, isSandboxed, levelOf } from "./isolation";
 
 export const SHELL: CodingAgent = { agent: "command", label: "Shell", command: [], logins: [] };
 
@@ -45,6 +46,7 @@ export type Typed = Partial<typeof TEXTS & { plans: boolean; publishes: boolean;
 
 export interface LaunchForm extends Required<Typed> {
   isShell: boolean;
+  isTask: boolean;
   /** The project requires more isolation than the person has chosen. */
   isRaised: boolean;
   /** What the chosen profile adds. */
@@ -82,7 +84,10 @@ export function formOf(
   const unanswered = isCurrent ? {} : typed;
   const isolation = unanswered.isolation ?? (shown ? levelOf(shown.isolation) : "");
   const hasRepository = project ? Boolean(project.repository) : isAddress(typed.source ?? "");
-  const chosen = typed.workspace ?? (project && !hasRepository && isHome(project.path) ? "SCRATCH" : "UNSPECIFIED");
+  const mode = typed.mode ?? "task";
+  const isTask = mode === "task" && agent !== SHELL.agent;
+  const avoidsHome = !isTask && project && !hasRepository && isHome(project.path);
+  const chosen = typed.workspace ?? (avoidsHome ? "SCRATCH" : "UNSPECIFIED");
   const workspace = hasRepository && chosen === "WORKTREE" ? "UNSPECIFIED" : chosen;
   const hasBranch = hasRepository && workspace !== "SCRATCH";
   const mayPublish = hasBranch && connected.includes(project?.name ?? "");
@@ -94,7 +99,8 @@ export function formOf(
     agent,
     isShell: agent === SHELL.agent,
     command: typed.command ?? (typed.agent === SHELL.agent ? "" : joinCommand(shown?.command ?? [])),
-    mode: typed.mode ?? "task",
+    mode,
+    isTask,
     model: (agent !== SHELL.agent && typed.model) || "",
     hasRepository,
     workspace,
@@ -127,41 +133,60 @@ export function costLimitOf(text: string): number | undefined {
   return amount && Math.round(amount * 1e6);
 }
 
-export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Sparse<LaunchRunnersRequest> {
-  const { agent, command, isolation, unattended } = resolved;
-  const { mode, publishes } = form;
-  const [branch, prompt] = [form.branch.trim(), form.prompt.trim()];
+function timeLimitOf(text: string): number | undefined {
+  const minutes = amountOf(text, "time limit", "90");
+  return minutes && Math.round(minutes * 60_000);
+}
+
+/** The fields that a task and any other launch have in common. Those that the person has left empty are absent. */
+function commonChoices(form: LaunchForm) {
   const commands = form.checks
     .split("\n")
     .map((line) => line.trim())
     .filter(Boolean);
-  const minutes = amountOf(form.minutes, "time limit", "90");
-  const max_runtime_ms = minutes && Math.round(minutes * 60_000);
   const micro_usd = form.isShell ? undefined : costLimitOf(form.cost);
-  const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended, max_runtime_ms };
-  const choices: Sparse<LaunchChoices> = {
-    agent,
-    workspace: `WORKSPACE_${form.workspace}` as LaunchChoices["workspace"],
+  return {
+    workspace:
+      form.workspace === "UNSPECIFIED" ? undefined : (`WORKSPACE_${form.workspace}` as LaunchChoices["workspace"]),
     profile: form.profile || undefined,
-    branch: branch || undefined,
+    branch: form.branch.trim() || undefined,
     checks: commands.length > 0 ? { commands } : undefined,
-    pull_request: publishes || undefined,
     model: form.model.trim() || undefined,
     cost_limit: micro_usd ? { micro_usd } : undefined,
   };
+}
+
+/** Only what the person has entered. The defaults that the form shows are the node's, and it applies them itself. */
+export function taskOf(form: LaunchForm, typed: Typed): Sparse<StartTaskRequest> {
+  const prompt = form.prompt.trim();
+  if (!prompt) throw invalid("a task needs to be told what to do", "write that, or let it run as a chat");
+  return {
+    ...commonChoices(form),
+    prompt,
+    agent: typed.agent,
+    command: typed.command === undefined ? undefined : splitCommand(typed.command),
+    isolation: isolationOf(typed.isolation),
+    // A choice that the form no longer shows does not count.
+    unattended: form.isSandboxed ? typed.unattended : undefined,
+    pull_request: (form.mayPublish && typed.publishes) || undefined,
+    plan: form.plans || undefined,
+    attempts: form.attempts ? Array.from({ length: Number(form.attempts) }, () => ({})) : undefined,
+    max_runtime_ms: timeLimitOf(form.minutes),
+    host: form.host || undefined,
+  };
+}
+
+/** A chat, a terminal or a shell. The node gives these no sandbox by default, so the request names what the form shows. */
+export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Sparse<LaunchRunnersRequest> {
+  const { agent, command, isolation, unattended } = resolved;
+  const max_runtime_ms = timeLimitOf(form.minutes);
+  const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended, max_runtime_ms };
+  const choices: Sparse<LaunchChoices> = { ...commonChoices(form), agent, pull_request: form.publishes || undefined };
   if (form.isShell) return { spec, choices };
-  if (mode === "task") {
-    if (!prompt) throw invalid("a task needs to be told what to do", "write that, or let it run as a chat");
-    const attempts = form.attempts ? { attempts: Array.from({ length: Number(form.attempts) }, () => ({})) } : {};
-    return {
-      spec: { ...spec, tty: false },
-      choices: { ...choices, ...attempts, task: prompt, plan: form.plans || undefined },
-    };
-  }
-  if ((choices.checks || form.preset?.checks) && !publishes)
+  if ((choices.checks || form.preset?.checks) && !form.publishes)
     throw invalid(
       "checks run when a task ends, and this session does not end",
       "let it run as a task, or remove the checks",
     );
-  return { spec, choices: { ...choices, chat: mode === "chat", message: prompt } };
+  return { spec, choices: { ...choices, chat: form.mode === "chat", message: form.prompt.trim() } };
 }

@@ -1,10 +1,11 @@
-// Asks the node what the person's choices come to. Only an answer to the present choices is ever launched.
+// Asks the node what the person's choices come to. Nothing starts until the form shows the answer to the present choices.
 
 import { useRef } from "preact/hooks";
 import { call, Failure, type Sparse } from "../../api/http";
 import type { Project, ResolveLaunchRequest, ResolveLaunchResponse } from "../../api/types";
 import { splitCommand } from "../../format";
 import { useQuery } from "../../state/query";
+import { isolationOf } from "./isolation";
 import { SHELL, type Typed } from "./launchForm";
 
 const BAD_COMMAND = new Failure(
@@ -48,7 +49,7 @@ export function useResolution(typed: Typed, project: Project | undefined, projec
     profile: typed.profile,
     agent: typed.agent,
     command,
-    isolation: typed.isolation ? (`ISOLATION_${typed.isolation}` as ResolveLaunchRequest["isolation"]) : undefined,
+    isolation: isolationOf(typed.isolation),
     unattended: typed.unattended,
     host: typed.host,
   };

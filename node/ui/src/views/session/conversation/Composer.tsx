@@ -6,13 +6,12 @@ import { count, person } from "../../../format";
 import { AttachButton, DraftImages, useImages } from "../../../images/Images";
 import { withImages } from "../../../images/marks";
 import { Badge, Problem } from "../../../parts/small";
-import { stateOf } from "../../../state/groups";
 import { kept } from "../../../state/kept";
 import type { Item } from "../../../state/live";
 import { me } from "../../../state/me";
 import { useAction, useQuery } from "../../../state/query";
 import { touched } from "../../../state/screen";
-import { hasScreen, obstacle, send } from "../send";
+import { hasScreen, obstacle, send, stateOf } from "../send";
 import { GrowingField, isSubmit, Unkept } from "../Writing";
 import { POLL_MS } from "./messages";
 

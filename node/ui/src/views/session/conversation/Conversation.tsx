@@ -5,11 +5,11 @@ import { Images } from "../../../images/Images";
 import { imagesIn, withoutImages } from "../../../images/marks";
 import { Icon } from "../../../parts/Icon";
 import { Empty, Loading, Problem } from "../../../parts/small";
-import { stateOf } from "../../../state/groups";
 import type { Item } from "../../../state/live";
 import { useAction } from "../../../state/query";
 import { Markdown } from "../../../text/Markdown";
 import { TurnActions } from "../TurnActions";
+import { stateOf } from "../send";
 import { Composer } from "./Composer";
 import { useMessages, type Part } from "./messages";
 import { Steps } from "./Steps";
@@ -18,7 +18,7 @@ import "../../../style/conversation.css";
 
 const AT_END_PX = 40;
 const SPEAKERS: Record<string, string> = { person: "Person", agent: "Agent" };
-const DOINGS: Record<string, string> = { pending: "Waiting for a host…", starting: "Starting…", working: "Working…" };
+const DOINGS: Record<string, string> = { pending: "Queued…", starting: "Starting…", working: "Working…" };
 
 /** Follows the end of the conversation for as long as the reader is there, and stays in place when earlier messages come. */
 function useScrolling(part?: Part) {

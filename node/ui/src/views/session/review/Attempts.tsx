@@ -6,7 +6,8 @@ import type { Attempt } from "../../../api/types";
 import { Sums } from "../../../diff/Lines";
 import { compact, count, dollars, revealed, sentence } from "../../../format";
 import { Dialog } from "../../../parts/Dialog";
-import { Badge, Loaded, Problem, Prose, State, Table } from "../../../parts/small";
+import { Badge, Loaded, Problem, Prose, Table } from "../../../parts/small";
+import { StatusBadge } from "../../../parts/Status";
 import { rows, type Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
 import { parameter, setParameter } from "../../../state/route";
@@ -114,7 +115,7 @@ function cellsOf({
     <span>
       {agent} <span class="quiet">{model}</span>
     </span>,
-    outcome ? <Mark of="" state={outcome} /> : row ? <State row={row} /> : state,
+    outcome ? <Mark of="" state={outcome} /> : row ? <StatusBadge row={row} /> : state,
     <span>
       {checks ? <Mark of="" state={checks} /> : <span class="quiet">none</span>}{" "}
       {edited_tests.length > 0 && <Badge tone="waiting">edited tests</Badge>}{" "}

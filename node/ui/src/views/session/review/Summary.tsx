@@ -17,7 +17,7 @@ export function Summary({ row, session }: { row: Item; session?: Session }) {
     <>
       <Warnings session={session} />
       <MovedBase row={row} session={session} />
-      {!row.live && <Result row={row} session={session} />}
+      {!row.live && <Result session={session} />}
       {said && (
         <section class="card padded">
           <h2>The agent's report</h2>
