@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stratavore_checkpoint::{CheckSettings, Checkpoint, TestChanges, Vault};
+use stratavore_journal::change::Event;
+use stratavore_journal::inheritance::ChainChanges;
 use stratavore_journal::{CheckpointReason, Record};
 
 use super::owner::Access;
@@ -68,18 +70,39 @@ impl SessionRun {
 
     /// Records what the session has done to the tests. If that cannot be found out, it is marked as if it had edited them.
     pub(super) async fn record_test_changes(self: &Arc<Self>, last: Checkpoint) -> Result<(), Error> {
-        let first = self.with_journal(|_, journal| Ok(journal.first_checkpoint.clone())).await?;
-        let changes = match first.filter(|first| first.tree != last.tree) {
+        let (first, root) = self
+            .with_journal(|_, journal| {
+                let handover =
+                    journal.handover.as_ref().filter(|_| journal.change.inheritance.needs_chain_changes());
+                Ok((journal.first_checkpoint.clone(), handover.map(|handover| handover.root.clone())))
+            })
+            .await?;
+        let changes = match first {
+            Some(first) => Box::pin(self.test_changes_between(first, last.clone())).await,
             None => TestChanges::default(),
-            Some(first) => Box::pin(self.compare_tests(first, last)).await.unwrap_or_else(|error| {
-                TestChanges { edited: vec![format!("(not known: {error})")], ..TestChanges::default() }
-            }),
         };
+        let mut of_chain = None;
+        if let Some(root) = root {
+            let since = root.tree.clone();
+            of_chain =
+                Some(ChainChanges { since, changes: Box::pin(self.test_changes_between(root, last)).await });
+        }
         self.with_journal(|_, journal| {
             journal.queue((journal.test_changes != changes).then(|| Record::TestChanges(changes.into())));
+            let of_chain = of_chain.filter(|new| journal.change.inheritance.chain_changes() != Some(new));
+            journal.queue(of_chain.map(|new| Event::ChainChanges(new.into()).into()));
+            journal.queue(journal.due_summary());
             journal.sync()
         })
         .await
+    }
+
+    async fn test_changes_between(self: &Arc<Self>, first: Checkpoint, last: Checkpoint) -> TestChanges {
+        if first.tree == last.tree {
+            return TestChanges::default();
+        }
+        let compared = Box::pin(self.compare_tests(first, last)).await;
+        compared.unwrap_or_else(|error| TestChanges::unknown(&error.to_string()))
     }
 
     async fn compare_tests(

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
+use stratavore_journal::handing_on::Source;
 use stratavore_journal::publishing::{Statement, TurnKind, TurnReport};
 use stratavore_journal::remote::{self, PIECE_BYTES};
 use stratavore_journal::{CheckpointReason, Point, Record, names};
@@ -54,9 +55,13 @@ impl Sessions {
         // other checkpoint follows it.
         let (mut is_conversation_done, mut is_tree_done, mut mid_turn_checkpoint) =
             (origin.turn == Some(0), false, None);
+        let mut warnings = Box::<Source>::default();
         while !(is_conversation_done && is_tree_done)
             && let Some(record) = records.next(self).await?
         {
+            if copies_change && !is_tree_done {
+                warnings.see(&record);
+            }
             match &record {
                 // These records make up the conversation: a raw transcript line, a message for display, and the end of a turn.
                 Record::Line { .. } | Record::Said { .. } | Record::Turn(_) if !is_conversation_done => {
@@ -97,6 +102,9 @@ impl Sessions {
             self.copy_packs(&checkpoint_record.checkpoint, &origin.scope, &scope, &mut copied_pack_names)
                 .await?;
             Record::Checkpoint(checkpoint_record).write(&mut buffer);
+        }
+        for record in self.raft.read(|state| warning_records(state, origin, &warnings)) {
+            record.write(&mut buffer);
         }
         // The flags say how a run's coding agent ended: stopped during a turn (`cut`), or exited on its own (`by_itself`). No
         // coding agent has run for this journal, so both are false.
@@ -218,6 +226,14 @@ impl Sessions {
         let host_stream_reply::Reply::Attach(reply) = replies.next().await.ok()?? else { return None };
         let attach_response::Message::Output(output) = reply.message? else { return None };
         Some(output.data)
+    }
+}
+
+/// Tells a fork where its warnings came from, and which of them a person has dismissed.
+fn warning_records(state: &State, origin: &Origin, warnings: &Source) -> Vec<Record> {
+    match origin.scope.parse().ok().and_then(|id| state.session(id)) {
+        Some(row) => warnings.records_for_fork(row.name.as_str(), &row.task.dismissed_warnings),
+        None => warnings.records_for_fork(&origin.scope, &[]),
     }
 }
 

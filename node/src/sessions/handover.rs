@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use stratavore_adapter::answer::Answer;
 use stratavore_checkpoint::{Checkpoint, MergePlan, TaskRun, Tip};
+use stratavore_journal::change::{Warning, WarningKind};
 use stratavore_journal::conversation::{self, Records, covers_turn};
+use stratavore_journal::handing_on::{Donor, HandedWarnings, Source};
 use stratavore_journal::{
     CheckpointReason, CheckpointRecord, Handover, Pinned, Point, Predecessor, Record, Terms, names,
 };
@@ -34,6 +36,7 @@ struct Legacy {
     answer: Answer,
     pinned: Option<Box<Pinned>>,
     terms: Option<Box<Terms>>,
+    warnings: Box<Source>,
 }
 
 /// Sorts a run after those that it builds on.
@@ -119,6 +122,21 @@ fn inherits_branch(state: &State, session: &SessionRecord, branch: &str) -> bool
     false
 }
 
+fn dismissed_warnings(state: &State, session: Uuid) -> Vec<String> {
+    state.session(session).map(|row| row.task.dismissed_warnings.clone()).unwrap_or_default()
+}
+
+fn check_run_warnings(state: &State, handed: &Handed) -> Vec<Warning> {
+    let row = state.session(handed.session).filter(|row| row.summary.checkpoint == handed.checkpoint);
+    let Some(verdict) = row.and_then(SessionRecord::deciding_verdict) else { return Vec::new() };
+    let mut warnings = Vec::new();
+    for found in &verdict.warnings {
+        let kind = WarningKind::parse(&found.kind);
+        warnings.push(Warning { id: found.id.clone(), kind, text: found.text.clone(), from: None });
+    }
+    warnings
+}
+
 impl Sessions {
     /// `existing` is the end of what an earlier attempt has written.
     pub(super) async fn copy_predecessors(
@@ -137,6 +155,7 @@ impl Sessions {
         let mut legacies = BTreeMap::new();
         let mut predecessors = Vec::new();
         let mut tips = Vec::new();
+        let mut warnings = Box::<HandedWarnings>::default();
         for (one, named) in handed.iter().zip(session.predecessors()) {
             let legacy = Box::pin(self.legacy(one, &named.name)).await?;
             let answer = legacy.answer.report(ANSWERS_BYTES_MAX / handed.len()).unwrap_or_default();
@@ -150,6 +169,17 @@ impl Sessions {
                 is_cut: false,
                 left_out,
             });
+            let (dismissed, of_check_run) = self
+                .raft
+                .read(|state| (dismissed_warnings(state, one.session), check_run_warnings(state, one)));
+            let donor = Donor {
+                name: &named.name,
+                session: &legacy.scope,
+                accepted_despite: one.accepted_despite.as_deref(),
+                dismissed: &dismissed,
+                of_check_run: &of_check_run,
+            };
+            warnings.add(&legacy.warnings, donor);
             tips.push(Tip { name: named.name.clone(), at: ancestry.range(..key_of(one)).count() });
             legacies.insert(key_of(one), legacy);
         }
@@ -177,7 +207,8 @@ impl Sessions {
             });
             self.copy_packs(checkpoint, &holder.unwrap_or(first).scope, &scope, &mut copied).await?;
         }
-        self.append_all(&names::journal(&scope, 0), 0, first_journal(first, handover).into()).await.map(drop)
+        let journal = first_journal(first, handover, &warnings);
+        self.append_all(&names::journal(&scope, 0), 0, journal.into()).await.map(drop)
     }
 
     async fn legacy(&self, handed: &Handed, name: &str) -> Result<Legacy, ApiError> {
@@ -197,7 +228,9 @@ impl Sessions {
             (None, None, None, Answer::default(), None, None);
         let mut earlier = BTreeSet::new();
         let mut inherited = Vec::new();
+        let mut warnings = Box::new(Source::handing_on(&handed.checkpoint));
         while let Some(record) = records.next(self).await? {
+            warnings.see(&record);
             match record {
                 Record::Said { role, text } => answer.see(&role, &text),
                 Record::Pinned(found) => pinned = Some(found),
@@ -223,11 +256,11 @@ impl Sessions {
         let last =
             last.ok_or_else(|| Error::Unavailable(format!("the store lacks the last files of {name}")))?;
         let root = root.or(first).unwrap_or_else(|| last.checkpoint.clone());
-        Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms })
+        Ok(Legacy { scope, root, earlier, inherited, last, answer, pinned, terms, warnings })
     }
 }
 
-fn first_journal(first: &Legacy, handover: Handover) -> Vec<u8> {
+fn first_journal(first: &Legacy, handover: Handover, warnings: &HandedWarnings) -> Vec<u8> {
     let has_merges = handover.needs_merge();
     // The session's diff begins with its first checkpoint that is not `Work`, which the host takes after the merge.
     let why = if has_merges { CheckpointReason::Work } else { CheckpointReason::Start };
@@ -238,20 +271,18 @@ fn first_journal(first: &Legacy, handover: Handover) -> Vec<u8> {
         baseline: None,
         ..(**terms).clone()
     });
-    let records = [
-        Some(Record::Begin(Box::default())),
-        first.pinned.clone().map(Record::Pinned),
-        terms.map(|terms| Record::Terms(Box::new(terms))),
-        Some(Record::Checkpoint(Box::new(CheckpointRecord {
-            turn: 0,
-            why,
-            at_ms: first.last.at_ms,
-            checkpoint,
-        }))),
-        Some(Record::Handover(Box::new(handover))),
-        Some(Record::End { cut: false, by_itself: false }),
-    ];
+    let start = CheckpointRecord { turn: 0, why, at_ms: first.last.at_ms, checkpoint };
+    let mut records = vec![Record::Begin(Box::default())];
+    records.extend(first.pinned.clone().map(Record::Pinned));
+    records.extend(terms.map(|terms| Record::Terms(Box::new(terms))));
+    records.extend(warnings.records());
+    records.push(Record::Checkpoint(Box::new(start)));
+    records.push(Record::Handover(Box::new(handover)));
+    records.extend(warnings.dismissals());
+    records.push(Record::End { cut: false, by_itself: false });
     let mut journal = Vec::new();
-    records.iter().flatten().for_each(|record| record.write(&mut journal));
+    for record in records {
+        record.write(&mut journal);
+    }
     journal
 }

@@ -18,6 +18,7 @@ use crate::{Change, CheckSettings, Checkpoint, Vault, test_settings};
 /// So many files always fit into one call of [`read_texts`].
 const FILES_PER_READ: usize = 8;
 const EDITED_MAX: usize = 100;
+const NOT_KNOWN: &str = "(not known: ";
 const TEST_FOLDERS: [&str; 10] = [
     "test",
     "tests",
@@ -79,6 +80,22 @@ pub struct TestChanges {
     /// Equal for the same edits of those.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub automation_ids: Vec<String>,
+}
+
+impl TestChanges {
+    /// Stands for a comparison that has failed. It counts as an edit.
+    #[must_use]
+    pub fn unknown(why: &str) -> Self {
+        Self { edited: vec![format!("{NOT_KNOWN}{why})")], ..Self::default() }
+    }
+
+    /// Whether a file that it does not name is certain to be unchanged.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.edited.len() < EDITED_MAX
+            && self.automation.len() < EDITED_MAX
+            && !self.edited.iter().any(|path| path.starts_with(NOT_KNOWN))
+    }
 }
 
 /// What a file is to the checks.

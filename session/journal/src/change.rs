@@ -1,12 +1,18 @@
 //! The records about a session's whole change (rule G9 in docs/internals/protocol.md). A host folds them into a [`Summary`], and a fork
 //! gets a copy of them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Base, BaseRule};
 use stratavore_proto::v1;
 use stratavore_test_report::TestHistory;
 
+use crate::inheritance::{ChainChanges, Inherited};
 use crate::{Verdict, names};
+
+/// The cluster keeps no more. There are fewer kinds than this.
+const SHOWN_WARNINGS_MAX: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -25,6 +31,17 @@ pub enum Event {
     Rewound(u32),
     /// Near the end of a journal, for a node that has lost the session's row.
     Summary(Box<Summary>),
+    /// The warnings of a successor's predecessors.
+    Inherited(Vec<Inherited>),
+    /// The ids of the warnings that a person dismissed before the work was handed on.
+    Dismissed(BTreeSet<String>),
+    /// The ids of the warnings that the session `from` had when this one was forked from it.
+    Forked {
+        from: String,
+        warnings: BTreeSet<String>,
+    },
+    /// Replaces the earlier one.
+    ChainChanges(Box<ChainChanges>),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +83,7 @@ pub struct CheckedTree {
 }
 
 /// docs/concepts/changes.md says what resolves each.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum WarningKind {
     LostWork,
@@ -81,6 +98,10 @@ pub enum WarningKind {
     OutdatedBuild,
     UnrunSuite,
     Rewound,
+    // The following kinds are only ever inherited. Release 0.6.0 could not read a summary that had them among its `warnings`.
+    EditedTest,
+    AcceptedFailure,
+    Unknown,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,6 +109,17 @@ pub struct Warning {
     pub id: String,
     pub kind: WarningKind,
     pub text: String,
+    /// The task in which it arose, if that is another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+}
+
+/// A warning as people see and dismiss it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShownWarning {
+    pub warning: v1::Warning,
+    /// The ids of the warnings that it stands for.
+    pub member_ids: Vec<String>,
 }
 
 /// The API's message `SessionChange` describes the fields.
@@ -100,9 +132,22 @@ pub struct Summary {
     pub title: Option<String>,
     pub description: Option<String>,
     pub checks: String,
+    /// As in [`Run::checks`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commands: Option<String>,
     pub verdict: Option<Verdict>,
+    /// Those that the session has raised itself, at most one of each kind.
     pub warnings: Vec<Warning>,
     pub has_gap: bool,
+    /// The unresolved warnings of other tasks. `None` from a host of release 0.6.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<Vec<Inherited>>,
+    /// See [`Event::Dismissed`].
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub dismissed: BTreeSet<String>,
+    /// It is only there for its `has_gap`. A host of release 0.6.0 skips [`Event::Inherited`], and must say that warnings are unknown.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_older_hosts: bool,
 }
 
 impl Target {
@@ -134,7 +179,24 @@ impl WarningKind {
             Self::Rewound => "rewound",
             Self::OutdatedBuild => "outdated_build",
             Self::ChangedAutomation => "changed_automation",
+            Self::EditedTest => "edited_test",
+            Self::AcceptedFailure => "accepted_failure",
+            Self::Unknown => "unknown",
         }
+    }
+
+    /// A word of a later release is [`Self::Unknown`].
+    #[must_use]
+    pub fn parse(word: &str) -> Self {
+        serde_json::from_value(word.into()).unwrap_or(Self::Unknown)
+    }
+
+    /// Whether the same id in two sessions means two different warnings.
+    pub(crate) const fn is_about_an_event(self) -> bool {
+        matches!(
+            self,
+            Self::LostWork | Self::Unfinished | Self::Rewound | Self::EditedTest | Self::AcceptedFailure
+        )
     }
 }
 
@@ -143,14 +205,62 @@ impl Warning {
     #[must_use]
     pub fn new(kind: WarningKind, subject: &str, text: String) -> Self {
         let hash = names::with_content_hash("", [kind.as_str(), subject].join("\n").as_bytes());
-        Self { id: format!("{hash:.12}"), kind, text }
+        Self { id: format!("{hash:.12}"), kind, text, from: None }
+    }
+
+    /// `findings` are those of a second opinion.
+    #[must_use]
+    pub fn about_findings(findings: &[String]) -> Self {
+        let findings = findings.join("; ");
+        let text =
+            format!("no later review has cleared these findings of the second opinion: {findings:.600}");
+        Self::new(WarningKind::SecondOpinion, &findings, text)
+    }
+
+    fn text_with_origin(&self) -> String {
+        match &self.from {
+            Some(task) => format!("from {task}: {}", self.text),
+            None => self.text.clone(),
+        }
+    }
+}
+
+impl ShownWarning {
+    /// `members` are one or more warnings of this kind.
+    fn of(kind: WarningKind, members: &[&Warning]) -> Self {
+        let member_ids = Vec::from_iter(members.iter().map(|warning| warning.id.clone()));
+        let (id, text) = if let [only] = members {
+            (only.id.clone(), only.text_with_origin())
+        } else {
+            let texts = Vec::from_iter(members.iter().map(|warning| warning.text_with_origin()));
+            let text = format!("{} warnings of one kind: {}", members.len(), texts.join("; "));
+            (Warning::new(kind, &member_ids.join("\n"), String::new()).id, text)
+        };
+        Self { warning: v1::Warning { id, kind: kind.as_str().into(), text }, member_ids }
     }
 }
 
 impl Summary {
+    /// Its own and its inherited warnings, without the dismissed ones. If they are too many, those of one kind are joined.
+    #[must_use]
+    pub fn shown_warnings(&self) -> Vec<ShownWarning> {
+        let inherited = self.inherited.iter().flatten().map(|inherited| &inherited.warning);
+        let open = Vec::from_iter(
+            self.warnings.iter().chain(inherited).filter(|warning| !self.dismissed.contains(&warning.id)),
+        );
+        if open.len() <= SHOWN_WARNINGS_MAX {
+            return open.into_iter().map(|warning| ShownWarning::of(warning.kind, &[warning])).collect();
+        }
+        let mut by_kind = BTreeMap::<WarningKind, Vec<&Warning>>::new();
+        for warning in open {
+            by_kind.entry(warning.kind).or_default().push(warning);
+        }
+        by_kind.iter().map(|(kind, members)| ShownWarning::of(*kind, members)).collect()
+    }
+
     #[must_use]
     pub fn into_proto(self) -> v1::SessionChange {
-        let warning = |Warning { id, kind, text }| v1::Warning { id, kind: kind.as_str().into(), text };
+        let warnings = self.shown_warnings().into_iter().map(|shown| shown.warning).collect();
         v1::SessionChange {
             tree: self.tree,
             base: self.base,
@@ -158,8 +268,9 @@ impl Summary {
             title: self.title,
             description: self.description,
             checks: self.checks,
+            commands: self.commands,
             report: self.verdict.as_ref().map(Verdict::to_proto),
-            warnings: self.warnings.into_iter().map(warning).collect(),
+            warnings,
             has_gap: self.has_gap,
             ..v1::SessionChange::default()
         }

@@ -6,6 +6,8 @@ pub mod assessment;
 pub mod change;
 pub mod commit_message;
 pub mod conversation;
+pub mod handing_on;
+pub mod inheritance;
 pub mod memory;
 pub mod names;
 pub mod progress;

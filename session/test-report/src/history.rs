@@ -52,6 +52,15 @@ struct CheckHistory {
     /// The tests that the base lacks, and that were skipped when last seen.
     new_skipped: BTreeSet<String>,
     unnamed_skipped: u32,
+    /// The same two for the tasks that this one builds on. Its base can have their tests, so no comparison finds them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    inherited_skipped: BTreeSet<String>,
+    #[serde(skip_serializing_if = "is_zero")]
+    inherited_unnamed_skipped: u32,
+}
+
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,20 +135,23 @@ impl CheckHistory {
 
     fn observe_skipped(&mut self, presence: &Presence<'_>) {
         let Some((report, judgement)) = presence.seen.report.zip(presence.seen.judgement) else { return };
+        let may_be_unnamed = report.listing == Listing::Failures && report.counts.skipped > 0;
+        let is_still_skipped = |name: &String| {
+            presence.statuses.get(name.as_str()).map_or(may_be_unnamed, |status| *status == Status::Skipped)
+        };
         if judgement.is_compared {
             self.new_skipped = judgement.new_skipped.iter().take(TESTS_MAX).cloned().collect();
             let surplus =
                 (judgement.new_skipped.len() - self.new_skipped.len()).try_into().unwrap_or(u32::MAX);
             self.unnamed_skipped = judgement.unnamed_skipped.saturating_add(surplus);
         } else if report.doubt.is_none() {
-            let may_be_unnamed = report.listing == Listing::Failures && report.counts.skipped > 0;
-            self.new_skipped.retain(|name| {
-                presence
-                    .statuses
-                    .get(name.as_str())
-                    .map_or(may_be_unnamed, |status| *status == Status::Skipped)
-            });
+            self.new_skipped.retain(is_still_skipped);
             self.unnamed_skipped = self.unnamed_skipped.min(report.counts.skipped);
+        }
+        if report.doubt.is_none() {
+            self.inherited_skipped.retain(is_still_skipped);
+            let unexplained = report.counts.skipped.saturating_sub(self.unnamed_skipped);
+            self.inherited_unnamed_skipped = self.inherited_unnamed_skipped.min(unexplained);
         }
     }
 
@@ -170,6 +182,23 @@ impl CheckHistory {
                 moved.or(renamed).filter(|_| is_absent).map(|at| arrivals.swap_remove(at)).is_none()
             }
         });
+    }
+
+    fn inherit(&mut self, other: &Self) {
+        for (name, theirs) in &other.tests {
+            let own = self.tests.entry(name.clone()).or_insert_with(|| theirs.clone());
+            if (theirs.is_gone, theirs.is_failing) > (own.is_gone, own.is_failing) {
+                own.clone_from(theirs);
+            }
+        }
+        self.flaky.extend(other.flaky.iter().cloned());
+        self.overflow = self.overflow.max(other.overflow);
+        self.inherited_skipped.extend(other.inherited_skipped.union(&other.new_skipped).cloned());
+        self.inherited_unnamed_skipped = self.inherited_unnamed_skipped.max(other.all_unnamed_skipped());
+    }
+
+    const fn all_unnamed_skipped(&self) -> u32 {
+        self.unnamed_skipped.saturating_add(self.inherited_unnamed_skipped)
     }
 
     fn observe(&mut self, presence: &Presence<'_>) {
@@ -212,6 +241,14 @@ impl CheckHistory {
 }
 
 impl TestHistory {
+    /// Adds the history of a task whose work this one continues. A test that either has lost stays lost until it runs again.
+    pub fn inherit(&mut self, other: &Self) {
+        for (name, theirs) in &other.checks {
+            self.checks.entry(name.clone()).or_default().inherit(theirs);
+        }
+        self.checks.retain(|_, check| *check != CheckHistory::default());
+    }
+
     pub fn observe(&mut self, seen: Observation<'_>, sources: &dyn Sources) {
         self.checks.entry(seen.check.into()).or_default().observe(&Presence::new(seen, sources));
         self.checks.retain(|_, check| *check != CheckHistory::default());
@@ -229,6 +266,7 @@ impl TestHistory {
             if current.iter().all(|seen| seen.check != name) {
                 check.new_skipped.clear();
                 check.unnamed_skipped = 0;
+                check.inherited_skipped.retain(|name| !running.contains(name.as_str()));
                 check.tests.retain(|name, _| !running.contains(name.as_str()));
             }
             *check != CheckHistory::default()
@@ -262,10 +300,10 @@ impl TestHistory {
     /// The tests that the task has added, and that are skipped. Also returns how many more there are whose names are not known.
     #[must_use]
     pub fn new_skipped(&self) -> (Vec<&str>, u32) {
-        let names = self.checks.values().flat_map(|check| &check.new_skipped).map(String::as_str);
+        let names = self.checks.values().flat_map(|check| check.new_skipped.union(&check.inherited_skipped));
         (
-            BTreeSet::from_iter(names).into_iter().collect(),
-            self.checks.values().map(|check| check.unnamed_skipped).fold(0, u32::saturating_add),
+            BTreeSet::from_iter(names.map(String::as_str)).into_iter().collect(),
+            self.checks.values().map(CheckHistory::all_unnamed_skipped).fold(0, u32::saturating_add),
         )
     }
 

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 
-use stratavore_checkpoint::{Base, BaseRule, TestChanges};
+use stratavore_checkpoint::{Base, BaseRule};
 use stratavore_journal::change::{CheckedTree, Event, Run, Summary, Target, Warning, WarningKind};
+use stratavore_journal::inheritance::{Inheritance, Inherited};
 use stratavore_journal::publishing::TurnKind;
 use stratavore_journal::{Record, Verdict};
-use stratavore_proto::{CheckState, CheckStatus};
-use stratavore_test_report::{Group, TestHistory};
+use stratavore_proto::CheckStatus;
+use stratavore_test_report::TestHistory;
 
 use super::{History, NOT_STARTED, task_report};
 
@@ -21,6 +22,7 @@ const TITLE_BYTES_MAX: usize = 256;
 pub struct ChangeLog {
     pub target: Option<Target>,
     pub tests: TestHistory,
+    pub inheritance: Inheritance,
     /// That of the newest checkpoint that has one.
     base: Option<Base>,
     /// The newest run that has recorded these events.
@@ -56,6 +58,7 @@ struct Runner {
 
 impl ChangeLog {
     pub(super) fn see(&mut self, record: &Record) {
+        self.inheritance.see(record);
         match record {
             Record::Begin(begin) => {
                 self.is_recording = false;
@@ -113,9 +116,10 @@ impl ChangeLog {
             Event::Unfinished(reason) => self.unfinished = reason,
             Event::Rewound(turn) => self.rewound_to = Some(turn),
             Event::Summary(summary) => {
-                self.has_gap |= summary.has_gap;
+                self.has_gap |= summary.has_gap && !summary.is_for_older_hosts;
                 self.summary = Some(*summary);
             }
+            Event::Inherited(_) | Event::Dismissed(_) | Event::Forked { .. } | Event::ChainChanges(_) => {}
         }
     }
 
@@ -124,6 +128,7 @@ impl ChangeLog {
         self.has_gap |= !self.is_recording;
         self.runner.has_model_worked = true;
         self.rewound_to = None;
+        self.inheritance.see_model();
         self.runner.assessed_tree = None;
     }
 
@@ -147,37 +152,9 @@ impl ChangeLog {
     }
 
     fn test_warnings(&self) -> impl Iterator<Item = Warning> {
-        let warn = |kind, names: Vec<&str>, unnamed: u32, [one, several]: [&str; 2]| {
-            let mut group = Group::from_iter(names.iter().copied());
-            group.count = group.count.saturating_add(unnamed);
-            let subject = format!("{unnamed} {}", names.join("\n"));
-            (group.count > 0).then(|| Warning::new(kind, &subject, group.describe(one, several)))
-        };
-        [
-            warn(
-                WarningKind::VanishedTest,
-                self.tests.vanished(),
-                self.tests.unnamed_missing(),
-                ["test failed during the task, and no longer runs", "tests failed during the task, and no longer run"],
-            ),
-            warn(
-                WarningKind::RemovedTest,
-                self.tests.removed(),
-                0,
-                ["test was added during the task, and no longer runs", "tests were added during the task, and no longer run"],
-            ),
-            warn(
-                WarningKind::Flaky,
-                self.tests.flaky(),
-                0,
-                [
-                    "test or check both failed and passed on the same files, and was not seen to fail on the base",
-                    "tests or checks both failed and passed on the same files, and were not seen to fail on the base",
-                ],
-            ),
-        ]
-        .into_iter()
-        .flatten()
+        [WarningKind::VanishedTest, WarningKind::RemovedTest, WarningKind::Flaky]
+            .into_iter()
+            .filter_map(|kind| self.inheritance.own_tests(&self.tests, kind).warning(kind))
     }
 }
 
@@ -206,13 +183,13 @@ impl History {
         let is_valid = |result: &&CheckedTree| {
             // Excuses, and the choice of checks by their paths, come from a comparison with the base.
             let needs_base =
-                result.verdict.state == CheckState::FailsOnBase || !result.verdict.skipped.is_empty();
+                result.verdict.state == CheckStatus::FailsOnBase || !result.verdict.skipped.is_empty();
             Some(&result.tree) == self.newest_tree()
                 && result.checks.as_ref() == checks
                 && (!needs_base || result.base == base)
         };
         match (self.change.results.iter().rfind(is_valid), self.change.results.back()) {
-            (Some(result), _) => (result.verdict.state.into(), Some(result)),
+            (Some(result), _) => (result.verdict.state.or_missing(), Some(result)),
             _ if checks.is_none() => (CheckStatus::NotNeeded, None),
             (None, Some(last)) => (CheckStatus::Outdated, Some(last)),
             (None, None) => (CheckStatus::Missing, None),
@@ -274,12 +251,12 @@ impl History {
         let mut verdict = task_report::verdict_with_evidence(self);
         // A person can edit the files while a fresh sandbox tries a copy of them.
         let assessed =
-            self.change.runner.assessed_tree.as_ref().filter(|_| verdict.state != CheckState::Failed);
+            self.change.runner.assessed_tree.as_ref().filter(|_| verdict.state != CheckStatus::Failed);
         let evidence =
             self.assessment.as_ref().and_then(|found| found.evidence.as_ref()).filter(|_| assessed.is_some());
         // A session can forge its verdict, but not its evidence (rule G8).
         if evidence.is_some_and(|evidence| evidence.change.holds == Some(false)) {
-            verdict.state = CheckState::Failed;
+            verdict.state = CheckStatus::Failed;
         }
         Some(self.checked(assessed.unwrap_or(newest).clone(), verdict))
     }
@@ -319,13 +296,30 @@ impl History {
             title: change.title.clone(),
             description: change.description.clone(),
             checks: status.as_str().into(),
+            commands: change.run.as_ref().and_then(|run| run.checks.clone()),
             verdict: result.map(|result| result.verdict.clone()),
             warnings: self.warnings(),
             has_gap: change.has_gap,
+            inherited: Some(self.inherited_warnings()),
+            dismissed: change.inheritance.dismissed().clone(),
+            is_for_older_hosts: false,
         })
     }
 
-    /// At most one of each kind.
+    fn inherited_warnings(&self) -> Vec<Inherited> {
+        let mut warnings = Vec::from_iter(self.change.inheritance.unresolved().cloned());
+        // A plain command finishes no other task's request.
+        let has_finished_request = self.change.runner.has_model_worked
+            && self.change.run.as_ref().is_some_and(|run| run.is_task)
+            && self.current_run().ending.is_some()
+            && self.reason_unfinished().is_none();
+        if has_finished_request {
+            warnings.retain(|inherited| inherited.warning.kind != WarningKind::Unfinished);
+        }
+        warnings
+    }
+
+    /// Those that the session has raised itself, at most one of each kind.
     fn warnings(&self) -> Vec<Warning> {
         let change = &self.change;
         let lost = change.lost.as_ref().map(|(count, what)| {
@@ -356,11 +350,12 @@ impl History {
             .chain(self.unrun_warning())
             .chain(self.build_warning())
             .chain(self.suite_warning())
-            .chain(self.automation_warning())
+            .chain(change.inheritance.own_automation_warning(&self.test_changes))
             .chain(unfinished)
             .chain(self.rewind_warning())
             .chain(self.opinion_warning())
             .chain(detached)
+            .filter_map(|warning| change.inheritance.attribute(warning))
             .collect()
     }
 
@@ -374,19 +369,10 @@ impl History {
     }
 
     fn unrun_warning(&self) -> Option<Warning> {
-        let (names, unnamed) = self.change.tests.new_skipped();
-        let mut skipped = Group::from_iter(names.iter().copied());
-        skipped.count = skipped.count.saturating_add(unnamed);
+        let ChangeLog { inheritance, tests, .. } = &self.change;
         let files =
-            self.check_status().1.map(|result| result.verdict.gaps.unrun_files.clone()).unwrap_or_default();
-        let parts = [
-            (skipped, "new test was skipped", "new tests were skipped"),
-            (files, "new or changed test file did not run", "new or changed test files did not run"),
-        ];
-        let parts = parts.iter().filter(|(group, ..)| !group.is_empty());
-        let text = Vec::from_iter(parts.map(|(group, one, several)| group.describe(one, several))).join("; ");
-        let subject = format!("{text} {}", names.join("\n"));
-        (!text.is_empty()).then(|| Warning::new(WarningKind::UnrunTest, &subject, text))
+            self.check_status().1.map(|result| inheritance.own_unrun_files(&result.verdict.gaps.unrun_files));
+        inheritance.own_tests(tests, WarningKind::UnrunTest).unrun_warning(&files.unwrap_or_default())
     }
 
     /// The terms are from before the first turn, so a task cannot waive a suite for itself.
@@ -414,28 +400,12 @@ impl History {
         Some(Warning::new(WarningKind::OutdatedBuild, &text.clone(), text))
     }
 
-    fn automation_warning(&self) -> Option<Warning> {
-        let TestChanges { automation, automation_ids, .. } = &self.test_changes;
-        let files = Group::from_iter(automation.iter().map(String::as_str));
-        let text = files.describe(
-            "changed file decides how later work is set up or checked",
-            "changed files decide how later work is set up or checked",
-        );
-        let subject = [&automation[..], automation_ids].concat().join("\n");
-        (!files.is_empty()).then(|| Warning::new(WarningKind::ChangedAutomation, &subject, text))
-    }
-
     /// The findings of the last review, unless the result shows them or the author is answering them.
     fn opinion_warning(&self) -> Option<Warning> {
         let opinion = self.opinion.as_ref().filter(|opinion| !opinion.findings.is_empty())?;
         let is_shown = task_report::current_assessment(self)
             .is_some_and(|found| found.opinion.as_ref() == Some(opinion));
         let is_answering = self.change.runner.has_opinion && self.current_run().ending.is_none();
-        (!is_shown && !is_answering).then(|| {
-            let findings = opinion.findings.join("; ");
-            let text =
-                format!("no later review has cleared these findings of the second opinion: {findings:.600}");
-            Warning::new(WarningKind::SecondOpinion, &findings, text)
-        })
+        (!is_shown && !is_answering).then(|| Warning::about_findings(&opinion.findings))
     }
 }

@@ -37,6 +37,8 @@ pub mod task_report;
 mod tests;
 pub(super) mod unchecked;
 pub mod verdict;
+#[cfg(test)]
+mod warning_tests;
 
 pub use change::ChangeLog;
 pub use events::{Action, Event, Job, Look, Process, Settings};

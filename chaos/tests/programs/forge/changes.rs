@@ -168,6 +168,45 @@ fn g9_a_rewind_warns_of_the_report_until_the_agent_works_again() {
 }
 
 #[test]
+fn g9_a_successor_publishes_the_warnings_of_the_work_that_it_builds_on() {
+    stratavore_needs::require_programs(&["node"]);
+    let test =
+        |name: &str| format!("require('node:test')('{name}', () => require('fs').statSync('src/{name}'))\n");
+    let (old, template) = (test("old"), test("NAME"));
+    let files = [
+        (".stratavore.yaml", "project: {name: web}\nworkspace: {}\nchecks: {commands: [node --test]}\n"),
+        ("add", "sed s/NAME/$1/g template >test/$1.js\n"),
+        ("template", template.as_str()),
+        ("test/old.js", old.as_str()),
+        ("src/old", "old\n"),
+    ];
+    let farm =
+        ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
+    farm.line("projects set web --isolation sandbox");
+    farm.stub.teach("tabs", "run: rm test/tabs.js");
+    let launch = |options: &str, task: &str| {
+        let line = format!("launch web -d --unattended {options}");
+        farm.cli(&[&Vec::from_iter(line.split(' '))[..], &["--task", task]].concat()).ok();
+    };
+    launch("--name deletes", "run: touch src/new; sh add ta''bs");
+    launch("--name middle --after deletes", "run: touch src/middle");
+    launch("--name last --after middle --pr", "run: touch src/last");
+    let pull = farm.await_ready("last");
+    let expected = "rom deletes: 1 test failed during the task, and no longer runs";
+    assert!(pull.body.contains("**Warnings**") && pull.body.contains(expected), "{}", pull.body);
+    let warnings = change(&farm, "last")["warnings"].clone();
+    assert!(warnings[0]["kind"] == "vanished_test" && warnings[1].is_null(), "{warnings}");
+
+    farm.cli(&["run", "-c", "last", "run: touch src/ta''bs; sh add ta''bs"]).ok();
+    eventually_true("the warning to go", TIMEOUT, || !farm.repo.pull(pull.number).body.contains(expected));
+
+    farm.line("sessions accept middle --warnings");
+    launch("--name dismissed --after middle", "run: touch src/other");
+    farm.line("wait dismissed");
+    assert_eq!(change(&farm, "dismissed")["warnings"], serde_json::json!([]));
+}
+
+#[test]
 fn g9_a_task_cannot_make_its_failure_the_base() {
     let farm = checked_farm();
     let hide = format!(
