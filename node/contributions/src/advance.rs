@@ -8,6 +8,7 @@ use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, R
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
 use crate::outbox::{Comment, Placement};
+use crate::revision::Revision;
 
 impl Contribution {
     /// With the same facts, a second call changes and orders nothing, except to stop a run. `refusal` is the cluster's answer to
@@ -15,19 +16,23 @@ impl Contribution {
     pub(crate) fn advance(&mut self, facts: &Facts, setting: &Setting, refusal: Option<&str>) -> Orders {
         let mut orders = Orders::default();
         // Its session may work for another contribution by now.
-        if self.notes.outbox.has_taken_leave && !self.is_open() {
+        if self.notes.outbox.has_posted_closing_comment && !self.is_open() {
             return orders;
         }
-        facts.session.iter().for_each(|session| self.take_stock(session, setting));
+        if let Some(session) = &facts.session {
+            self.update_from_session(session, setting);
+        }
         if let Some(answer) = &facts.answer {
             orders.withdraws = true;
             self.take_answer(answer);
         }
-        refusal.into_iter().for_each(|reason| {
-            self.block(ObstacleKind::Refusal, &format!("the session cannot run: {reason}"), "")
-        });
-        let stage = facts.stage();
-        self.notes.obstacle.take_if(|obstacle| obstacle.stage.as_ref().is_some_and(|was| *was != stage));
+        if let Some(reason) = refusal {
+            self.block(ObstacleKind::Refusal, &format!("the session cannot run: {reason}"), "");
+        }
+        let revision = facts.revision();
+        self.notes
+            .obstacle
+            .take_if(|obstacle| obstacle.revision.as_ref().is_some_and(|was| !was.is_same_work(&revision)));
         if self.is_stopped() {
             orders.stops = facts.session.as_ref().is_some_and(|session| session.is_woken);
         } else if self.is_open() && self.notes.obstacle.is_none() {
@@ -37,16 +42,16 @@ impl Contribution {
             self.show(facts, &orders);
             self.ask_for_reviews(setting);
         } else {
-            self.wind_up(facts, &mut orders);
+            self.finish(facts, &mut orders);
         }
         self.announce_obstacle(facts, setting, &mut orders);
         orders
     }
 
-    fn take_stock(&mut self, session: &Session, setting: &Setting) {
+    fn update_from_session(&mut self, session: &Session, setting: &Setting) {
         let rules = &setting.forge.rules;
         if self.revision == 0 && self.notes.follows.is_some() {
-            self.notes.examined = session.stage();
+            self.notes.examined = session.revision();
         }
         if self.status.pushed.is_empty() && !self.status.branch.starts_with(rules.branch_prefix()) {
             self.status.branch = format!("{}{}", rules.branch_prefix(), session.name);
@@ -70,7 +75,7 @@ impl Contribution {
                 name: self.notes.requester.clone(),
                 thread: None,
             };
-            self.go_on(format!("budget-{}", crate::marker::digest(&session.stage())), cause);
+            self.go_on(format!("budget-{}", crate::marker::digest(&session.revision().to_text())), cause);
         }
         self.relay_question(session, setting);
         self.forget_outdated_plan(session);
@@ -151,7 +156,7 @@ impl Contribution {
             }
             Some(ObstacleKind::Approval(digests)) => {
                 self.notes.approved = digests;
-                self.notes.examined.clear();
+                self.notes.examined = Revision::default();
             }
             Some(_) => _ = self.retry(id, cause),
         }
@@ -189,7 +194,7 @@ impl Contribution {
             }
             Some(ObstacleKind::Unfinished) => self.go_on(id, cause),
             Some(ObstacleKind::Silence) if is_idle => self.go_on(id, cause),
-            Some(ObstacleKind::Refusal) if is_idle => self.notes.examined.clear(),
+            Some(ObstacleKind::Refusal) if is_idle => self.notes.examined = Revision::default(),
             None if self.is_stopped()
                 && is_idle
                 && (self.notes.answering.is_some() || self.status.pushed.is_empty()) =>
@@ -221,6 +226,10 @@ impl Contribution {
         self.requests != self.notes.requests_served
     }
 
+    pub(crate) fn has_examined(&self, session: &Session) -> bool {
+        self.notes.examined.is_same_work(&session.revision())
+    }
+
     /// Whether the session's files are to be looked at now. A person's request also publishes unfinished work.
     pub(crate) fn needs_examination(&self, session: &Session) -> bool {
         self.is_open()
@@ -229,7 +238,7 @@ impl Contribution {
                 Activity::Waiting(_) | Activity::Working | Activity::Asking => false,
                 Activity::Running | Activity::Failed(_) => self.is_requested(),
                 Activity::Idle { .. } | Activity::Done | Activity::Unstored => {
-                    self.is_requested() || self.notes.examined != session.stage()
+                    self.is_requested() || !self.has_examined(session)
                 }
             }
     }
@@ -258,7 +267,7 @@ impl Contribution {
             // What it has done is published before it gets more to do.
             _ if self.needs_examination(session) => return,
             Activity::Waiting(_) | Activity::Working | Activity::Asking | Activity::Running => return,
-            Activity::Failed(reason) if self.notes.examined != session.stage() && !has_person => {
+            Activity::Failed(reason) if !self.has_examined(session) && !has_person => {
                 self.notes.spent_budget = session.is_out_of_budget.then_some(session.budget);
                 let reason = self.notes.spent_budget.map_or_else(|| reason.clone(), messages::spent);
                 return self.block(ObstacleKind::Unfinished, &reason, "");
@@ -296,7 +305,8 @@ impl Contribution {
         {
             // Its host merges beside the program, as a part of the next examination.
             self.notes.waiting.retain(|message| message.cause != Cause::Conflict);
-            (self.notes.merges_base, self.notes.examined) = (true, String::new());
+            self.notes.merges_base = true;
+            self.notes.examined = Revision::default();
         } else {
             return true;
         }
@@ -339,20 +349,31 @@ impl Contribution {
             asker.filter(|_| is_guarded).map(|(person, _)| person).or_else(|| Some(&session?.person));
         let merges_base = std::mem::take(&mut self.notes.merges_base)
             || messages.iter().any(|message| message.cause == Cause::Conflict);
+        let is_unchecked = std::mem::take(&mut self.notes.only_checks);
         // The model is not asked to fix what a person has accepted.
-        let wants_only_checks =
-            std::mem::take(&mut self.notes.only_checks) || session.is_some_and(|session| session.is_accepted);
-        let can_only_check = messages.is_empty()
-            && !merges_base
-            && self.notes.refused_rewrite.is_none()
-            && !self.has_unchecked_head()
+        let wants_only_checks = is_unchecked || session.is_some_and(|session| session.is_accepted);
+        let can_check = messages.is_empty()
             && session
                 .is_some_and(|session| session.can_be_checked && session.activity != Activity::Unstored);
+        let needs_no_merge =
+            !merges_base && self.notes.refused_rewrite.is_none() && !self.has_unchecked_head();
+        // Without a budget the model could fix nothing, and the work must still be checked and published.
+        let lacks_budget = session.is_some_and(|session| session.is_any_budget_spent);
+        let only_checks = can_check && (lacks_budget || (wants_only_checks && needs_no_merge));
+        let is_committed = only_checks
+            && is_unchecked
+            && needs_no_merge
+            && session.is_some_and(|session| session.activity == Activity::Done);
+        if is_committed {
+            // A check run leaves the session's runner as it is, and its files may be edited meanwhile.
+            self.notes.examined = Revision::default();
+        }
         Run {
             person: person.cloned().unwrap_or_default(),
             is_guarded,
             merges_base,
-            only_checks: wants_only_checks && can_only_check,
+            only_checks,
+            is_committed,
             plan: self.notes.plan_step.take_if(|_| !messages.is_empty()),
             subject: for_forge::subject(self, messages),
             requester: asker.map_or(&self.notes.requester, |(_, name)| name).clone(),
@@ -417,14 +438,18 @@ impl Contribution {
         (self.status.state, self.status.detail) = (state, detail.into());
     }
 
-    /// A person's own run goes on. The farewell waits for the end of the cluster's, so that it has the whole cost.
-    fn wind_up(&mut self, facts: &Facts, orders: &mut Orders) {
+    /// A person's own run goes on. The closing comment waits for the end of the cluster's, so that it has the whole cost.
+    fn finish(&mut self, facts: &Facts, orders: &mut Orders) {
         let session = facts.session.as_ref();
         orders.stops = session.is_some_and(|session| session.is_live && session.is_woken);
         self.notes.obstacle = None;
         let is_busy = session.is_some_and(|session| session.activity == Activity::Working);
-        if !orders.stops && !is_busy && !std::mem::replace(&mut self.notes.outbox.has_taken_leave, true) {
-            let has_leftovers = session.is_some_and(|session| session.stage() != self.notes.examined);
+        if !orders.stops
+            && !is_busy
+            && !std::mem::replace(&mut self.notes.outbox.has_posted_closing_comment, true)
+        {
+            let has_leftovers =
+                session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined));
             let farewell = for_forge::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.
             self.say(self.pull_request(), format!("end-{}", self.status.state.as_str()), farewell);
@@ -433,7 +458,9 @@ impl Contribution {
     }
 
     fn announce_obstacle(&mut self, facts: &Facts, setting: &Setting, orders: &mut Orders) {
-        self.notes.obstacle.iter_mut().for_each(|obstacle| obstacle.stage = Some(facts.stage()));
+        if let Some(obstacle) = &mut self.notes.obstacle {
+            obstacle.revision.get_or_insert_with(|| facts.revision());
+        }
         let obstacle = self.notes.obstacle.clone().filter(|_| !self.is_stopped());
         let key = obstacle.as_ref().map(|obstacle| obstacle.key(&self.notes.head)).unwrap_or_default();
         if key == self.notes.asked {

@@ -17,7 +17,8 @@ use crate::marker::digest;
 use crate::measures::StuckCause;
 use crate::messages;
 use crate::outbox::{Comment, Outbox};
-use crate::readiness::Checked;
+use crate::readiness::PushedChecks;
+use crate::revision::Revision;
 use crate::statuses::Assessed;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
@@ -74,8 +75,9 @@ pub struct Notes {
     /// How often in a row the session was woken by no person.
     pub(crate) rounds: u32,
 
-    /// The session's stage whose files were looked at last, and `Contribution::requests` at that time.
-    pub(crate) examined: String,
+    /// The work that was looked at last, and `Contribution::requests` at that time.
+    #[serde(rename = "examined_revision")]
+    pub(crate) examined: Revision,
     pub(crate) requests_served: u32,
     /// The session must run to commit or merge, with or without a message.
     pub(crate) needs_run: bool,
@@ -85,7 +87,7 @@ pub struct Notes {
     pub(crate) only_checks: bool,
     /// `None` without checks, and for a push whose checks were not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) checked: Option<Checked>,
+    pub(crate) pushed_checks: Option<PushedChecks>,
     /// How often in a row its files were not fit to be pushed.
     pub(crate) attempts: u32,
     /// Digests of what a person has allowed to be pushed.
@@ -237,8 +239,8 @@ pub(crate) enum Cause {
 pub(crate) struct Obstacle {
     pub(crate) kind: ObstacleKind,
     pub(crate) reason: String,
-    /// It holds for this stage of the session only. `None` until the next step fills it in.
-    pub(crate) stage: Option<String>,
+    /// It holds for this work only. `None` until the next step fills it in.
+    pub(crate) revision: Option<Revision>,
     /// The model's last answer, or the text that waits to be passed on.
     pub(crate) quote: String,
 }
@@ -265,9 +267,8 @@ impl Cause {
 
 impl Obstacle {
     pub(crate) fn key(&self, head: &Head) -> String {
-        digest(
-            &[&self.reason, self.stage.as_deref().unwrap_or_default(), &self.quote, &head.commit].join("\n"),
-        )
+        let revision = self.revision.as_ref().map(Revision::to_text).unwrap_or_default();
+        digest(&[self.reason.as_str(), &revision, &self.quote, &head.commit].join("\n"))
     }
 }
 
@@ -384,7 +385,7 @@ impl Contribution {
             messages::cut(reason, messages::REASON_BYTES_MAX),
             messages::cut(quote, messages::ANSWER_BYTES_MAX),
         );
-        self.notes.obstacle = Some(Obstacle { kind, reason, stage: None, quote });
+        self.notes.obstacle = Some(Obstacle { kind, reason, revision: None, quote });
     }
 
     pub(crate) fn end(&mut self, state: ContributionState, reason: &str) {

@@ -9,8 +9,11 @@ use stratavore_model::forge::ForgeRecord;
 use stratavore_model::session::assessment::Assessment;
 use stratavore_model::session::change::CheckStatus;
 use stratavore_model::session::checks::CheckReport;
-use stratavore_model::spending::Unit;
+use stratavore_model::spending::{self, Unit};
 use stratavore_model::{RunnerId, SessionRecord, State};
+
+use crate::messages;
+use crate::revision::Files;
 
 /// What holds for all contributions of a project.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,9 +65,13 @@ pub struct Session {
     pub is_guarded: bool,
     pub has_model: bool,
     pub has_preview: bool,
+    /// `None` if its host does not say.
+    pub files: Option<Files>,
     /// For its newest files.
     pub checks: Option<CheckReport>,
     pub check_status: CheckStatus,
+    /// The runner of the last check run on its newest files.
+    pub check_run: Option<RunnerId>,
     /// Its last run has run checks itself.
     pub is_run_checked: bool,
     /// Some host can run its checks without calling the model.
@@ -84,6 +91,8 @@ pub struct Session {
     pub budget: Budget,
     /// That budget allows no further request.
     pub is_out_of_budget: bool,
+    /// One of its budgets, or of its project or person, would refuse or delay the next request.
+    pub is_any_budget_spent: bool,
     pub question: Option<OpenQuestion>,
     /// Whether [`crate::Contribution::relayed_question`] has got an answer. `None` if the cluster has no record of it.
     pub is_relayed_answered: Option<bool>,
@@ -206,6 +215,8 @@ pub struct Run {
     pub plan: Option<crate::PlanStep>,
     /// It commits and runs the checks, and does not call the model.
     pub only_checks: bool,
+    /// Its files are committed and its work is done, so a check run can take the session's place.
+    pub is_committed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -217,9 +228,24 @@ pub struct Question {
 impl Session {
     /// Fills in what decides whether its files are ready (rule G9).
     #[must_use]
-    pub fn with_checks_of(self, record: &SessionRecord, state: &State) -> Self {
+    pub fn with_checks_of(mut self, record: &SessionRecord, state: &State) -> Self {
         let (check_status, checks) = record.checks(state);
+        let change = record.summary.change.as_deref();
+        // A host of release 0.6.0 reports only a gap in place of the predecessors' warnings.
+        if change.is_some_and(|change| change.has_gap) && !record.predecessors().is_empty() {
+            self.warnings.push(messages::WARNINGS_UNKNOWN.into());
+        }
+        let check_run = record.current_check_run();
+        if self.activity == Activity::Done
+            && check_run.is_some_and(|run| run.running_session(state).is_some())
+        {
+            self.activity = Activity::Waiting(messages::CHECKS_RUN.into());
+        }
         Self {
+            check_run: check_run.map(|run| run.runner),
+            is_any_budget_spent: spending::is_spent(state, record),
+            files: change
+                .and_then(|change| Some(Files { tree: change.tree.clone()?, base: change.base.clone() })),
             checks: checks.filter(|_| !check_status.is_due()).cloned(),
             check_status,
             is_run_checked: record.summary.checks.is_some(),
@@ -227,18 +253,5 @@ impl Session {
             is_accepted: record.are_files_accepted(state),
             ..self
         }
-    }
-
-    /// Changes whenever the session may have new work to publish.
-    pub(crate) fn stage(&self) -> String {
-        let runner = self.runner.as_ref().map_or("", RunnerId::as_str);
-        let end = if self.is_accepted { "accepted" } else { self.plan.as_deref().unwrap_or("ended") };
-        format!("{runner} {} {}", self.turns, if self.is_live { "live" } else { end })
-    }
-}
-
-impl Facts {
-    pub(crate) fn stage(&self) -> String {
-        self.session.as_ref().map(Session::stage).unwrap_or_default()
     }
 }

@@ -23,6 +23,7 @@ mod plan;
 mod readiness;
 mod replies;
 mod results;
+mod revision;
 mod statuses;
 #[cfg(test)]
 mod tests;
@@ -35,3 +36,4 @@ pub use facts::{
 };
 pub use marker::{Memo, splice, webhook_secret};
 pub use plan::PlanStep;
+pub use revision::Files;

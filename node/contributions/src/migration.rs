@@ -1,13 +1,80 @@
 //! How a contribution's notes are stored. Version 1 is that of release 0.3.0, and has no number.
+//!
+//! A leader of release 0.6.0 knows revisions and checks only as texts. So the notes have each in both forms. That leader drops the typed
+//! fields whenever it writes, and they are then derived from the texts.
 
 use serde::de::Error;
 use serde_json::{Map, Value, json};
 use stratavore_forge::ThreadId;
+use stratavore_model::session::change::CheckStatus;
 
 use crate::ci::CiOutcome;
 use crate::contribution::Notes;
+use crate::readiness::PushedChecks;
+use crate::revision::{Decision, Revision, RunProgress};
 
 const VERSION: u64 = 2;
+
+impl Revision {
+    /// As release 0.6.0 stores it. The keys of questions and messages are made from this, and must be the same under both releases.
+    pub(crate) fn to_text(&self) -> String {
+        let Some(run) = &self.run else { return String::new() };
+        let end = match &self.decision {
+            _ if run.is_live => "live",
+            Some(Decision::Accepted) => "accepted",
+            Some(Decision::AwaitsApproval(plan)) => plan,
+            None => "ended",
+        };
+        format!("{} {} {end}", run.runner.as_deref().unwrap_or_default(), run.turns)
+    }
+
+    /// A text that names no run equals no session's revision, so the files are looked at again.
+    fn from_text(text: &str) -> Self {
+        let [runner, turns, end] = Vec::from_iter(text.splitn(3, ' '))[..] else { return Self::default() };
+        let Ok(turns) = turns.parse() else { return Self::default() };
+        let decision = match end {
+            "live" | "ended" => None,
+            "accepted" => Some(Decision::Accepted),
+            plan => Some(Decision::AwaitsApproval(plan.into())),
+        };
+        let runner = (!runner.is_empty()).then(|| runner.to_owned());
+        Self { run: Some(RunProgress { runner, turns, is_live: end == "live" }), decision, ..Self::default() }
+    }
+}
+
+impl PushedChecks {
+    const fn to_text(self) -> &'static str {
+        match self {
+            _ if self.allow_ready() => "Done",
+            Self::Status(CheckStatus::Failed) => "Failed",
+            Self::Status(CheckStatus::Running) => "Running",
+            Self::NoHost => "NoHost",
+            _ => "NotRun",
+        }
+    }
+
+    fn from_text(text: &str) -> serde_json::Result<Self> {
+        let all =
+            [Self::Status(CheckStatus::Passed), Self::FAILED, Self::RUNNING, Self::MISSING, Self::NoHost];
+        let found = all.into_iter().find(|checks| checks.to_text() == text);
+        found.ok_or_else(|| Error::custom(format!("the notes say {text:?} about the checks")))
+    }
+}
+
+/// Derives the typed fields that a leader of an earlier release has not written.
+fn add_typed_fields(json: &mut Value) -> serde_json::Result<()> {
+    if let Some(text) = json["examined"].as_str().filter(|_| json["examined_revision"].is_null()) {
+        json["examined_revision"] = json!(Revision::from_text(text));
+    }
+    if let Some(text) = json["obstacle"]["stage"].as_str().filter(|_| json["obstacle"]["revision"].is_null())
+    {
+        json["obstacle"]["revision"] = json!(Revision::from_text(text));
+    }
+    if let Some(text) = json["checked"].as_str().filter(|_| json["pushed_checks"].is_null()) {
+        json["pushed_checks"] = json!(PushedChecks::from_text(text)?);
+    }
+    Ok(())
+}
 
 /// Converts every id of a thread that version 1 has as a number.
 fn convert_threads(notes: &mut Value, convert: impl Fn(&str) -> Value) {
@@ -53,6 +120,13 @@ impl Notes {
     pub fn to_json(&self) -> String {
         let mut json = json!(self);
         json["version"] = json!(VERSION);
+        json["examined"] = json!(self.examined.to_text());
+        if let Some(obstacle) = &self.obstacle {
+            json["obstacle"]["stage"] = json!(obstacle.revision.as_ref().map(Revision::to_text));
+        }
+        if let Some(checks) = self.pushed_checks {
+            json["checked"] = json!(checks.to_text());
+        }
         json.to_string()
     }
 
@@ -64,7 +138,8 @@ impl Notes {
         if json.is_empty() {
             return Ok(Self::default());
         }
-        let json = Value::from(serde_json::from_str::<Map<_, _>>(json)?);
+        let mut json = Value::from(serde_json::from_str::<Map<_, _>>(json)?);
+        add_typed_fields(&mut json)?;
         match json.get("version") {
             None => from_first(json, issue),
             Some(version) if *version == VERSION => serde_json::from_value(json),

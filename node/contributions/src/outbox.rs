@@ -50,7 +50,8 @@ pub(crate) struct Outbox {
     pub(crate) statuses: BTreeMap<String, Update>,
     pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,
-    pub(crate) has_taken_leave: bool,
+    #[serde(rename = "has_taken_leave")]
+    pub(crate) has_posted_closing_comment: bool,
     /// All is written, for good.
     is_sealed: bool,
 }
@@ -159,7 +160,7 @@ impl Outbox {
     }
 
     pub(crate) const fn reopen(&mut self) {
-        (self.has_taken_leave, self.is_sealed) = (false, false);
+        (self.has_posted_closing_comment, self.is_sealed) = (false, false);
     }
 
     pub(crate) fn claim(&mut self, key: &str, now_ms: u64) {
@@ -269,7 +270,7 @@ impl Contribution {
                 outbox.updates.first().cloned().or_else(|| self.next_status(setting)).map(Write::Update)
             })
             .or_else(|| head.ci.end_of_draft().filter(|_| is_settled && !outbox.is_marked_ready))
-            .or_else(|| outbox.has_taken_leave.then_some(Write::Seal))
+            .or_else(|| outbox.has_posted_closing_comment.then_some(Write::Seal))
     }
 
     /// The first of the status comment, the pull request and its title that is missing or outdated.
@@ -412,7 +413,7 @@ impl Contribution {
                 self.notes.head.ci.lift = None;
             }
             Write::Lift { starts_ci } => self.lifted(*starts_ci, receipt.ci_refusal.as_deref(), now_ms),
-            Write::Seal if outbox.has_taken_leave => {
+            Write::Seal if outbox.has_posted_closing_comment => {
                 outbox.is_sealed = true;
                 self.notes.report.story.clear();
                 self.notes.report.assessed.iter_mut().for_each(|assessed| assessed.markdown.clear());

@@ -7,41 +7,58 @@ use stratavore_model::session::change::CheckStatus;
 use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
 use crate::messages::{self, for_forge};
+use crate::revision::Revision;
 
 /// How often in a row a session is run for its checks before its files are published without them.
 const CHECK_RUNS_MAX: u32 = 2;
 
 /// What the checks say about the commit that was pushed last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Checked {
-    /// They have passed or are excused, or a person has accepted their failure.
-    Done,
-    Failed,
-    Running,
-    NotRun,
-    /// No host with the session's isolation is ready to run them.
+pub(crate) enum PushedChecks {
+    Status(#[serde(with = "as_word")] CheckStatus),
+    /// They have failed, and a person has accepted that.
+    Accepted,
+    /// They have not run, and no host with the session's isolation is ready to run them.
     NoHost,
 }
 
-impl Checked {
+impl PushedChecks {
+    pub(crate) const FAILED: Self = Self::Status(CheckStatus::Failed);
+    pub(crate) const RUNNING: Self = Self::Status(CheckStatus::Running);
+    pub(crate) const MISSING: Self = Self::Status(CheckStatus::Missing);
+
     /// `None` if the session has no checks. `has_checks` counts only where its host does not say.
     pub(crate) fn of(session: &Session, has_checks: bool) -> Option<Self> {
-        Some(match session.check_status {
-            _ if session.has_failed_checks() => {
-                if session.is_accepted {
-                    Self::Done
-                } else {
-                    Self::Failed
-                }
+        if session.has_failed_checks() {
+            return Some(if session.is_accepted { Self::Accepted } else { Self::FAILED });
+        }
+        match session.check_status {
+            CheckStatus::NotNeeded => None,
+            CheckStatus::Unknown if !has_checks => None,
+            status @ (CheckStatus::Passed | CheckStatus::FailsOnBase | CheckStatus::Failed) => {
+                Some(Self::Status(status))
             }
-            CheckStatus::NotNeeded => return None,
-            CheckStatus::Unknown if !has_checks => return None,
-            CheckStatus::Passed | CheckStatus::FailsOnBase => Self::Done,
-            CheckStatus::Failed => Self::Failed,
-            CheckStatus::Running | CheckStatus::Fixing if session.is_live => Self::Running,
-            _ if session.can_be_checked => Self::NotRun,
-            _ => Self::NoHost,
-        })
+            CheckStatus::Running | CheckStatus::Fixing if session.is_live => Some(Self::RUNNING),
+            _ if session.can_be_checked => Some(Self::MISSING),
+            _ => Some(Self::NoHost),
+        }
+    }
+
+    pub(crate) const fn allow_ready(self) -> bool {
+        matches!(self, Self::Accepted | Self::Status(CheckStatus::Passed | CheckStatus::FailsOnBase))
+    }
+}
+
+mod as_word {
+    use serde::{Deserialize, Deserializer, Serializer};
+    use stratavore_model::session::change::CheckStatus;
+
+    pub(super) fn serialize<S: Serializer>(status: &CheckStatus, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(status.as_str())
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<CheckStatus, D::Error> {
+        String::deserialize(deserializer).map(|word| CheckStatus::parse(&word))
     }
 }
 
@@ -62,7 +79,7 @@ impl Contribution {
     pub(crate) fn needs_check_run(&self, session: &Session, turn: &Turn) -> bool {
         !session.is_live
             && self.notes.attempts < CHECK_RUNS_MAX
-            && Checked::of(session, turn.has_checks) == Some(Checked::NotRun)
+            && PushedChecks::of(session, turn.has_checks) == Some(PushedChecks::MISSING)
     }
 
     /// Takes the result of checks that have ended after the push.
@@ -70,45 +87,45 @@ impl Contribution {
         if !session.is_live || matches!(session.activity, Activity::Idle { .. }) {
             self.notes.report.warnings.clone_from(&session.warnings);
         }
-        if self.notes.checked == Some(Checked::Running) && !session.is_live {
-            self.notes.checked = Some(Checked::NotRun);
+        if self.notes.pushed_checks == Some(PushedChecks::RUNNING) && !session.is_live {
+            self.notes.pushed_checks = Some(PushedChecks::MISSING);
         }
-        let is_open = matches!(self.notes.checked, Some(Checked::Running | Checked::NotRun));
-        if !is_open || !session.is_live || self.notes.examined != session.stage() {
+        let is_open = matches!(self.notes.pushed_checks, Some(PushedChecks::RUNNING | PushedChecks::MISSING));
+        if !is_open || !session.is_live || !self.has_examined(session) {
             return;
         }
-        let checked = Checked::of(session, true);
-        if checked == self.notes.checked {
+        let checked = PushedChecks::of(session, true);
+        if checked == self.notes.pushed_checks {
             return;
         }
-        if checked == Some(Checked::Running) || session.activity == Activity::Running {
+        if checked == Some(PushedChecks::RUNNING) || session.activity == Activity::Running {
             // A terminal's files are looked at only on request.
-            self.notes.checked = checked;
+            self.notes.pushed_checks = checked;
             self.notes.report.checks = for_forge::checks(session);
         } else if matches!(session.activity, Activity::Idle { .. }) {
-            self.notes.examined.clear();
+            self.notes.examined = Revision::default();
         }
     }
 
     /// Whether somebody else's commit is on top of the one that was checked.
     pub(crate) fn has_unchecked_head(&self) -> bool {
-        self.notes.checked.is_some() && self.notes.head.commit != self.status.pushed
+        self.notes.pushed_checks.is_some() && self.notes.head.commit != self.status.pushed
     }
 
     /// The state and its reason, if the checks keep the pull request from being ready.
     pub(crate) fn held_by_checks(&self) -> Option<(ContributionState, String)> {
         let name = &self.notes.report.session;
-        let reason = match self.notes.checked? {
+        let reason = match self.notes.pushed_checks? {
             _ if self.has_unchecked_head() => {
                 format!("its checks have not run on the newest commit; `stratavore pr {name}` runs them")
             }
-            Checked::Done => return None,
-            Checked::Running => return Some((ContributionState::Working, messages::CHECKS_RUN.into())),
-            Checked::Failed => messages::CHECKS_FAIL.into(),
-            Checked::NotRun => {
+            checks if checks.allow_ready() => return None,
+            PushedChecks::RUNNING => return Some((ContributionState::Working, messages::CHECKS_RUN.into())),
+            PushedChecks::FAILED => messages::CHECKS_FAIL.into(),
+            PushedChecks::Status(_) | PushedChecks::Accepted => {
                 format!("its checks have not run on these files; `stratavore pr {name}` tries again")
             }
-            Checked::NoHost => format!(
+            PushedChecks::NoHost => format!(
                 "its checks have not run on these files, and no host can run them; check `stratavore hosts`, then run `stratavore pr {name}`"
             ),
         };
@@ -117,7 +134,7 @@ impl Contribution {
 
     /// Whether the cluster must take back its word that the pull request is ready. It leaves a person's own commit to them.
     pub(crate) fn must_be_draft(&self) -> bool {
-        let is_unfit = self.notes.checked.is_some_and(|checked| checked != Checked::Done);
+        let is_unfit = self.notes.pushed_checks.is_some_and(|checks| !checks.allow_ready());
         is_unfit && self.is_open() && self.notes.outbox.is_marked_ready && !self.has_unchecked_head()
     }
 }

@@ -9,7 +9,7 @@ use crate::facts::{Session, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_forge, paragraphs};
 use crate::outbox::Placement;
-use crate::readiness::Checked;
+use crate::readiness::PushedChecks;
 use crate::statuses::Assessed;
 
 /// For one turn, like the next. The rest goes into its comment.
@@ -151,7 +151,7 @@ impl Contribution {
             && self.notes.own_commits.iter().all(|own| own != commit);
         let has_pushed = is_new && !is_persons;
         self.take_assessment(session);
-        self.notes.checked = Checked::of(session, turn.has_checks);
+        self.notes.pushed_checks = PushedChecks::of(session, turn.has_checks);
         let is_reworded = self.describe(session, turn, has_pushed);
         let message = self.notes.answering.take();
         let is_task = message.is_none() && !session.is_live;

@@ -188,14 +188,17 @@ impl Contribution {
             }
             Outcome::Published(commit) => self.published(session, turn, &commit, now_ms),
         }
-        (self.notes.examined, self.notes.requests_served) = (session.stage(), requests);
+        self.notes.examined = session.revision();
+        self.notes.requests_served = requests;
         // A person may have spoken while the session worked, and that may be the way out.
         if self.has_person_waiting()
             && let Some(obstacle) = self.notes.obstacle.take()
         {
             self.reply_before_push(turn, &obstacle);
         }
-        self.notes.obstacle.iter_mut().for_each(|obstacle| obstacle.stage = Some(session.stage()));
+        if let Some(obstacle) = &mut self.notes.obstacle {
+            obstacle.revision = Some(session.revision());
+        }
     }
 
     pub(crate) fn saw_head(&mut self, commit: &str, now_ms: u64) {

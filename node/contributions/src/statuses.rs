@@ -34,7 +34,7 @@ impl Session {
     /// Its checks have failed, inside the session or in a fresh sandbox.
     pub(crate) fn has_failed_checks(&self) -> bool {
         let evidence = self.assessment.as_ref().and_then(|assessment| assessment.evidence.as_ref());
-        self.checks.as_ref().is_some_and(|report| report.state() == checks::CheckState::Failed)
+        self.checks.as_ref().is_some_and(|report| report.state() == checks::CheckStatus::Failed)
             || evidence.is_some_and(|evidence| evidence.change.holds == Some(false))
     }
 }

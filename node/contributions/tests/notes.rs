@@ -104,9 +104,9 @@ fn every_field_and_variant_of_the_third_releases_notes_is_kept() {
         let notes = json!({
             "is_about_pull": true, "requester": "writer", "profile": "careful",
             "heard": {"7": {"before": 11, "events": [[12, "label-1"]]}},
-            "waiting": messages, "answering": messages[0], "rounds": 1, "examined": "stage", "requests_served": 2,
+            "waiting": messages, "answering": messages[0], "rounds": 1, "examined": "yh7nn083y0 2 ended", "requests_served": 2,
             "needs_run": true, "merges_base": true, "attempts": 3, "approved": ["d4"], "head": head,
-            "obstacle": {"kind": kind, "reason": "It cannot.", "stage": "stage", "quote": "Which?"},
+            "obstacle": {"kind": kind, "reason": "It cannot.", "stage": "yh7nn083y0 2 live", "quote": "Which?"},
             "asked": "d5", "problem": "The forge is away.", "report": report, "outbox": outbox,
         });
         assert_notes_kept(&notes.to_string());

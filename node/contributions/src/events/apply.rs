@@ -13,6 +13,7 @@ use crate::facts::{Act, Budget};
 use crate::marker::{Memo, digest};
 use crate::messages::{self, for_forge, for_model, paragraphs};
 use crate::plan::{self, PlanStep};
+use crate::revision::Revision;
 
 const REMARKS_BYTES_MAX: usize = 24 << 10;
 
@@ -136,7 +137,7 @@ impl EventReader<'_> {
             contribution.end(ContributionState::Closed, messages::PULL_CLOSED);
         } else if !contribution.is_open() && !self.is_superseded {
             contribution.status.state = ContributionState::Working;
-            contribution.notes.examined.clear();
+            contribution.notes.examined = Revision::default();
             contribution.notes.outbox.reopen();
         }
         for event in thread.events.iter().filter(|event| event.kind == EventKind::Dequeued) {

@@ -400,6 +400,6 @@ fn previous(thread: &Thread, all: &[Arc<Contribution>]) -> Option<Arc<Contributi
         .filter(|row| row.session.is_some() && [row.origin(), row.pull_request()].contains(&Some(thread.id)));
     let session = here.max_by_key(|row| row.notes.began_ms)?.session;
     let of_session = || all.iter().filter(|row| row.session == session);
-    let is_free = of_session().all(|row| row.notes.outbox.has_taken_leave && !row.is_scheduled);
+    let is_free = of_session().all(|row| row.notes.outbox.has_posted_closing_comment && !row.is_scheduled);
     of_session().max_by_key(|row| row.notes.began_ms).filter(|_| is_free).cloned()
 }

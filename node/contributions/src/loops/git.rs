@@ -10,7 +10,7 @@ use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
 use crate::messages::for_forge;
-use crate::readiness::Checked;
+use crate::readiness::PushedChecks;
 use crate::results::Outcome;
 
 #[derive(Debug, Default)]
@@ -122,7 +122,7 @@ async fn why_not_to_author(
         Some("the project no longer allows a push to this branch")
     } else if session.has_failed_checks() {
         Some("its checks fail")
-    } else if Checked::of(session, false).is_some_and(|checked| checked != Checked::Done) {
+    } else if PushedChecks::of(session, false).is_some_and(|checks| !checks.allow_ready()) {
         Some("its checks have not run")
     } else if branch == setting.base_branch
         || branch == forge.access().await?.default_branch

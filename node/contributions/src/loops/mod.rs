@@ -175,7 +175,7 @@ impl SessionLoop {
             .cluster
             .contributions()
             .into_iter()
-            .filter(|contribution| !contribution.notes.outbox.has_taken_leave)
+            .filter(|contribution| !contribution.notes.outbox.has_posted_closing_comment)
         {
             let now = (contribution.revision, project.facts(&contribution));
             if seen.get(&contribution.id) == Some(&now)

@@ -10,7 +10,7 @@ use super::{
 use crate::contribution::{Cause, Contribution, Message, Obstacle, ObstacleKind, Rest};
 use crate::facts::{Cost, OpenQuestion, Permission, Session, Setting, Turn};
 use crate::outbox::{Comment, Placement};
-use crate::readiness::Checked;
+use crate::readiness::PushedChecks;
 
 /// A forge takes 65,536 characters, and the cluster adds its own.
 pub(crate) const PROSE_BYTES_MAX: usize = 40_000;
@@ -223,7 +223,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     });
     let held = contribution
         .held_by_checks()
-        .filter(|_| contribution.is_open() && notes.checked != Some(Checked::Failed));
+        .filter(|_| contribution.is_open() && notes.pushed_checks != Some(PushedChecks::FAILED));
     let warnings =
         Vec::from_iter(notes.report.warnings.iter().map(|warning| format!("- {}", sentence(warning))));
     let warnings = (!warnings.is_empty()).then(|| format!("**Warnings**\n\n{}", warnings.join("\n")));

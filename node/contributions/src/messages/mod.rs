@@ -123,12 +123,13 @@ pub(crate) fn fails_on_base(base: &str) -> String {
     format!("CI fails, but the same jobs fail on {base}, so the session leaves them alone")
 }
 
+pub(crate) const WARNINGS_UNKNOWN: &str = "a host of an earlier release ran a part of this work, so warnings of the tasks that it builds on may be missing";
 pub(crate) const CHECKS_RUN: &str = "its checks are running";
 
 pub(crate) fn checks_failed(session: &Session) -> String {
     let is_new = |result: &&checks::CheckResult| !result.failure.is_empty() && !result.fails_on_base;
     let has_failed = |report: &&checks::CheckReport| {
-        report.state() == checks::CheckState::Failed && report.results.iter().any(|result| is_new(&result))
+        report.state() == checks::CheckStatus::Failed && report.results.iter().any(|result| is_new(&result))
     };
     let Some(report) = session.checks.as_ref().filter(has_failed) else {
         return format!("{CHECKS_FAIL} in a fresh sandbox");
