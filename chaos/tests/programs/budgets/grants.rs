@@ -21,6 +21,12 @@ fn a_budget_exhausted_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
     let parked = farm.await_session(&name, "parked", |session| session["state"] == "parked");
     assert!(text(&parked, "detail").contains("project:web") && farm.stub.requests().len() == 2, "{parked}");
     assert!(run(&farm, "budget explain web-1").ok().stdout.contains("does not cover"));
+    assert!(parked["stage"] == "needs_you" && parked["status_reason"]["kind"] == "budget", "{parked}");
+    let explained = run(&farm, "explain web-1").ok();
+    assert!(
+        explained.stdout.contains("does not cover") && explained.stdout.contains("budget set"),
+        "{explained}"
+    );
     assert_eq!(
         ["budget.warned", "budget.exhausted", "session.parked"].map(|kind| events(&farm, kind)),
         [1; 3]

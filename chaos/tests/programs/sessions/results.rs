@@ -185,6 +185,8 @@ fn what_setup_and_checks_make_is_no_work_and_ignored_work_is_named() {
     );
     launch(&farm, "--name job", "say: Which one?");
     ends(&farm, "job", "needs_answer");
+    let asking = farm.session("job");
+    assert!(asking["state"] == "resting" && asking["status_reason"]["kind"] == "needs_answer", "{asking}");
     farm.cli(&["resume", "job", "-m", "say: And which now?"]).ok();
     ends(&farm, "job", "needs_answer");
     farm.cli(&["resume", "job", "-m", "run: mkdir dist; touch code dist/code run.log"]).ok();
