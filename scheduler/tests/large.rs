@@ -239,6 +239,7 @@ fn five_projects_share_three_unequal_hosts_by_their_weights() {
             sandbox: None,
             tells_overlaps: None,
             gathers_evidence: None,
+            unsandboxed_tasks: None,
             reviewer: None,
             repository: None,
         };

@@ -91,6 +91,10 @@ struct SetArgs {
     /// Have the agent and model of this profile review each sandboxed task; "" for no review.
     #[arg(long, value_name = "PROFILE", help_heading = heading::SANDBOX)]
     second_opinion: Option<String>,
+    /// Give tasks a sandbox unless their launch names another isolation. On by default. Without one, tasks get no evidence.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(help_heading = heading::SANDBOX)]
+    sandbox_tasks: Option<bool>,
     /// The least isolation of the project's runners. A launch or a host can ask for more.
     #[arg(long, value_enum, ignore_case = true)]
     isolation: Option<Isolation>,
@@ -194,6 +198,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         tells_overlaps: args.tell_overlaps,
         gathers_evidence: args.evidence,
         reviewer: args.second_opinion.clone(),
+        unsandboxed_tasks: args.sandbox_tasks.map(|sandboxed| !sandboxed),
         time_zone: args.time_zone.clone(),
         isolation: isolation::to_proto(args.isolation),
         sandbox: args.sandbox.to_proto(),
@@ -217,6 +222,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
         && request.tells_overlaps.is_none()
         && request.gathers_evidence.is_none()
         && request.reviewer.is_none()
+        && request.unsandboxed_tasks.is_none()
         && !request.sets_command
     {
         return Err(Failure::usage("there is nothing to change")
@@ -241,7 +247,7 @@ async fn update_project(app: &App, project: &str, args: &SetArgs) -> Result<Exit
             .cause("the node runs a release that does not look for overlaps")
             .advise("update the nodes"));
     }
-    response.project.iter().try_for_each(|project| confirm_assessment(args, project))?;
+    response.project.iter().try_for_each(|project| confirm_stored(args, project))?;
     for entry in args.sandbox.allow.iter().filter(|entry| is_loopback(entry)) {
         view::print_message(&format!(
             "warning: inside a sandbox, {} means the sandbox itself; to reach a server on the host, allow the host's name or network address, and add that address to `agent.egress_private`",
@@ -266,7 +272,12 @@ fn is_loopback(entry: &str) -> bool {
     ["localhost", "127.0.0.1", "[::1]"].contains(&host) || host.ends_with(".localhost")
 }
 
-fn confirm_assessment(args: &SetArgs, project: &stratavore_proto::v1::Project) -> Result<()> {
+fn confirm_stored(args: &SetArgs, project: &stratavore_proto::v1::Project) -> Result<()> {
+    if args.sandbox_tasks == Some(false) && !project.unsandboxed_tasks {
+        return Err(Failure::new(Exit::Generic, "--sandbox-tasks was not stored")
+            .cause("the node runs a release that does not have this setting")
+            .advise("update every node, then run `stratavore cluster finalize`"));
+    }
     let wants_review = args.second_opinion.as_ref().is_some_and(|profile| !profile.is_empty());
     if (args.evidence == Some(true) && !project.gathers_evidence)
         || (wants_review && project.reviewer.is_none())

@@ -43,6 +43,8 @@ pub(crate) struct ProjectJson {
     gathers_evidence: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     reviewer: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    unsandboxed_tasks: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -72,6 +74,7 @@ impl From<&v1::Project> for ProjectJson {
             tells_overlaps: project.tells_overlaps,
             gathers_evidence: project.gathers_evidence,
             reviewer: project.reviewer.clone(),
+            unsandboxed_tasks: project.unsandboxed_tasks,
             agent: project.agent.clone(),
             time_zone: project.time_zone.clone(),
             description: project.description.clone(),
@@ -112,6 +115,10 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
     headers.extend(verbose.then_some("EVIDENCE"));
     let has_reviewers = projects.iter().any(|project| project.reviewer.is_some());
     headers.extend(has_reviewers.then_some("REVIEWER"));
+    let has_unsandboxed = projects.iter().any(|project| project.unsandboxed_tasks);
+    if has_unsandboxed {
+        headers.push("TASKS");
+    }
     headers.push("COMMAND");
     let mut table = Table::new(&headers).never_truncate(verbose);
     for project in projects {
@@ -141,6 +148,9 @@ fn build_table(projects: &[v1::Project], verbose: bool) -> Table {
         row.extend(has_overlaps.then(|| if project.tells_overlaps { "told" } else { "-" }.into()));
         row.extend(verbose.then(|| if project.gathers_evidence { "on" } else { "off" }.into()));
         row.extend(has_reviewers.then(|| project.reviewer.as_deref().unwrap_or("-").into()));
+        if has_unsandboxed {
+            row.push(if project.unsandboxed_tasks { "unsandboxed" } else { "sandboxed" }.into());
+        }
         row.push(command.into());
         table.add_row(row);
     }

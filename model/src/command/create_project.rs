@@ -98,6 +98,7 @@ impl CommandHandler for CreateProject {
             needs_check_port: false,
             needs_services: false,
             reviewer: None,
+            unsandboxed_tasks: false,
             // The project's share of a busy cluster, relative to other projects. 0 counts as 1.
             weight: 0,
             // The weakest isolation: runners use the same Unix user as the host agent.

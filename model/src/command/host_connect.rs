@@ -436,6 +436,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
             names_given: 0,
             tells_overlaps: false,
             gathers_evidence: false,
+            unsandboxed_tasks: false,
             needs_test_reports: false,
             needs_check_port: false,
             needs_services: false,

@@ -47,6 +47,8 @@ pub struct UpdateProject {
     /// An empty string clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reviewer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unsandboxed_tasks: Option<bool>,
 }
 
 impl CommandHandler for UpdateProject {
@@ -87,6 +89,9 @@ impl CommandHandler for UpdateProject {
         self.tells_overlaps.iter().for_each(|tells| audit.add("tell_overlaps", tells));
         self.gathers_evidence.iter().for_each(|gathers| audit.add("evidence", gathers));
         audit.add_quoted("second_opinion", &self.reviewer);
+        if let Some(unsandboxed) = self.unsandboxed_tasks {
+            audit.add("sandbox_tasks", !unsandboxed);
+        }
         audit.add_quoted("command", &self.command);
     }
 
@@ -111,6 +116,7 @@ impl CommandHandler for UpdateProject {
         }
         project.tells_overlaps = self.tells_overlaps.unwrap_or(project.tells_overlaps);
         project.gathers_evidence = self.gathers_evidence.unwrap_or(project.gathers_evidence);
+        project.unsandboxed_tasks = self.unsandboxed_tasks.unwrap_or(project.unsandboxed_tasks);
         if let Some(name) = &self.reviewer {
             let profile =
                 (!name.is_empty()).then(|| crate::profile::resolve_shared(tx.state(), &self.project, name));

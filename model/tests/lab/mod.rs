@@ -222,6 +222,7 @@ impl Lab {
             sandbox: None,
             tells_overlaps: None,
             gathers_evidence: None,
+            unsandboxed_tasks: None,
             reviewer: None,
             repository: Some(Box::new(change)),
         }))

@@ -103,6 +103,7 @@ fn projects(lab: &mut Lab) {
         sandbox: None,
         tells_overlaps: None,
         gathers_evidence: None,
+        unsandboxed_tasks: None,
         reviewer: None,
         repository: None,
     }))

@@ -29,6 +29,9 @@ use crate::time_zone;
 /// How long the removal of a project waits for its data to leave the session store.
 const FREEING_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Nodes of earlier cluster versions would ignore `unsandboxed_tasks`, so their state would differ (rule P22).
+const UNSANDBOXED_TASKS_VERSION: u32 = 11;
+
 fn project_from_reply(state: &State, reply: &Reply) -> Option<Project> {
     let Reply::Project(name) = reply else { return None };
     state.project(name).map(|record| project::to_proto(record, state))
@@ -93,7 +96,11 @@ impl Api {
             tells_overlaps,
             gathers_evidence,
             reviewer,
+            unsandboxed_tasks,
         } = request;
+        if unsandboxed_tasks.is_some() {
+            self.require_cluster_version(UNSANDBOXED_TASKS_VERSION).await?;
+        }
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
         let update = UpdateProject {
@@ -110,6 +117,7 @@ impl Api {
             tells_overlaps,
             gathers_evidence,
             reviewer,
+            unsandboxed_tasks,
         };
         if let Some(name) = update.reviewer.as_ref().filter(|name| !name.is_empty()) {
             self.confirm_state_is_current().await?;

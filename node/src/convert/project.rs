@@ -44,6 +44,7 @@ pub(crate) fn to_proto(record: &ProjectRecord, state: &State) -> v1::Project {
         tells_overlaps: record.tells_overlaps,
         gathers_evidence: record.gathers_evidence,
         reviewer: record.reviewer.clone(),
+        unsandboxed_tasks: record.unsandboxed_tasks,
         runners: u32::try_from(state.live_runner_count_of(&record.name)).unwrap_or(u32::MAX),
         created_at_unix_ms: id::millis_to_proto(record.created_at),
         time_zone: record.time_zone.clone(),

@@ -200,6 +200,7 @@ mod tests {
             names_given: 0,
             tells_overlaps: false,
             gathers_evidence: false,
+            unsandboxed_tasks: false,
             needs_test_reports: false,
             needs_check_port: false,
             needs_services: false,
