@@ -1,10 +1,12 @@
 //! Decides what a launch means: [`complete`] turns what a person chose, and the project, into the spec that the cluster stores.
 //!
 //! The node calls it for every request that has choices. The command line calls it too, but only to learn which settings to
-//! upload, and for a plain command or a dry run.
+//! upload, and for a plain command. [`first_run`] and [`next_run`] build the launches that start and continue a task.
 
 mod command;
+mod first_run;
 mod mode;
+mod next_run;
 mod profile;
 #[cfg(test)]
 mod tests;
@@ -18,7 +20,9 @@ use stratavore_proto::v1::{
 
 pub use self::command::change_model;
 use self::command::{build_command, names_model, takes_task_as_message};
-pub use self::mode::{continue_from, mode_of};
+pub use self::first_run::{begin_as_chat, first_run, needs_an_end};
+pub use self::mode::{continue_from, is_agent_task, mode_of};
+pub use self::next_run::{changes_settings, lasting_settings, next_run};
 pub use self::profile::with_profile;
 pub use self::workflow::{attempts, is_workflow};
 

@@ -39,6 +39,13 @@ pub fn mode_of(spec: &RunnerSpec) -> Mode {
     })
 }
 
+/// Whether a complete spec is that of a coding agent's task, or of a chat that its host may run as one.
+#[must_use]
+pub fn is_agent_task(spec: &RunnerSpec) -> bool {
+    let Some(session) = &spec.session else { return false };
+    kind_of(spec) != Kind::Command && (mode_of(spec) == Mode::Task || session.task_if_checked)
+}
+
 /// Gives a spec that resumes or forks the session with the spec `earlier` its mode and its prompt. Only a new command ends a task.
 pub fn continue_from(spec: &mut RunnerSpec, earlier: &RunnerSpec) {
     let kind = kind_of(spec);

@@ -1,0 +1,106 @@
+//! Turns a request to start a task into the launch that makes its first run.
+
+use stratavore_proto::v1::{LaunchChoices, LaunchRunnersRequest, RunnerSpec, StartTaskRequest, Upload};
+
+use crate::Refusal;
+
+/// The launch of a task, without a terminal. Its agent, its isolation and `unattended` are still only what the person has named.
+///
+/// # Errors
+/// Refuses an empty prompt.
+pub fn first_run(request: StartTaskRequest) -> Result<LaunchRunnersRequest, Refusal> {
+    // Every field is listed, so that a new one does not compile until it has a meaning.
+    let StartTaskRequest {
+        request_id,
+        project,
+        prompt,
+        name,
+        agent,
+        model,
+        profile,
+        branch,
+        checks,
+        pull_request,
+        plan,
+        cost_limit,
+        max_runtime_ms,
+        token_limit,
+        isolation,
+        attempts,
+        choose,
+        after,
+        host,
+        command,
+        workspace,
+        upload,
+        home,
+        no_queue,
+        god,
+        // These two depend on the profile, so the node decides them.
+        unattended: _,
+        chat_if_unchecked: _,
+    } = request;
+    if prompt.trim().is_empty() {
+        return Err(Refusal {
+            field: "prompt",
+            what: "the task is empty",
+            why: "the coding agent would have nothing to do",
+            next: "give it a prompt",
+        });
+    }
+    let Upload { origin, inputs, file, workdir } = upload.unwrap_or_default();
+    let spec = RunnerSpec {
+        command,
+        workdir,
+        host,
+        max_runtime_ms,
+        god,
+        token_limit,
+        file,
+        isolation,
+        ..Default::default()
+    };
+    let choices = LaunchChoices {
+        agent,
+        workspace,
+        model,
+        task: Some(prompt),
+        home,
+        origin,
+        branch,
+        inputs,
+        checks,
+        pull_request,
+        profile,
+        after,
+        attempts,
+        choose,
+        cost_limit,
+        waits_for_busy_host: no_queue,
+        plan,
+        ..Default::default()
+    };
+    Ok(LaunchRunnersRequest {
+        request_id,
+        project,
+        name,
+        spec: Some(spec),
+        no_queue,
+        choices: Some(choices),
+        ..Default::default()
+    })
+}
+
+/// Whether the choices ask for something that happens when a task ends, which a chat never does by itself.
+#[must_use]
+pub fn needs_an_end(choices: &LaunchChoices) -> bool {
+    choices.checks.is_some() || choices.pull_request || choices.plan || crate::is_workflow(choices)
+}
+
+/// Makes the task the first message of a chat. Its host still runs it as a task if `.stratavore.yaml` has checks.
+pub fn begin_as_chat(choices: &mut LaunchChoices) {
+    choices.message = choices.task.take().unwrap_or_default();
+    choices.chat = true;
+    choices.task_if_checked = true;
+    choices.waits_for_busy_host = false;
+}
