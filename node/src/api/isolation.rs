@@ -1,21 +1,29 @@
 //! Decides how isolated a launch is, as far as that depends on more than its project (rule X2 in docs/internals/protocol.md).
 
-use stratavore_model::{Code, HostId, Isolation, Rejected, RunnerRecord, RunnerSpec, State};
+use stratavore_journal::names;
+use stratavore_model::workflow::{self, Task};
+use stratavore_model::{Code, HostId, Isolation, ProjectName, Rejected, RunnerRecord, RunnerSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
 use crate::api::Api;
 use crate::convert::credentials::Run;
-use crate::convert::isolation;
+use crate::convert::{defaults, isolation};
 use crate::error::ApiError;
 
 impl Api {
+    /// The level of a launch for which nothing else decides.
+    pub(super) fn cluster_isolation(&self) -> Isolation {
+        Isolation::parse(&self.sessions.config.isolation).unwrap_or_default()
+    }
+
     /// Fills in the level of a launch that names none. Refuses one that asks for less than its project requires, because apply
     /// would override that choice without a word.
     pub(super) fn choose_isolation(&self, request: &mut v1::LaunchRunnersRequest) -> Result<(), ApiError> {
         let (project, Some(spec)) = (&request.project, &mut request.spec) else { return Ok(()) };
         let named = isolation::from_proto("spec.isolation", spec.isolation)?;
-        let required = self.raft.read(|state| Some(state.project(&project.parse().ok()?)?.isolation));
+        let name = project.parse::<ProjectName>().ok();
+        let required = self.raft.read(|state| Some(state.project(name.as_ref()?)?.isolation));
         if let Some(required) = required.filter(|required| named.is_some_and(|named| named < *required)) {
             let message = format!("project {project} requires --isolation {}", required.as_str());
             // A session's earlier level is sent along, too.
@@ -29,11 +37,17 @@ impl Api {
         let source = self
             .raft
             .read(|state| source_of(state, spec).map(|source| (source.isolation, source.image.clone())));
-        let level = named.unwrap_or_else(|| match &source {
+        let level = match (named, &source) {
+            (Some(level), _) => level,
+            _ if is_new_task(spec) => self.raft.read(|state| {
+                let record = name.as_ref().and_then(|name| state.project(name));
+                let workspace = spec.session.as_ref().map(v1::SessionSpec::workspace).unwrap_or_default();
+                defaults::task_isolation(record, self.cluster_isolation(), spec, workspace)
+            })?,
             _ if !spec.image.is_empty() => Isolation::Container,
-            Some((level, _)) => Some(*level).filter(|level| level.is_sandboxed()).unwrap_or_default(),
-            None => Isolation::parse(&self.sessions.config.isolation).unwrap_or_default(),
-        });
+            (None, Some((level, _))) => Some(*level).filter(|level| level.is_sandboxed()).unwrap_or_default(),
+            (None, None) => self.cluster_isolation(),
+        };
         if named.is_none() {
             spec.isolation = isolation::to_proto(level);
         }
@@ -42,6 +56,39 @@ impl Api {
             spec.image = image;
         }
         Ok(())
+    }
+}
+
+/// Whether the launch begins a coding agent's task. A resume or a fork keeps the isolation that its session had.
+pub(super) fn is_new_task(spec: &v1::RunnerSpec) -> bool {
+    let is_new = |session: &v1::SessionSpec| {
+        session.id.is_empty()
+            && session.origin.as_ref().is_none_or(|origin| origin.scope.starts_with(names::UPLOAD_PREFIX))
+    };
+    stratavore_launch::is_agent_task(spec) && spec.session.as_ref().is_some_and(is_new)
+}
+
+/// Gives a sandbox to each task that comes after a sandboxed one, because what that wrote must not run outside. `order` has every
+/// task after its predecessors. A task that `names_level` keeps it, and apply refuses that if it is too low.
+pub(super) fn inherit_sandboxes(state: &State, tasks: &mut [Task], order: &[usize], names_level: &[bool]) {
+    for &at in order.iter().filter(|at| !names_level[**at]) {
+        let project = &tasks[at].project;
+        let is_sandboxed = |name: &String| {
+            let has_name = |other: &&Task| {
+                other.project == *project && other.name.as_ref().is_some_and(|own| own.as_str() == name)
+            };
+            match tasks.iter().find(has_name) {
+                Some(other) => other.specs().any(|spec| spec.isolation.is_sandboxed()),
+                None => workflow::resolve(state, project, name)
+                    .is_ok_and(|found| found.spec.isolation.is_sandboxed()),
+            }
+        };
+        if tasks[at].after.iter().any(is_sandboxed) {
+            let task = &mut tasks[at];
+            for spec in task.rivals.iter_mut().chain([&mut task.spec]) {
+                spec.isolation = spec.isolation.max(Isolation::Sandbox);
+            }
+        }
     }
 }
 

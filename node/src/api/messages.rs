@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
+use stratavore_adapter::ChatCommand;
 use stratavore_journal::{names, remote};
 use stratavore_model::command::{SendMessages, WithdrawMessage};
 use stratavore_model::session::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
@@ -202,6 +203,23 @@ impl Api {
         request.data = data.slice_ref(rest);
         let typed = self.type_input(caller, request, audit_action).await?;
         Ok(if stored { SendInputResponse { taken, stored, unfinished } } else { typed })
+    }
+
+    /// Stores `text` as one message, which can never answer a question.
+    pub(super) async fn store_message(
+        &self,
+        caller: &Authorized<Operate>,
+        runner: RunnerId,
+        session: Uuid,
+        request_id: Uuid,
+        text: &str,
+    ) -> Result<(), ApiError> {
+        self.check_may_give_input(caller, runner.as_str())?;
+        let line = ChatCommand::Say(text.into()).encode();
+        let open = Open { runner, session, has_begun: false, is_asking: Some(false) };
+        let pieces = self.pieces_of(open, request_id, vec![(line.trim_end().as_bytes(), true)]).await?;
+        let command = Command::SendMessages(SendMessages { runner, pieces, how: "send".into() });
+        self.propose_and_respond(caller, &request_id.to_string(), Ok(command), |_, _| Some(())).await
     }
 
     async fn await_destination(

@@ -13,6 +13,7 @@ mod certificate;
 mod change_action;
 pub(crate) mod clock_reset;
 mod cluster;
+mod continuation;
 mod dry_run;
 mod environments;
 mod events;
@@ -40,11 +41,13 @@ mod providers;
 mod quotas;
 mod resolve;
 pub(crate) mod runner_calls;
+mod runner_tasks;
 mod runners;
 mod schedules;
 mod secrets;
 mod sessions;
 mod similar;
+mod tasks;
 mod terminal;
 mod terminal_audit;
 mod tokens;
@@ -170,7 +173,7 @@ impl Api {
         let request_id = Some(id::parse_request_id(request_id)?);
         let entry =
             Entry { actor: caller.actor().clone(), request_id, at: id::now(), term: None, command: command? };
-        self.check_version_allows(&entry.command).await?;
+        self.require_cluster_version(entry.command.min_cluster_version()).await?;
         let reply = self.placer.propose(entry, MUTATION_TIMEOUT).await?.reply.into_result()?;
         self.raft.read(|state| respond(state, &reply)).ok_or_else(|| {
             ApiError::Internal(format!(
@@ -195,10 +198,9 @@ impl Api {
         self.quarantine.check_can_serve().map_err(|reason| ReadError::Unavailable(reason).into())
     }
 
-    /// Refuses a command that is newer than the cluster's version. Apply would refuse it too, but a node of the previous release stops
-    /// at a command that it cannot read (rule P22).
-    async fn check_version_allows(&self, command: &Command) -> Result<(), ApiError> {
-        let version = command.min_cluster_version();
+    /// Refuses a request that is newer than the cluster's version. That cannot be left to apply, because a node of the previous
+    /// release stops at a command that it cannot read (rule P22).
+    async fn require_cluster_version(&self, version: u32) -> Result<(), ApiError> {
         let is_finalized = || self.raft.read(|state| state.is_version_at_least(version));
         // The local state might be out of date, so let it catch up and check again before refusing.
         if is_finalized() || self.prepare_read(None).await.map(|_| is_finalized())? {

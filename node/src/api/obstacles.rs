@@ -4,8 +4,8 @@
 use stratavore_adapter::CodingAgent;
 use stratavore_model::runner::sandbox::HOST_LOGIN;
 use stratavore_model::session::PROGRAM_FEATURE_PREFIX;
-use stratavore_model::{HostRecord, HostState, Isolation, ProjectName, RunnerRecord, State};
-use stratavore_proto::v1::{Obstacle, ObstacleKind};
+use stratavore_model::{Code, HostRecord, HostState, Isolation, ProjectName, Rejected, RunnerRecord, State};
+use stratavore_proto::v1::{self, Obstacle, ObstacleKind};
 
 use crate::convert::credentials::{Credentials, Run};
 
@@ -24,26 +24,73 @@ fn obstacle(kind: ObstacleKind, what: impl Into<String>, next: impl Into<String>
     Obstacle { kind: kind.into(), what: what.into(), next: next.into(), secret: None }
 }
 
+const DOCTOR: &str = "`stratavore doctor` says why, and what to install";
+
+/// `pinned` is the name or id of the only host that the launch may use.
+fn ready_hosts<'s>(state: &'s State, pinned: Option<&str>) -> Vec<&'s HostRecord> {
+    let is_wanted = |host: &&HostRecord| {
+        pinned.is_none_or(|name| host.name.as_str() == name || host.id.to_string() == name)
+    };
+    state.hosts().filter(|host| host.state == HostState::Ready).filter(is_wanted).collect()
+}
+
+fn may_get_hosts(state: &State, pinned: Option<&str>) -> bool {
+    pinned.is_none() && state.pools().any(|pool| !pool.is_closing && pool.settings.max > 0)
+}
+
+/// What to do if no host offers `level`.
+fn isolation_advice(state: &State, project: &ProjectName, level: Isolation) -> String {
+    let required = state.project(project).map(|project| project.isolation).unwrap_or_default();
+    if level != Isolation::Sandbox || required.is_sandboxed() {
+        return DOCTOR.into();
+    }
+    format!(
+        "{DOCTOR}; to do without a sandbox, use --isolation {}, or run `stratavore projects set {project} --sandbox-tasks=false`",
+        required.as_str()
+    )
+}
+
+/// Returns a warning for a new task that would wait because none of its hosts has a sandbox.
+///
+/// # Errors
+/// Refuses such a task if it must not wait.
+pub(super) fn check_sandbox_is_offered(
+    state: &State,
+    request: &v1::LaunchRunnersRequest,
+) -> Result<Option<String>, Rejected> {
+    let (Some(spec), Ok(project)) = (&request.spec, request.project.parse::<ProjectName>()) else {
+        return Ok(None);
+    };
+    if spec.isolation() != v1::Isolation::Sandbox || !super::isolation::is_new_task(spec) {
+        return Ok(None);
+    }
+    let pinned = Some(spec.host.as_str()).filter(|host| !host.is_empty());
+    let hosts = ready_hosts(state, pinned);
+    let is_offered = hosts.iter().any(|host| Isolation::Sandbox.is_offered_by(host));
+    // Without any host, the launch says that it waits for one.
+    if is_offered || hosts.is_empty() || may_get_hosts(state, pinned) {
+        return Ok(None);
+    }
+    let what =
+        pinned.map_or_else(|| "no host has a sandbox".into(), |name| format!("{name} lacks a sandbox"));
+    let next = isolation_advice(state, &project, Isolation::Sandbox);
+    if request.no_queue {
+        return Err(Rejected::new(Code::NoSuitableHost, format!("{what}, so the task cannot start"), next));
+    }
+    Ok(Some(format!("warning: {what}, so the task waits; {next}")))
+}
+
 impl Needs<'_> {
     pub(super) fn obstacles(&self, state: &State) -> Vec<Obstacle> {
-        let may_get_hosts =
-            self.host.is_none() && state.pools().any(|pool| !pool.is_closing && pool.settings.max > 0);
-        let mut all = if may_get_hosts { Vec::new() } else { self.missing_on_hosts(state) };
+        let mut all = if may_get_hosts(state, self.host) { Vec::new() } else { self.missing_on_hosts(state) };
         let refusal =
             self.credentials.certain_refusal().map(|(what, next)| obstacle(ObstacleKind::Login, what, next));
         all.extend(refusal.or_else(|| self.missing_login(state)));
         all
     }
 
-    fn hosts<'s>(&self, state: &'s State) -> Vec<&'s HostRecord> {
-        let is_wanted = |host: &&HostRecord| {
-            self.host.is_none_or(|name| host.name.as_str() == name || host.id.to_string() == name)
-        };
-        state.hosts().filter(|host| host.state == HostState::Ready).filter(is_wanted).collect()
-    }
-
     fn missing_on_hosts(&self, state: &State) -> Vec<Obstacle> {
-        let all = self.hosts(state);
+        let all = ready_hosts(state, self.host);
         if all.is_empty() {
             let what =
                 self.host.map_or_else(|| "no host is ready".into(), |name| format!("{name} is not ready"));
@@ -64,13 +111,13 @@ impl Needs<'_> {
             found.push(obstacle(kind, format!("{subject} {what}"), next));
         };
         let level = self.isolation;
-        let doctor = "`stratavore doctor` says why, and what to install";
         let what =
             if level.is_sandboxed() { format!("a {}", level.as_str()) } else { "accounts for people".into() };
-        require(ObstacleKind::Isolation, &|host| level.is_offered_by(host), &what, doctor);
+        let next = isolation_advice(state, self.project, level);
+        require(ObstacleKind::Isolation, &|host| level.is_offered_by(host), &what, &next);
         if state.project(self.project).is_some_and(|project| project.has_docker_at(level)) {
             let what = "the Docker engine that the project's @docker asks for";
-            require(ObstacleKind::Docker, &|host| level.has_docker_on(host), what, doctor);
+            require(ObstacleKind::Docker, &|host| level.has_docker_on(host), what, DOCTOR);
         }
         if level.is_sandboxed() {
             require(
@@ -99,7 +146,7 @@ impl Needs<'_> {
         }
         let program = format!("{PROGRAM_FEATURE_PREFIX}{}", agent.program);
         let samples = state.pools().filter_map(|pool| Some(&pool.sample.as_ref()?.features));
-        let known = self.hosts(state).into_iter().map(|host| &host.features).chain(samples);
+        let known = ready_hosts(state, self.host).into_iter().map(|host| &host.features).chain(samples);
         let hosts = Vec::from_iter(known.filter(|features| features.contains(&program)));
         let all_report = |feature: String| hosts.iter().all(|features| features.contains(&feature));
         // The login of a person's own account is not known.
@@ -123,6 +170,9 @@ impl Needs<'_> {
 
 /// What the person who launched `runner` should know about its keys.
 pub(super) fn login_notes(state: &State, runner: &RunnerRecord) -> Vec<String> {
+    if runner.spec.session.as_ref().is_some_and(|spec| spec.starts_without_model(state)) {
+        return Vec::new();
+    }
     let credentials = Run::of(&runner.created_by, &runner.project, &runner.spec).credentials(state);
     let mut notes = credentials.launch_notes();
     if credentials.refusal().is_none() {

@@ -12,8 +12,8 @@ use stratavore_model::command::UseTerminal;
 use stratavore_model::runner::Want;
 use stratavore_model::state::query;
 use stratavore_model::{
-    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, RunnerSpec, State,
-    session,
+    Code, Command, Epoch, HostId, Parent, ProjectRecord, Rejected, RunnerId, RunnerRecord, RunnerSpec,
+    SessionRecord, State, session,
 };
 use stratavore_proto::v1::{self, store_request::Verb};
 
@@ -32,11 +32,11 @@ const PAGE_BYTES_MAX: usize = 512 * 1024;
 
 /// An authenticated runner that makes a call. It is running, and the person who launched it has at least the developer role in
 /// the runner's project.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct RunnerCaller {
     /// The person who launched the runner.
-    launcher: Authorized<Operate>,
-    runner: RunnerRecord,
+    pub(super) launcher: Authorized<Operate>,
+    pub(super) runner: RunnerRecord,
 }
 
 /// Builds the error for an action that a runner is not allowed to take.
@@ -46,7 +46,7 @@ pub(crate) fn not_allowed_for_runner(action: &str) -> Rejected {
 
 impl RunnerCaller {
     /// A sandbox sees only the sessions that it has started (rule X1).
-    fn can_see(&self, state: &State, session: &str) -> bool {
+    pub(super) fn can_see(&self, state: &State, session: &str) -> bool {
         let record = session.parse().ok().and_then(|id| state.session(id));
         !self.runner.spec.isolation.is_sandboxed()
             || record.is_some_and(|record| self.can_control(&record.spec))
@@ -58,7 +58,7 @@ impl RunnerCaller {
             && (spec.isolation.is_sandboxed() || !self.runner.spec.isolation.is_sandboxed())
     }
 
-    fn require_own_project(&self, project: &str) -> Result<(), Rejected> {
+    pub(super) fn require_own_project(&self, project: &str) -> Result<(), Rejected> {
         let own_project = self.runner.project.as_str();
         if project == own_project {
             Ok(())
@@ -95,7 +95,7 @@ impl RunnerCaller {
         }
         let mut spec = match session_spec.id.is_empty() {
             true => self.spec_for_new_session(state, requested, session_spec)?,
-            false => self.spec_for_resumed_session(state, session_spec)?,
+            false => self.next_run(state, session_spec)?,
         };
         let host = self.runner.host.and_then(|host| state.host(host));
         // The session must be isolated from the rest of its host at least as strictly as the caller. A higher value is stricter.
@@ -181,28 +181,32 @@ impl RunnerCaller {
         })
     }
 
-    /// Returns the spec with which the session last ran, but replaces its first message with the one in `session_spec`.
-    fn spec_for_resumed_session(
+    /// Looks a session up, and checks that it is a coding agent that the calling runner has started.
+    pub(super) fn find_own_session<'a>(
         &self,
-        state: &State,
-        session_spec: v1::SessionSpec,
-    ) -> Result<v1::RunnerSpec, Rejected> {
-        let record = session::resolve(state, &session_spec.id)?;
+        state: &'a State,
+        name: &str,
+    ) -> Result<&'a SessionRecord, Rejected> {
+        let record = session::resolve(state, name)?;
         self.require_own_project(record.project.as_str())?;
-        if !self.can_control(&record.spec) || !record.spec.has_coding_agent() {
-            return Err(not_allowed_for_runner(&format!(
-                "control {}, which it has not started",
-                record.name
-            )));
+        if self.can_control(&record.spec) && record.spec.has_coding_agent() {
+            return Ok(record);
         }
-        let mut spec = runner::spec_to_proto(&record.spec);
-        crate::persons::hide(&mut spec, &record.person(state).to_string(), &self.runner.created_by);
-        spec.session = spec.session.map(|previous| v1::SessionSpec {
-            message: session_spec.message,
-            origin: None,
-            ..previous
-        });
-        Ok(spec)
+        Err(not_allowed_for_runner(&format!("control {}, which it has not started", record.name)))
+    }
+
+    /// Of the requested spec, only the session's id and the message count.
+    fn next_run(&self, state: &State, requested: v1::SessionSpec) -> Result<v1::RunnerSpec, Rejected> {
+        let record = self.find_own_session(state, &requested.id)?;
+        let chat = v1::Interaction { style: v1::InteractionStyle::HeadlessChat.into(), ..Default::default() };
+        let request = v1::ContinueTaskRequest {
+            message: requested.message,
+            purpose: Some(v1::continue_task_request::Purpose::Interactive(chat)),
+            ..Default::default()
+        };
+        let session = crate::persons::session_for(self.launcher.actor(), record, state);
+        let launch = stratavore_launch::next_run(&session, &request).map_err(super::launch::rejected)?;
+        Ok(launch.spec.unwrap_or_default())
     }
 
     /// Whether the runner is allowed to make this request to the session store, which holds the files of sessions. The runner may
@@ -281,8 +285,8 @@ impl Api {
             let message = "this runner has ended, is being stopped, or has been started again since";
             Rejected::new(Code::NotAllowed, message, "only a live runner may act without a login")
         })?;
-        if runner.spec.preview().is_some() {
-            return Err(not_allowed_for_runner("call the cluster from a preview").into());
+        if runner.spec.is_helper() {
+            return Err(not_allowed_for_runner("call the cluster from a preview or a check run").into());
         }
         if runner.spec.is_guarded() {
             return Err(not_allowed_for_runner("call the cluster once it has read text from a forge").into());
@@ -328,6 +332,9 @@ impl Api {
         caller.require_own_project(&request.project)?;
         if super::workflows::is_workflow(&request) {
             return Err(not_allowed_for_runner("use --after or --attempts").into());
+        }
+        if request.action.is_some() || request.resume.is_some() {
+            return Err(not_allowed_for_runner("check or update a session, or change its settings").into());
         }
         // First, so that the restrictions apply to what the choices and their profile mean.
         self.complete_launch(&caller.launcher, &mut request, &[]).await?;
@@ -462,7 +469,7 @@ impl Api {
 }
 
 /// Removes the fields that can be long. The calling runner does not need them.
-fn remove_long_fields(session: &mut v1::Session) {
+pub(super) fn remove_long_fields(session: &mut v1::Session) {
     if let Some(spec) = &mut session.spec {
         spec.env.clear();
         spec.command.truncate(1);

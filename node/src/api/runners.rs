@@ -10,6 +10,8 @@
 //! runner's project.
 
 use stratavore_model::command::{DeclareRunnerDead, PauseRunner};
+use stratavore_model::session::result::Outcome;
+use stratavore_model::session::session_of_runner;
 use stratavore_model::state::query::RunnerFilter;
 use stratavore_model::{Command, Rejected, Reply, RunnerId, State};
 use stratavore_proto::v1::{
@@ -48,7 +50,10 @@ pub(super) fn launch_response(state: &State, reply: &Reply) -> Option<LaunchRunn
             .into_iter()
             .flat_map(|runner| super::obstacles::login_notes(state, runner)),
     );
-    let is_skipped = |runner: &&stratavore_model::RunnerRecord| runner.reason.starts_with("skipped: ");
+    let is_skipped = |runner: &&stratavore_model::RunnerRecord| {
+        let result = session_of_runner(state, runner).and_then(|session| session.result(state));
+        result.is_some_and(|result| result.outcome == Outcome::Skipped)
+    };
     let skipped = runners.iter().filter_map(|id| state.runner(*id)).find(is_skipped);
     notes.extend(skipped.map(|runner| format!("warning: {} is {}", runner.name, runner.reason)));
     Some(LaunchRunnersResponse {
@@ -149,14 +154,14 @@ impl Api {
             self.confirm_state_is_current().await?;
             notes = self.raft.read(|state| persons::inherit(state, caller.actor(), &request.project, spec));
         }
-
+        self.choose_isolation(request)?;
         if let Some((spec, project)) = request.spec.as_ref().zip(request.project.parse().ok()) {
             notes
                 .extend(self.raft.read(|state| {
                     crate::convert::cost_limit::check(state, caller.actor(), &project, spec)
                 })?);
         }
-        self.choose_isolation(request)?;
+        notes.extend(self.raft.read(|state| super::obstacles::check_sandbox_is_offered(state, request))?);
         self.complete_mode(request);
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request. A successor gets its predecessor's.
         if !has_predecessors {

@@ -147,11 +147,15 @@ impl Api {
             let message = format!("at most {LAUNCHES_MAX} tasks and attempts can be launched together");
             return Err(Rejected::bad_argument("launches", message, "launch them in parts").into());
         }
+        let names_level = Vec::from_iter(launches.iter().map(|launch| {
+            launch.spec.as_ref().is_some_and(|spec| spec.isolation() != v1::Isolation::Unspecified)
+        }));
         let (mut tasks, mut notes) = (Vec::new(), Vec::new());
         for launch in launches {
             tasks.push(Box::pin(self.prepare_task(caller, launch, creates, &mut notes)).await?);
         }
-        LaunchTasks::check(&tasks)?;
+        let order = LaunchTasks::check(&tasks)?;
+        self.raft.read(|state| super::isolation::inherit_sandboxes(state, &mut tasks, &order, &names_level));
         drop_repeated_prompts(&mut tasks);
         notes.sort();
         notes.dedup();

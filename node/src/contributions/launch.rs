@@ -8,10 +8,11 @@ use stratavore_model::session::change::ChangeAction;
 use stratavore_model::session::plan::Plan;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{
-    Actor, Isolation, ProjectName, Rejected, RestartPolicy, RunnerName, RunnerSpec, SessionRecord, State,
+    Actor, Isolation, ProjectName, Rejected, RunnerName, RunnerSpec, SessionRecord, State,
 };
 use stratavore_proto::v1;
 
+use crate::convert::defaults::NewTask;
 use crate::convert::{command, id, profile, project, runner};
 use crate::{config, persons};
 
@@ -22,19 +23,19 @@ pub(super) fn build(
     contribution: &Contribution,
     run: Run,
 ) -> Result<PullLaunch, Rejected> {
-    let Run { person, is_guarded, merges_base, subject, requester, plan, only_checks } = run;
+    let Run { person, is_guarded, merges_base, subject, requester, plan, only_checks, .. } = run;
     let person = Actor::User(id::parse("person", &person)?);
     let mut launch = command::parse_launch(v1::LaunchRunnersRequest {
         project: project.to_string(),
         ..Default::default()
     })?;
     if let Some(session) = super::facts::session_of(state, project, contribution) {
-        launch.spec = resumed(session, is_guarded, *session.person(state) == person);
+        launch.spec = woken(session, is_guarded, *session.person(state) == person)?;
         if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
             launch.spec.token_limit = token_limit(require_forge(state, project)?);
         }
     } else {
-        launch.spec = first(state, config, project, contribution)?;
+        launch.spec = first(state, config, (&person, project), contribution)?;
         let name = format!("{project}-{}", contribution.session_name(require_forge(state, project)?))
             .parse::<RunnerName>();
         launch.name = name.ok().filter(|name| state.live_runner_named(name).is_none());
@@ -49,7 +50,7 @@ pub(super) fn build(
             ..Publishing::default()
         };
         (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
-        session.action = only_checks.then(|| ChangeAction::Check.into());
+        session.run.action = only_checks.then(|| ChangeAction::Check.into());
         match plan {
             Some(PlanStep::Propose) => session.plan = Some(Plan::Unapproved),
             Some(PlanStep::Approve(id)) => session.approve(id),
@@ -67,7 +68,7 @@ const fn token_limit(forge: &ForgeRecord) -> u64 {
 fn first(
     state: &State,
     config: &config::Sessions,
-    name: &ProjectName,
+    (person, name): (&Actor, &ProjectName),
     contribution: &Contribution,
 ) -> Result<RunnerSpec, Rejected> {
     let (project, forge) = (require_project(state, name)?, require_forge(state, name)?);
@@ -77,6 +78,10 @@ fn first(
     let mut spec = v1::RunnerSpec { tty: true, ..Default::default() };
     // A guarded session has no personal settings, so no person's profile counts (rule G5).
     profile::merge(state, (&Actor::System, name), &mut spec, &mut choices)?;
+    let cluster_level = Isolation::parse(&config.isolation).unwrap_or_default();
+    let task = NewTask { person, project: name, spec: &spec, choices: &choices, unattended: None };
+    let defaults = task.defaults(state, cluster_level)?;
+    choices.agent = defaults.agent;
     // The session is published anyway, and its checks run whenever the cluster wakes it.
     choices.pull_request = choices.checks.is_some();
     let spec = stratavore_launch::complete(spec, choices, project::defaults(project));
@@ -84,33 +89,25 @@ fn first(
         spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
     config.fill_in_hold(state, &mut spec);
     let spec = runner::spec_from_proto(spec)?;
-    let of_profile = if spec.image.is_empty() { spec.isolation } else { Isolation::Container };
     let token_limits = [spec.token_limit, token_limit(forge)].into_iter().filter(|limit| *limit > 0);
     Ok(RunnerSpec {
-        isolation: Isolation::parse(&config.isolation)
-            .unwrap_or_default()
-            .max(of_profile)
-            .max(Isolation::Sandbox),
+        // It reads text from the forge, so neither a profile nor the project can take its sandbox away.
+        isolation: defaults.isolation.max(cluster_level).max(Isolation::Sandbox),
         unattended: true,
         token_limit: token_limits.min().unwrap_or_default(),
-
         ..spec
     })
 }
 
-fn resumed(session: &SessionRecord, is_guarded: bool, is_same_person: bool) -> RunnerSpec {
-    let mut spec = (*session.spec).clone();
+/// The spec of a run that takes the waiting messages and ends, in the mode that the session has.
+fn woken(session: &SessionRecord, is_guarded: bool, is_same_person: bool) -> Result<RunnerSpec, Rejected> {
+    let mut spec = stratavore_launch::lasting_settings(runner::spec_to_proto(&session.spec));
     let may_stay = |name: &str, value: &str| {
         !is_guarded
             || !persons::is_personal(name, value)
             || (is_same_person && runner::is_for_model_proxy(name))
     };
-    spec.env.retain(|(name, value)| value != persons::HIDDEN && may_stay(name, value));
-    (spec.priority, spec.exemption, spec.restart) =
-        (spec.priority.min(0), String::new(), RestartPolicy::Never);
-    if let Some(own) = &mut spec.session {
-        (own.resumes, own.origin, own.message) = (true, None, String::new());
-        own.forget_resume_choices();
-    }
-    spec
+    spec.env.retain(|var| var.value != persons::HIDDEN && may_stay(&var.name, &var.value));
+    spec.set_restart(v1::RestartPolicy::Never);
+    runner::spec_from_proto(spec)
 }

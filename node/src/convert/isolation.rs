@@ -15,6 +15,11 @@ pub(crate) const fn to_proto(isolation: Isolation) -> i32 {
     }
 }
 
+/// Like [`to_proto`], but it names `Process` too.
+pub(crate) fn to_explicit_proto(isolation: Isolation) -> i32 {
+    to_proto(isolation).max(v1::Isolation::Process.into())
+}
+
 /// Returns the API's enum number for the isolation that a runner actually has. A host can be set to apply `User` to all its
 /// runners, whatever their specs say.
 pub(crate) fn effective_to_proto(spec: &RunnerSpec, host: Option<&HostRecord>) -> i32 {

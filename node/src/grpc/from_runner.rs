@@ -54,6 +54,8 @@ async fn dispatch(api: &Api, host: HostId, call: RunnerCall) -> Result<Vec<u8>, 
         "SessionService/ListSessions" => call_api!(list_sessions_as_runner),
         "SessionService/GetSession" => call_api!(get_session_as_runner),
         "SessionService/UseStore" => call_api!(use_store_as_runner),
+        "TaskService/StartTask" => call_api!(start_task_as_runner),
+        "TaskService/ContinueTask" => call_api!(continue_task_as_runner),
         "TerminalService/SendInput" => call_api!(send_input_as_runner),
         other => Err(not_allowed_for_runner(&format!("call {}", other.escape_debug())).into()),
     }

@@ -22,4 +22,5 @@ mod restart;
 mod restore;
 mod silence;
 mod start;
+mod tasks;
 mod terminal;

@@ -54,7 +54,7 @@ fn request(
             (_, "question") => question.into(),
             (_, "policy") => policy.into(),
             (_, "runner") => "waits".into(),
-            (_, "session" | "session_id") => session.into(),
+            (_, "session" | "session_id") | ("ContinueTaskRequest", "task") => session.into(),
             (_, "user") | ("MoveSessionRequest", "host") => "nobody".into(),
             ("SetRolesRequest", "role") => "viewer".into(),
             (_, "filter") => {
@@ -69,6 +69,10 @@ fn request(
         };
         string::encode(tag, &text, &mut out);
     }
+    with_further_fields(shape, session, out)
+}
+
+fn with_further_fields(shape: &DescriptorProto, session: &str, mut out: Vec<u8>) -> Vec<u8> {
     // Concatenated protobuf messages are merged when decoded, so this adds fields to the request.
     out.extend(match shape.name() {
         "KillRunnersRequest" => {
@@ -82,6 +86,9 @@ fn request(
         }
         "LaunchRunnersRequest" => {
             v1::LaunchRunnersRequest { name: "waits".into(), ..Default::default() }.encode_to_vec()
+        }
+        "ContinueTaskRequest" => {
+            v1::ContinueTaskRequest { model: Some(String::new()), ..Default::default() }.encode_to_vec()
         }
         "SetRolesRequest" => v1::SetRolesRequest { keeps_others: true, ..Default::default() }.encode_to_vec(),
         "CreateScheduleRequest" => {

@@ -1,0 +1,106 @@
+//! Decides what a task gets where its launch names nothing: the project's coding agent, in a sandbox, without permission prompts.
+
+use stratavore_adapter::{AgentChoice, CodingAgent, Kind, recognise_kind};
+use stratavore_launch::{ANY_AGENT, ProjectDefaults};
+use stratavore_model::{Actor, HostState, Isolation, ProjectName, ProjectRecord, Rejected, State};
+use stratavore_proto::v1;
+
+use super::credentials::Run;
+use super::{isolation, project};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TaskDefaults {
+    /// An `agent` of `LaunchChoices`.
+    pub(crate) agent: String,
+    pub(crate) isolation: Isolation,
+    pub(crate) unattended: bool,
+}
+
+/// A task that is about to be launched.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NewTask<'a> {
+    pub(crate) person: &'a Actor,
+    /// One that does not exist counts as new.
+    pub(crate) project: &'a ProjectName,
+    /// With the options of its profile, like `choices`.
+    pub(crate) spec: &'a v1::RunnerSpec,
+    pub(crate) choices: &'a v1::LaunchChoices,
+    pub(crate) unattended: Option<bool>,
+}
+
+impl NewTask<'_> {
+    /// `cluster_level` is the node's `sessions.isolation`.
+    pub(crate) fn defaults(self, state: &State, cluster_level: Isolation) -> Result<TaskDefaults, Rejected> {
+        let record = state.project(self.project);
+        let agent: String = match self.choices.agent.as_str() {
+            "" | ANY_AGENT => {
+                let of_project = record.map(project::defaults).unwrap_or_default();
+                let run = Run::new(self.person, self.project);
+                default_agent(state, run, &self.spec.command, of_project).name().into()
+            }
+            named => named.into(),
+        };
+        let level = match isolation::from_proto("isolation", self.spec.isolation)? {
+            Some(named) => named,
+            None => task_isolation(record, cluster_level, self.spec, self.choices.workspace())?,
+        };
+        let isolation = level.max(record.map(|record| record.isolation).unwrap_or_default());
+        let is_coding_agent = AgentChoice::parse(&agent).is_some_and(|choice| choice.kind() != Kind::Command);
+        let unattended = isolation.is_sandboxed()
+            && is_coding_agent
+            && (self.spec.unattended || self.unattended.unwrap_or(true));
+        Ok(TaskDefaults { agent, isolation, unattended })
+    }
+}
+
+/// The isolation of a new task whose launch names none.
+///
+/// # Errors
+/// A sandbox cannot work in the project's directory, so the person has to choose between the two.
+pub(crate) fn task_isolation(
+    project: Option<&ProjectRecord>,
+    cluster_level: Isolation,
+    spec: &v1::RunnerSpec,
+    workspace: v1::Workspace,
+) -> Result<Isolation, Rejected> {
+    if !spec.image.is_empty() {
+        return Ok(Isolation::Container);
+    }
+    if project.is_some_and(|project| project.unsandboxed_tasks) {
+        return Ok(cluster_level);
+    }
+    let requires_sandbox = project.is_some_and(|project| project.isolation.is_sandboxed());
+    if workspace == v1::Workspace::Path && !requires_sandbox {
+        return Err(Rejected::bad_argument(
+            "workspace",
+            "a task gets a sandbox, and a sandbox never works in the project's directory, whose hooks would later run outside",
+            "leave out --workspace, or add --isolation process to work there without a sandbox",
+        ));
+    }
+    Ok(cluster_level.max(Isolation::Sandbox))
+}
+
+/// The command's, or else the project's, or else the first that a host has. One that can use a stored provider is preferred.
+fn default_agent(
+    state: &State,
+    run: Run<'_>,
+    command: &[String],
+    project: ProjectDefaults<'_>,
+) -> AgentChoice {
+    if !command.is_empty() {
+        return recognise_kind(command).into();
+    }
+    if let Some(kind) = project.kind().filter(|kind| *kind != Kind::Command) {
+        return kind.into();
+    }
+    let is_installed = |agent: &CodingAgent| {
+        let mut hosts = state.hosts().filter(|host| host.state == HostState::Ready);
+        hosts.any(|host| host.has_program(agent.program))
+    };
+    let credentials = run.credentials(state);
+    let for_provider = credentials
+        .provider_apis()
+        .find_map(|api| CodingAgent::for_api(api.name()).find(|agent| is_installed(agent)));
+    let first = Kind::ALL.into_iter().find(|kind| kind.coding_agent().is_some_and(is_installed));
+    for_provider.map_or_else(|| first.unwrap_or(Kind::DEFAULT_AGENT).into(), AgentChoice::from)
+}
