@@ -161,7 +161,13 @@ impl Failure {
             }
             (message, field) => format!("{message} (field {field})"),
         };
-        failure.0.report.next = if details.next_step.is_empty() {
+        failure.0.report.next = if status.code() == Code::Unimplemented {
+            // The node's own advice cannot know which release is the newer one.
+            format!(
+                "upgrade all nodes first, with `stratavore cluster upgrade`; until then, use the CLI of release {}",
+                stratavore_proto::release::OLDEST_SUPPORTED
+            )
+        } else if details.next_step.is_empty() {
             default_next_step(&details.reason).to_owned()
         } else {
             details.next_step
@@ -332,6 +338,14 @@ mod tests {
         }
         let details = ErrorDetails::with_error_info(reason, "stratavore", metadata);
         Status::with_error_details(code, "there is no project \"demo\"", details)
+    }
+
+    #[test]
+    fn a_call_that_the_node_lacks_names_both_ways_out() {
+        let status = refusal(Code::Unimplemented, "unknown_method", "use another client", "");
+        let report = Failure::from_status(&status, "launch in demo").into_report();
+        assert!(report.next.contains("upgrade all nodes first"), "{}", report.next);
+        assert!(report.next.contains("the CLI of release 0.6.0"), "{}", report.next);
     }
 
     #[test]

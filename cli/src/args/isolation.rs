@@ -17,7 +17,7 @@ pub(crate) enum Isolation {
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct IsolationArgs {
     /// `user`: under your own Unix account. `sandbox`: with files and a network of its own. `container`: the same, in an image.
-    /// The default is what the session had, or the project's setting.
+    /// The default is what the session had, a sandbox for a coding agent's task, or the project's setting.
     #[arg(long, value_enum, ignore_case = true, value_name = "LEVEL")]
     pub(crate) isolation: Option<Isolation>,
     /// Run in a container of this image; by default the project's image, or the repository's devcontainer.json.
@@ -30,17 +30,22 @@ pub(crate) struct IsolationArgs {
 }
 
 impl IsolationArgs {
-    /// Changes the spec of a launch, or the one that a session had. Returns whether that has ended `--unattended`.
-    pub(crate) fn apply_to(&self, spec: &mut v1::RunnerSpec) -> bool {
-        let was_unattended = spec.unattended;
-        if let Some(level) = self.isolation.or_else(|| self.image.as_ref().map(|_| Isolation::Container)) {
+    /// The level that the person has asked for. An image asks for a container.
+    pub(crate) fn level(&self) -> Option<Isolation> {
+        self.isolation.or_else(|| self.image.as_ref().map(|_| Isolation::Container))
+    }
+
+    /// Changes the spec of a launch, or the options of a profile.
+    pub(crate) fn apply_to(&self, spec: &mut v1::RunnerSpec) {
+        if let Some(level) = self.level() {
             spec.isolation = to_proto(Some(level));
             spec.unattended &= is_sandboxed(spec.isolation());
             spec.image.truncate(if level == Isolation::Container { usize::MAX } else { 0 });
         }
-        self.image.iter().for_each(|image| spec.image.clone_from(image));
+        if let Some(image) = &self.image {
+            spec.image.clone_from(image);
+        }
         spec.unattended |= self.unattended;
-        was_unattended && !spec.unattended
     }
 }
 

@@ -36,6 +36,7 @@ use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
 use stratavore_proto::v1::schedule_service_client::ScheduleServiceClient;
 use stratavore_proto::v1::secret_service_client::SecretServiceClient;
 use stratavore_proto::v1::session_service_client::SessionServiceClient;
+use stratavore_proto::v1::task_service_client::TaskServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use stratavore_proto::v1::user_service_client::UserServiceClient;
@@ -507,6 +508,7 @@ macro_rules! services {
 services! {
     projects: ProjectServiceClient,
     runners: RunnerServiceClient,
+    tasks: TaskServiceClient,
     terminal: TerminalServiceClient,
     hosts: HostServiceClient,
     pools: PoolServiceClient,

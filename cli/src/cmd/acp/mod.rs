@@ -225,8 +225,8 @@ impl Server<'_> {
             command,
             ..LaunchArgs::default()
         };
-        let (first_message, started_here) = ("", true);
-        let session = Box::pin(chat::start(self.app, args, first_message)).await?;
+        let started_here = true;
+        let session = Box::pin(chat::start(self.app, args)).await?;
         self.add_open_session(&session, View::new(session.id.clone(), request.cwd), started_here);
         Ok(json!(NewSessionResponse::new(session.id)))
     }

@@ -21,7 +21,7 @@ use super::view::View;
 use super::wire::EditorClient;
 use crate::app::App;
 use crate::cmd::shared::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
-use crate::cmd::{describe, pull, resume};
+use crate::cmd::{describe, pull};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::{self, tunnel};
 
@@ -202,7 +202,7 @@ impl Prompt<'_> {
             // The message will appear in the stored conversation. The editor already shows it, so the view must skip it.
             self.view.expects_echo = true;
         } else {
-            Box::pin(resume::resume_for(self.app, &session.id, None, chat::Sender::Person)).await?;
+            Box::pin(chat::resume(self.app, session, "", chat::Sender::Person)).await?;
             progress.was_resumed_without_message = true;
         }
         self.started_here.set(self.started_here.get() || !session.live);

@@ -12,12 +12,11 @@ use super::preview::{self, Trial};
 use super::{formatter, say, show};
 use crate::app::App;
 use crate::args::isolation::Isolation;
-use crate::cmd::launch::LaunchArgs;
-use crate::cmd::run::launch_to_follow;
-use crate::cmd::shared::follow::{OnInterrupt, follow};
+use crate::cmd::launch::{self, LaunchArgs};
+use crate::cmd::shared::follow::{Followed, OnInterrupt, follow};
 use crate::cmd::shared::questions::{Destinations, Questions};
 use crate::cmd::shared::repository::Repository;
-use crate::cmd::shared::{preflight, report};
+use crate::cmd::shared::{chat, preflight, report};
 use crate::errors::Result;
 use crate::session::tree::TempVault;
 use crate::session::{self, content, failed_to};
@@ -396,4 +395,17 @@ impl Proof {
             "warning: the setup or the checks write {names}; commit these files or add them to .gitignore, or they will appear in every task's diff"
         ));
     }
+}
+
+async fn launch_to_follow(app: &App, launch: &LaunchArgs) -> Result<Vec<Followed>> {
+    let request = Box::pin(launch::build_request(app, launch)).await?;
+    let interrupt = OnInterrupt::say("the task may have started; `stratavore sessions` shows it".into());
+    let launched =
+        Box::pin(launch::send(app, &format!("launch in {}", launch.project), None, &request)).await;
+    let mut all = Vec::new();
+    for runner in launched.iter().flat_map(|launched| &launched.runners) {
+        all.push(Followed::new(chat::get_with_retries(app, &runner.id).await?));
+    }
+    interrupt.cancel();
+    launched.map(|_| all)
 }

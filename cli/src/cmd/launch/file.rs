@@ -81,6 +81,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
     // Only the cluster can tell whether a profile fits, and the whole file is to be checked before anything is launched.
     if launches.iter().any(|args| args.workflow.is_used() || args.session.profile.is_some()) {
         let response = Box::pin(workflow::launch(app, &launches, user_args.request_id)).await?;
+        super::note_sandbox(&response.runners);
         return super::print_or_attach(app, response, false).await;
     }
     let (base_request_id, mut launched) = (user_args.request_id.unwrap_or_else(Uuid::now_v7), Vec::new());
@@ -100,6 +101,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
         });
         launched.extend(response?.runners);
     }
+    super::note_sandbox(&launched);
     let verbose = false;
     view::runner::print(app.output(), &launched, verbose)?;
     OK

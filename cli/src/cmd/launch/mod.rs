@@ -1,5 +1,5 @@
 //! The `launch` command, which starts runners. In an interactive terminal it then attaches to the new runner. The functions that
-//! build and send the request are also used by other commands that start runners, such as `resume` and `fork`.
+//! build and send the request are also used by other commands that start runners, such as `acp` and `init`.
 
 mod dry_run;
 mod file;
@@ -7,6 +7,7 @@ mod file_warnings;
 pub(super) mod session_args;
 pub(super) mod tuning;
 pub(super) mod uncommitted;
+pub(super) mod uploads;
 pub(super) mod workflow;
 
 use std::io::IsTerminal;
@@ -15,10 +16,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgAction, Args, ValueEnum};
-use stratavore_adapter::Project;
 use stratavore_proto::v1::{self, LaunchRunnersRequest, LaunchRunnersResponse, RunnerSpec};
 use uuid::Uuid;
 
+use self::uploads::Uploads;
+use super::shared::task;
 use super::{attach, constraints, explain, new, schedules};
 use crate::app::App;
 use crate::args::isolation::IsolationArgs;
@@ -205,7 +207,15 @@ pub(crate) async fn run(app: &App, mut args: LaunchArgs) -> Result<ExitCode> {
     }
     let should_attach = will_attach(app, &args);
     let response = build_and_send(app, &args).await?;
+    note_sandbox(&response.runners);
     print_or_attach(app, response, should_attach).await
+}
+
+fn note_sandbox(runners: &[v1::Runner]) {
+    let launched = runners.iter().filter_map(|runner| Some((runner.name.as_str(), runner.spec.as_ref()?)));
+    if let Some(note) = task::sandbox_note(launched) {
+        view::print_message(&note);
+    }
 }
 
 /// Whether to attach to the runner after launching it.
@@ -230,31 +240,20 @@ pub(crate) async fn build_and_send(app: &App, args: &LaunchArgs) -> Result<Launc
 
 /// Builds the launch request. Its request id stays empty until [`send`] fills it in.
 pub(super) async fn build_request(app: &App, args: &LaunchArgs) -> Result<LaunchRunnersRequest> {
-    build_request_with(app, args, &mut session_args::Uploads::default()).await
+    build_request_with(app, args, &mut Uploads::default()).await
 }
 
 async fn build_request_with(
     app: &App,
     args: &LaunchArgs,
-    uploads: &mut session_args::Uploads,
+    uploads: &mut Uploads,
 ) -> Result<LaunchRunnersRequest> {
     let window = raw::window_size().filter(|_| will_attach(app, args) && args.has_terminal());
     let mut spec = build_spec(args, window.unwrap_or_default())?;
     // `--god=REASON` lets an operator exceed quotas and budgets. `spec.god` holds the reason, and is empty without that option.
     spec.god = god_reason(app)?;
     if let Some(from) = &args.session.from {
-        // `--from DIR` uploads a local directory as the session's files. That directory's `.stratavore.yaml` is the *project
-        // file*, which holds settings such as quotas. A launch with `--god` is exempt from quotas, so it can go ahead even if the
-        // project file cannot be read.
-        let local = Project { dir: crate::session::tree::check_uploadable_directory(from)?, uploaded: None };
-        let is_at_root =
-            args.session.whole_repository && !local.dir.join(stratavore_settings::project::NAME).exists();
-        let project_file = match tuning::read_project_file(if is_at_root { local.root() } else { &local.dir })
-        {
-            Err(_) if !spec.god.is_empty() => None,
-            file => Some(tuning::project_file_to_proto(file?)),
-        };
-        spec.file = project_file;
+        spec.file = uploads::project_file(from, args.session.whole_repository, &spec.god)?;
     }
     // Pass on this terminal's `TERM` and `COLORTERM`. They are left out with `--request-id`, because a request that is repeated
     // from another terminal must be identical.
@@ -287,8 +286,8 @@ pub(super) fn god_reason(app: &App) -> Result<String> {
     }
 }
 
-/// Sends a launch request, and checks that the node has honoured its isolation and placement options. `operation` names the
-/// action in error messages, and `user_request_id` is the value of `--request-id`, if any.
+/// Sends a launch request. `operation` names the action in error messages, and
+/// `user_request_id` is the value of `--request-id`, if any.
 pub(crate) async fn send(
     app: &App,
     operation: &str,

@@ -17,15 +17,14 @@ const NAMES_MAX: usize = 8;
 const TIME_TO_INTERRUPT: Duration = Duration::from_secs(15);
 
 /// What a launch does about such work.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnUncommitted {
-    #[default]
     Warn,
     /// At a terminal, the person must also agree.
     Ask,
 }
 
-pub(super) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnUncommitted) -> Result<()> {
+pub(crate) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnUncommitted) -> Result<()> {
     // Outside a repository nothing is uncommitted.
     let Ok(repository) = Repository::around(uploaded) else { return Ok(()) };
     let warning = match repository.uncommitted_paths(uploaded) {

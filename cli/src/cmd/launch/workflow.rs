@@ -7,7 +7,7 @@ use stratavore_proto::v1::{
 };
 use uuid::Uuid;
 
-use super::session_args::Uploads;
+use super::uploads::Uploads;
 use super::{LaunchArgs, build_request_with, tuning};
 use crate::app::App;
 use crate::command_line::help::heading;

@@ -59,7 +59,7 @@ pub(super) fn tools() -> Vec<Tool> {
         "files": {"type": "string", "enum": ["project", "here", "empty"], "default": "project",
             "description": "The files that the session starts with. `project`: a copy of the project's repository or directory. `here`: a copy of your working directory, including uncommitted changes. `empty`: no files."},
         "branch": string_schema("The git branch to start from, if the project has a repository and `files` is `project`. Defaults to the project's branch."),
-        "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or to claude if the project has none."},
+        "agent": {"type": "string", "enum": agents, "description": "The coding agent to run. Defaults to the project's coding agent, or else to one that a host has."},
         "profile": string_schema("The name of a profile: a set of options and instructions that people have stored, such as `reviewer`. An unknown name fails with a list of the known ones."),
         "model": string_schema("The language model to use. By default the coding agent chooses."),
         "token_limit": {"type": "integer", "minimum": 1, "description": "The total number of model tokens that the session, together with any sessions that it starts, is allowed to spend."},
@@ -84,7 +84,8 @@ pub(super) fn tools() -> Vec<Tool> {
     vec![
         tool(
             "start_session",
-            "Start a session on a task. This fails if the project's quota is full or a budget is used up. \
+            "Start a session on a task. It works on a copy of the files, by default in a sandbox. \
+             This fails if the project's quota is full or a budget is used up. \
              The session keeps running and accepts further messages until it is stopped. \
              If its repository has checks, it ends when they have run, and `session.result` says whether it has succeeded.",
             &["prompt"],

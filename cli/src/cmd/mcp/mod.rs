@@ -4,8 +4,6 @@
 //! This server often runs inside a runner, because the coding agent starts it.
 
 mod catalog;
-#[cfg(test)]
-mod parity;
 mod tools;
 
 use std::process::ExitCode;

@@ -12,13 +12,12 @@ use stratavore_adapter::answer::Answer;
 use stratavore_adapter::{AgentChoice, Kind};
 use stratavore_checkpoint::Change;
 use stratavore_proto::SessionState;
-use stratavore_proto::v1::{ListSessionsRequest, Session};
+use stratavore_proto::v1::{Checks, CostLimit, ListSessionsRequest, Session, StartTaskRequest, Workspace};
 
 use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
-use crate::cmd::launch::LaunchArgs;
-use crate::cmd::launch::session_args::Workspace;
 use crate::cmd::shared::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
+use crate::cmd::shared::task;
 use crate::errors::{Exit, Failure, Result};
 use crate::session;
 use crate::session::content::{self, Content, TranscriptMessage};
@@ -33,7 +32,7 @@ const POLL_MIN: Duration = Duration::from_millis(100);
 const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// The files that a new session starts with: a copy of the project's directory, a copy of the caller's directory, or none.
-#[derive(Deserialize)]
+#[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum Files {
     Project,
@@ -60,6 +59,56 @@ struct StartArguments {
     pull_request: Option<bool>,
     profile: Option<String>,
     wait_seconds: Option<u64>,
+}
+
+impl StartArguments {
+    fn into_request(self, default_project: Option<&str>) -> Result<StartTaskRequest> {
+        check_message(&self.prompt)?;
+        let project = self.project.or_else(|| default_project.map(String::from)).ok_or_else(|| {
+            Failure::usage("cannot start a session")
+                .cause("the project name is missing")
+                .advise("pass the argument `project`")
+        })?;
+        let invalid =
+            |cause: &str| Failure::usage("cannot start a session").cause(cause).advise("correct that value");
+        if self.model.as_deref() == Some("") || self.token_limit == Some(0) {
+            return Err(invalid("`model` cannot be empty, and `token_limit` cannot be 0"));
+        }
+        if let Some(name) = self.agent.as_ref().filter(|name| AgentChoice::parse(name).is_none()) {
+            return Err(invalid(&format!("invalid value '{name}' for `agent`")));
+        }
+        let mut cost_limit = None;
+        if let Some(dollars) = self.max_cost {
+            let micro_usd = stratavore_settings::amount::parse_cost_limit(&format!("{dollars:.6}"))
+                .map_err(|hint| invalid(&format!("invalid `max_cost`: {hint}")))?;
+            cost_limit = Some(CostLimit { micro_usd, from_file: false, only_lowers: true });
+        }
+        let workspace = match self.files.unwrap_or(Files::Project) {
+            Files::Project => Workspace::Worktree,
+            Files::Here => Workspace::Unspecified,
+            Files::Empty => Workspace::Scratch,
+        };
+        let checks = Checks { commands: self.checks.unwrap_or_default(), rounds: self.check_rounds };
+        Ok(StartTaskRequest {
+            project,
+            prompt: self.prompt,
+            name: self.name.unwrap_or_default(),
+            agent: self.agent.unwrap_or_default(),
+            model: self.model.unwrap_or_default(),
+            profile: self.profile.unwrap_or_default(),
+            branch: self.branch.unwrap_or_default(),
+            checks: Some(checks).filter(|checks| *checks != Checks::default()),
+            pull_request: self.pull_request == Some(true),
+            plan: self.plan == Some(true),
+            cost_limit,
+            token_limit: self.token_limit.unwrap_or_default(),
+            workspace: workspace.into(),
+            chat_if_unchecked: true,
+            // A full quota or a lack of hosts fails the call, so that the caller does not wait for itself.
+            no_queue: true,
+            ..Default::default()
+        })
+    }
 }
 
 #[derive(Deserialize)]
@@ -184,82 +233,19 @@ impl<'a> Tools<'a> {
     }
 
     async fn start(&self, arguments: StartArguments) -> Result<TurnJson> {
-        check_message(&arguments.prompt)?;
-        let project = arguments.project.or_else(|| self.default_project.clone()).ok_or_else(|| {
-            Failure::usage("cannot start a session")
-                .cause("the project name is missing")
-                .advise("pass the argument `project`")
-        })?;
-        let invalid =
-            |cause: &str| Failure::usage("cannot start a session").cause(cause).advise("correct that value");
-        if arguments.model.as_deref() == Some("") || arguments.token_limit == Some(0) {
-            return Err(invalid("`model` cannot be empty, and `token_limit` cannot be 0"));
-        }
-        // A full quota or a lack of hosts fails the call, so that the caller does not wait for itself.
-        let mut args = LaunchArgs { project, name: arguments.name, no_queue: true, ..LaunchArgs::default() };
-        (args.tuning.model, args.tuning.token_limit) = (arguments.model, arguments.token_limit);
-        if let Some(dollars) = arguments.max_cost {
-            let limit = stratavore_settings::amount::parse_cost_limit(&format!("{dollars:.6}"));
-            args.session.cost_ceiling =
-                Some(limit.map_err(|hint| invalid(&format!("invalid `max_cost`: {hint}")))?);
-        }
-        args.session.plan = arguments.plan == Some(true);
-        if let Some(name) = arguments.agent {
-            let kind = AgentChoice::parse(&name)
-                .ok_or_else(|| invalid(&format!("invalid value '{name}' for `agent`")))?;
-            args.session.agent = Some(kind);
-        }
-        (args.session.branch, args.session.profile) = (arguments.branch, arguments.profile);
-        let has_checks_by_profile = match &args.session.profile {
-            Some(name) => {
-                let profiles = crate::cluster_reads::fetch_profiles(self.app, &args.project).await?;
-                let options = profiles
-                    .into_iter()
-                    .find(|profile| profile.name.eq_ignore_ascii_case(name))
-                    .and_then(|profile| profile.options);
-                options.is_some_and(|options| options.checks.is_some() || options.pull_request)
-            }
-            None => false,
+        let wait_seconds = arguments.wait_seconds.unwrap_or(0);
+        let files = match arguments.files {
+            Some(Files::Here) => task::Files::CurrentDirectory,
+            _ => task::Files::NotFromHere,
         };
-        match arguments.files.unwrap_or(Files::Project) {
-            Files::Project => args.session.workspace = Some(Workspace::Worktree),
-            Files::Here => args.session.from = Some(".".into()),
-            Files::Empty => args.session.workspace = Some(Workspace::Scratch),
-        }
-        args.session.checks = arguments.checks.unwrap_or_default();
-        (args.session.check_rounds, args.session.pr) =
-            (arguments.check_rounds, arguments.pull_request == Some(true));
-        let started = if has_checks_by_profile
-            || args.session.pr
-            || args.session.plan
-            || !args.session.checks.is_empty()
-            || args.session.check_rounds.is_some()
-        {
-            Box::pin(self.start_task(args, &arguments.prompt)).await
-        } else {
-            args.session.task_if_checked = true;
-            Box::pin(chat::start(self.app, args, &arguments.prompt)).await
-        };
-        let session = started.map_err(with_tool_advice)?;
+        let mut request = arguments.into_request(self.default_project.as_deref())?;
+        Box::pin(task::add_uploads(self.app, &mut request, files)).await.map_err(with_tool_advice)?;
+        let mut started = Box::pin(task::start(self.app, &request)).await.map_err(with_tool_advice)?;
+        let session = started.tasks.pop().unwrap_or_default();
         // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
         // turns.
-        self.track_turn(&session, Turn::started_by(&Session::default(), &arguments.prompt));
-        Box::pin(self.wait_after_sending(session, arguments.wait_seconds.or(Some(0)))).await
-    }
-
-    /// Checks and the commit for a pull request come at the end, which a chat does not have.
-    async fn start_task(&self, mut args: LaunchArgs, prompt: &str) -> Result<Session> {
-        if std::env::var_os(stratavore_proto::access::VARIABLE).is_some() {
-            return Err(Failure::new(Exit::Permission, "cannot start a session")
-                .cause("only a person can ask for checks, a plan or a pull request")
-                .advise("leave out `checks`, `check_rounds`, `plan` and `pull_request`"));
-        }
-        (args.no_tty, args.detach) = (true, true);
-        args.session.waits_for_busy_host = true;
-        (args.session.needs_coding_agent, args.session.task) = (true, Some(prompt.into()));
-        let launched = Box::pin(crate::cmd::launch::build_and_send(self.app, &args)).await?;
-        Box::pin(chat::get_with_retries(self.app, launched.runners.first().map_or("", |runner| &runner.id)))
-            .await
+        self.track_turn(&session, Turn::started_by(&Session::default(), &request.prompt));
+        Box::pin(self.wait_after_sending(session, Some(wait_seconds))).await
     }
 
     async fn ask(&self, arguments: AskArguments) -> Result<TurnJson> {
@@ -443,7 +429,9 @@ fn with_tool_advice(failure: Failure) -> Failure {
         "quota_reached" | "no_capacity" => {
             failure.advise("call stop_session for a session that is done, or try later")
         }
-        "no_host" => failure.advise("ask a person: no host of the cluster has this coding agent"),
+        "no_host" => failure.advise(
+            "ask a person: no host of the cluster has this coding agent and the isolation that it needs",
+        ),
         _ if chat::is_transient(&failure) => failure.advise(
             "the call may have taken effect: check with list_sessions or read_session before you try again",
         ),

@@ -4,16 +4,18 @@ use std::time::Duration;
 
 use stratavore_adapter::shell;
 use stratavore_adapter::{ChatCommand, Kind, Mode};
-use stratavore_proto::v1::{GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session};
+use stratavore_proto::v1::{
+    ContinueTaskRequest, GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session,
+};
 
 use super::changes::{Changes, still_running};
 use super::checks;
 use super::prompt::Prompt;
 use crate::app::App;
+use crate::cmd::describe;
 use crate::cmd::shared::chat::{self, Turn};
 use crate::cmd::shared::follow::{Followed, OnInterrupt};
-use crate::cmd::shared::preflight;
-use crate::cmd::{describe, resume};
+use crate::cmd::shared::{preflight, task};
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, cluster_reads, session, view};
 
@@ -152,13 +154,13 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
     let mut waiting = None;
     let text = message.unwrap_or_default();
     loop {
-        let mut session = chat::get_with_retries(app, id).await?;
+        let session = chat::get_with_retries(app, id).await?;
         if session.live && changes.needs_new_run() {
             return Err(still_running(&session));
         }
-        changes.apply_to(&mut session);
+        let has_mailbox = session::latest_report(&session).takes_messages;
         // On a program's own screen, Enter would answer a question that comes up at that moment.
-        if session.live && chat::is_busy(&session) && !session::latest_report(&session).takes_messages {
+        if session.live && chat::is_busy(&session) && !has_mailbox {
             waiting.get_or_insert_with(|| {
                 view::print_message(&format!(
                     "{} is {}, and gets the message when it is ready",
@@ -171,7 +173,10 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
         }
         waiting.take().into_iter().for_each(OnInterrupt::cancel);
         let sent = match session.live {
-            false => Box::pin(resume(app, &session, message, changes)).await,
+            false => Box::pin(resume(app, &session, changes.to_request(text))).await.map(drop),
+            true if has_mailbox => {
+                Box::pin(task::send_to_running(app, &session, changes.to_request(text))).await
+            }
             true if has_own_screen(&session) => paste(app, &session, text).await,
             true => chat::type_text(app, &session, &ChatCommand::Say(text.into()).encode()).await,
         };
@@ -189,14 +194,10 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
     }
 }
 
-pub(super) async fn resume(
-    app: &App,
-    session: &Session,
-    text: Option<&str>,
-    changes: &Changes,
-) -> Result<()> {
+/// Starts the session's next run, unless that has an obstacle. Returns the session as it is then.
+pub(super) async fn resume(app: &App, session: &Session, request: ContinueTaskRequest) -> Result<Session> {
     let spec = session.spec.clone().unwrap_or_default();
-    let request = ResolveLaunchRequest {
+    let question = ResolveLaunchRequest {
         project: session.project.clone(),
         agent: session::coding_agent_kind(session).name().into(),
         isolation: spec.isolation().max(Isolation::Process).into(),
@@ -205,8 +206,8 @@ pub(super) async fn resume(
         host: spec.host,
         ..Default::default()
     };
-    preflight::check(app, &request).await?;
-    resume::resume_as_task(app, session, text, changes.choices()).await
+    preflight::check(app, &question).await?;
+    Ok(task::resume(app, session, request, None).await?.task.unwrap_or_default())
 }
 
 /// Returns whether the session was resumed. After a failure its messages wait for the person, who is told so.
@@ -215,7 +216,7 @@ pub(super) async fn resume_for_waiting(app: &App, session: &Session) -> Result<b
         return Ok(false);
     }
     if session.result.as_ref().is_some_and(|result| result.succeeded) {
-        return Box::pin(resume(app, session, None, &Changes::default())).await.map(|()| true);
+        return Box::pin(resume(app, session, ContinueTaskRequest::default())).await.map(|_| true);
     }
     view::print_message(&format!(
         "a message has not reached the model, and waits until {} continues",

@@ -1,4 +1,4 @@
-//! `stratavore run`: launches a task with the node's defaults, follows it, and reports what has come of it.
+//! `stratavore run`: asks the node for a task, follows it, and reports what has come of it.
 
 mod changes;
 mod checks;
@@ -12,17 +12,15 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_adapter::AgentChoice;
-use stratavore_proto::v1::{ListAttemptsRequest, Session};
-use stratavore_settings::project::ProjectFile;
+use stratavore_proto::v1::{Checks, CostLimit, ListAttemptsRequest, Session, StartTaskRequest};
 
 use self::changes::Changes;
 use self::prompt::Prompt;
-use super::launch::uncommitted::OnUncommitted;
 use super::launch::workflow::{Attempts, parse_attempts};
-use super::launch::{self, LaunchArgs};
 use super::shared::follow::{Followed, OnInterrupt, follow};
 use super::shared::questions::Questions;
 use super::shared::repository::Repository;
+use super::shared::task::{self, Files};
 use super::shared::{chat, preflight, report};
 use super::wait;
 use crate::app::App;
@@ -33,7 +31,7 @@ use crate::errors::{Exit, Failure, OK, Result};
 use crate::{complete, session, view};
 
 /// See docs/guides/run.md. The first two are the codes of the runner.
-const CHECKS_FAILED: u8 = 10;
+pub(super) const CHECKS_FAILED: u8 = 10;
 const NOT_PUBLISHED: u8 = 11;
 const NEEDS_ANSWER: u8 = 12;
 const PUBLISHING_TIMEOUT: Duration = Duration::from_secs(180);
@@ -231,27 +229,16 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         (None, Some(repository)) => repository.project(app).await?,
         (named, _) => named.clone().unwrap_or_default(),
     };
-    let mut launch =
-        LaunchArgs { project, name: args.name.clone(), detach: true, no_tty: true, ..Default::default() };
-    launch.session.from = repository.is_some().then(|| ".".into());
-    launch.session.whole_repository = repository.is_some();
-    launch.session.agent = args.agent;
-    launch.session.checks.clone_from(&args.checks);
-    launch.session.pr = args.pr;
-    launch.session.plan = args.plan;
-    // The file is at the top of the repository, and this may be a directory below it.
-    launch.session.repository_file =
-        repository.as_ref().and_then(|found| ProjectFile::read(&found.root).ok()).map(Box::new);
-    launch.session.max_cost = args.max_cost;
-    launch.max_runtime = args.max_runtime;
-    launch.session.on_uncommitted = OnUncommitted::Ask;
-    launch.session.profile.clone_from(&args.profile);
-    launch.tuning.model.clone_from(&args.model);
-    launch.workflow.attempts.clone_from(&args.attempts);
-    launch.isolation.isolation = args.isolation;
-    preflight::complete(app, &mut launch).await?;
-    launch.session.task = Some(prompt.upload(app).await?);
-    let all = launch_to_follow(app, &launch).await?;
+    let files = if repository.is_some() { Files::CurrentRepository } else { Files::NotFromHere };
+    let mut request = to_request(args, project);
+    preflight::check_task(app, &request).await?;
+    request.prompt = prompt.upload(app).await?;
+    Box::pin(task::add_uploads(app, &mut request, files)).await?;
+
+    let interrupt = OnInterrupt::say("the task may have started; `stratavore sessions` shows it".into());
+    let started = Box::pin(task::start(app, &request)).await;
+    interrupt.cancel();
+    let all = Vec::from_iter(started?.tasks.into_iter().map(Followed::new));
     if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
         view::print_message(
             "warning: this repository has no checks, so the work will not be tested; run `stratavore init` to detect the setup and checks",
@@ -260,17 +247,26 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
     Ok(all)
 }
 
-pub(super) async fn launch_to_follow(app: &App, launch: &LaunchArgs) -> Result<Vec<Followed>> {
-    let request = Box::pin(launch::build_request(app, launch)).await?;
-    let interrupt = OnInterrupt::say("the task may have started; `stratavore sessions` shows it".into());
-    let launched =
-        Box::pin(launch::send(app, &format!("launch in {}", launch.project), None, &request)).await;
-    let mut all = Vec::new();
-    for runner in launched.iter().flat_map(|launched| &launched.runners) {
-        all.push(Followed::new(chat::get_with_retries(app, &runner.id).await?));
+fn to_request(args: &RunArgs, project: String) -> StartTaskRequest {
+    StartTaskRequest {
+        project,
+        name: args.name.clone().unwrap_or_default(),
+        agent: args.agent.map(AgentChoice::name).unwrap_or_default().into(),
+        model: args.model.clone().unwrap_or_default(),
+        profile: args.profile.clone().unwrap_or_default(),
+        checks: (!args.checks.is_empty()).then(|| Checks { commands: args.checks.clone(), rounds: None }),
+        pull_request: args.pr,
+        plan: args.plan,
+        cost_limit: args.max_cost.map(|micro_usd| CostLimit { micro_usd, ..CostLimit::default() }),
+        max_runtime_ms: args.max_runtime.map_or(0, to_millis),
+        isolation: crate::args::isolation::to_proto(args.isolation),
+        attempts: args.attempts.iter().flat_map(|attempts| attempts.0.clone()).collect(),
+        ..Default::default()
     }
-    interrupt.cancel();
-    launched.map(|_| all)
+}
+
+fn to_millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 async fn conclude(app: &App, all: &[Followed]) -> Result<ExitCode> {

@@ -1,12 +1,13 @@
 //! `run --plan` and `run --approve`.
 
-use stratavore_proto::v1::Session;
+use stratavore_proto::v1::continue_task_request::Purpose;
+use stratavore_proto::v1::{ContinueTaskRequest, Session};
 
 use super::{Changes, RunArgs, continuation};
 use crate::app::App;
 use crate::cmd::launch::is_interactive_output;
 use crate::cmd::shared::follow::Followed;
-use crate::cmd::shared::{chat, preflight};
+use crate::cmd::shared::preflight;
 use crate::errors::Result;
 use crate::session;
 use crate::term::prompt::{ask_for_text, can_ask};
@@ -14,12 +15,9 @@ use crate::term::prompt::{ask_for_text, can_ask};
 pub(super) async fn approve(app: &App, name: &str, id: &str, changes: &Changes) -> Result<Followed> {
     preflight::offer_local_cluster(app).await?;
     let mut followed = Followed::from_now_on(app, session::get(app, name).await?).await?;
-    if let Some(own) = followed.session.spec.as_mut().and_then(|spec| spec.session.as_mut()) {
-        own.approves_plan = Some(id.into());
-    }
-    // The node writes the message.
-    Box::pin(continuation::resume(app, &followed.session, Some(""), changes)).await?;
-    followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    let request =
+        ContinueTaskRequest { purpose: Some(Purpose::ApprovePlan(id.into())), ..changes.to_request("") };
+    followed.session = Box::pin(continuation::resume(app, &followed.session, request)).await?;
     Ok(followed)
 }
 

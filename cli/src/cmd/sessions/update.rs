@@ -8,13 +8,14 @@ use stratavore_checkpoint::LocalBranch;
 use stratavore_journal::{names, remote};
 use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::change_action::Action;
-use stratavore_proto::v1::{ChangeAction, FetchedBranch, Session, UploadedBranch};
+use stratavore_proto::v1::continue_task_request::Purpose;
+use stratavore_proto::v1::{ChangeAction, ContinueTaskRequest, FetchedBranch, Session, UploadedBranch};
 use uuid::Uuid;
 
 use crate::app::App;
+use crate::cmd::run;
 use crate::cmd::shared::follow::Followed;
-use crate::cmd::shared::{chat, preflight};
-use crate::cmd::{resume, run};
+use crate::cmd::shared::{preflight, task};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::failed_to;
 use crate::session::store::{Operation, Store};
@@ -24,10 +25,10 @@ use crate::{complete, session, view};
 pub(super) struct CheckArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
-    session: String,
+    pub(super) session: String,
     /// Exit without waiting for the result.
     #[arg(short = 'd', long)]
-    detach: bool,
+    pub(super) detach: bool,
 }
 
 #[derive(Debug, Clone, Args)]
@@ -81,9 +82,10 @@ async fn find_resting(app: &App, name: &str) -> Result<Session> {
 
 async fn carry_out(app: &App, session: Session, action: Action, detach: bool) -> Result<ExitCode> {
     let mut followed = Followed::from_now_on(app, session).await?;
-    Box::pin(resume::resume_with_action(app, &followed.session, ChangeAction { action: Some(action) }))
-        .await?;
-    followed.session = chat::get_with_retries(app, &followed.session.id).await?;
+    let purpose = Purpose::Action(ChangeAction { action: Some(action) });
+    let request = ContinueTaskRequest { purpose: Some(purpose), ..Default::default() };
+    let response = Box::pin(task::resume(app, &followed.session, request, None)).await?;
+    followed.session = response.task.unwrap_or_default();
     Box::pin(run::follow_and_report(app, followed, detach)).await
 }
 

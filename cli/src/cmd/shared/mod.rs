@@ -8,3 +8,4 @@ pub(super) mod preflight;
 pub(super) mod questions;
 pub(super) mod report;
 pub(super) mod repository;
+pub(super) mod task;

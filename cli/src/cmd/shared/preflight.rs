@@ -1,8 +1,11 @@
 //! Names what would make a task fail before anything starts. At a terminal it offers to start the local cluster and to store a key.
 
+use std::collections::BTreeSet;
+
 use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{
-    HostState, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse, SetSecretRequest,
+    HostState, Isolation, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse,
+    SetSecretRequest, StartTaskRequest,
 };
 
 use crate::app::App;
@@ -61,31 +64,52 @@ pub(crate) async fn resolve(app: &App, request: &ResolveLaunchRequest) -> Result
     Box::pin(app.client()?.read(&format!("prepare a task in {}", request.project), call)).await
 }
 
-/// Gives a launch the node's defaults, or fails with its obstacles.
+/// Asks about the task that `request` would start.
+pub(super) fn question_about(request: &StartTaskRequest) -> ResolveLaunchRequest {
+    ResolveLaunchRequest {
+        project: request.project.clone(),
+        profile: request.profile.clone(),
+        agent: request.agent.clone(),
+        command: request.command.clone(),
+        isolation: request.isolation,
+        host: request.host.clone(),
+        ..Default::default()
+    }
+}
+
+/// Fails with the obstacles of a new task, for the coding agent of each attempt.
+pub(crate) async fn check_task(app: &App, request: &StartTaskRequest) -> Result<()> {
+    let mut agents = BTreeSet::new();
+    for attempt in &request.attempts {
+        agents.insert(if attempt.agent.is_empty() { &request.agent } else { &attempt.agent });
+    }
+    if agents.is_empty() {
+        agents.insert(&request.agent);
+    }
+    for agent in agents {
+        check(app, &ResolveLaunchRequest { agent: agent.clone(), ..question_about(request) }).await?;
+    }
+    Ok(())
+}
+
+/// Gives a launch of `init` the settings of a sandboxed task, or fails with its obstacles.
 pub(crate) async fn complete(app: &App, launch: &mut LaunchArgs) -> Result<()> {
     let mut request = ResolveLaunchRequest {
         project: launch.project.clone(),
-        profile: launch.session.profile.clone().unwrap_or_default(),
         agent: launch.session.agent.map(AgentChoice::name).unwrap_or_default().into(),
         isolation: isolation::to_proto(launch.isolation.isolation),
         ..Default::default()
     };
-    let resolved = resolve(app, &request).await?;
+    let mut resolved = resolve(app, &request).await?;
+    // A draft is tried in a sandbox even if the project's tasks get none.
+    if !isolation::is_sandboxed(resolved.isolation()) {
+        request.set_isolation(Isolation::Sandbox);
+        resolved = resolve(app, &request).await?;
+    }
     launch.session.agent = AgentChoice::parse(&resolved.agent);
     launch.isolation.isolation = isolation::from_proto(resolved.isolation());
     launch.isolation.unattended = resolved.unattended;
-    let attempts = launch.workflow.attempts.iter().flat_map(|attempts| &attempts.0);
-    let mut agents = std::collections::BTreeSet::from_iter(
-        attempts.map(|attempt| if attempt.agent.is_empty() { &resolved.agent } else { &attempt.agent }),
-    );
-    if agents.is_empty() {
-        agents.insert(&resolved.agent);
-    }
-    for agent in agents {
-        request.agent.clone_from(agent);
-        check(app, &request).await?;
-    }
-    Ok(())
+    check(app, &request).await
 }
 
 /// Names all obstacles at once, so that nobody finds them one by one.

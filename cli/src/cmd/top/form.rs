@@ -11,11 +11,11 @@ use std::rc::Rc;
 use stratavore_adapter::Kind;
 use stratavore_adapter::shell;
 use stratavore_launch::ProjectDefaults;
-use stratavore_proto::v1::{Host, LaunchRunnersRequest, Project};
+use stratavore_proto::v1::{Host, Project};
 
 use super::dialog::{KeyResult, edit_field};
 use super::keys::Key;
-use super::message::{Effect, LaunchFailure, LaunchValues};
+use super::message::{Effect, LaunchFailure, LaunchRequest, LaunchValues};
 use crate::cmd::launch::session_args::Workspace;
 use crate::cmd::shared::chat::FIRST_MESSAGE_BYTES_MAX;
 
@@ -43,7 +43,7 @@ pub(super) enum Phase {
     Sending,
     /// The cluster has not confirmed this request, so it is unknown whether the session exists. The form cannot be edited, and
     /// Enter sends the same request again. The request keeps its id, so the cluster launches at most one session.
-    Unconfirmed(Box<LaunchRunnersRequest>),
+    Unconfirmed(LaunchRequest),
 }
 
 /// The state of the form. It is kept while the form is closed, so Esc loses no text, and a user who reopens the form sees a
@@ -147,7 +147,18 @@ impl Form {
         }
     }
 
-    /// The fields that are shown. Message holds the first message for the coding agent, so it is hidden for a plain command.
+    fn starts_task(&self) -> bool {
+        self.program() != Kind::Command && !self.message.trim().is_empty()
+    }
+
+    /// Where the session will work. A sandbox never works in the project's directory.
+    pub(super) fn expected_workspace(&self) -> Option<Workspace> {
+        let is_sandboxed =
+            self.starts_task() && self.project().is_some_and(|project| !project.unsandboxed_tasks);
+        self.workspace().or_else(|| is_sandboxed.then_some(Workspace::Worktree))
+    }
+
+    /// The fields that are shown. Message holds the prompt of a task, so it is hidden for a plain command.
     pub(super) fn fields(&self) -> Vec<Field> {
         let all =
             [Field::Project, Field::Program, Field::Command, Field::Workspace, Field::Message, Field::Start];
@@ -256,6 +267,7 @@ impl Form {
             (Kind::Command, "") if project.command.is_empty() => Some(Vec::new()),
             (Kind::Command, "") => Some(shell_command(r#"exec "${SHELL:-sh}""#)),
             (Kind::Command, line) => Some(shell_command(line)),
+            _ if self.starts_task() && self.typed_command.is_none() => Some(Vec::new()),
             (_, line) => shlex::split(line).filter(|words| !words.is_empty()),
         };
         let Some(command) = command else {

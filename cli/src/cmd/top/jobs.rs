@@ -6,13 +6,16 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use stratavore_adapter::AgentChoice;
 use stratavore_proto::v1::{
-    AnswerQuestionRequest, GetQuestionRequest, KillRunnersRequest, LaunchRunnersRequest, ReadLogsRequest,
+    AnswerQuestionRequest, GetQuestionRequest, KillRunnersRequest, LaunchRunnersResponse, ReadLogsRequest,
+    StartTaskRequest, StartTaskResponse,
 };
 
 use super::feed::{Feed, is_permanent_refusal};
-use super::message::{Effect, LaunchFailure, LaunchValues, Launched, Message, PagerContent};
+use super::message::{Effect, LaunchFailure, LaunchRequest, LaunchValues, Launched, Message, PagerContent};
 use crate::cmd::launch::session_args::SessionArgs;
+use crate::cmd::shared::task::{self, Files};
 use crate::cmd::{explain, launch, pause, relocate};
 use crate::errors::{Exit, Failure, Result};
 use crate::filter::LogFilter;
@@ -85,7 +88,7 @@ pub(super) async fn run(feed: Feed<'_>, effect: Effect) {
             Ok(request) => Box::pin(send_launch(feed, request)).await,
             Err(failure) => Err(LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }),
         }),
-        Effect::RepeatLaunch(request) => Message::Launched(Box::pin(send_launch(feed, *request)).await),
+        Effect::RepeatLaunch(request) => Message::Launched(Box::pin(send_launch(feed, request)).await),
         Effect::Quit | Effect::Redraw | Effect::RunCommand(_) => return,
     };
     feed.send(message).await;
@@ -176,45 +179,80 @@ async fn kill(feed: Feed<'_>, runner: String, name: &str) -> Result<String> {
     Ok(format!("{name} was told to stop"))
 }
 
-/// Builds the request that `stratavore launch --detach` would send for the values in the launch form. Also uploads the user's
-/// settings for the coding agent.
-async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRunnersRequest> {
+/// Builds the request for the values in the launch form. Also uploads the user's settings for the coding agent.
+async fn build_launch_request(feed: Feed<'_>, form: LaunchValues) -> Result<LaunchRequest> {
     let LaunchValues { project, program, workspace, command, message } = form;
-    let session = SessionArgs { agent: Some(program.into()), workspace, message, ..SessionArgs::default() };
-    let args = launch::LaunchArgs { project, session, command, detach: true, ..Default::default() };
-    Box::pin(launch::build_request(feed.app, &args)).await
+    let agent = AgentChoice::from(program);
+    if message.is_empty() {
+        let session = SessionArgs { agent: Some(agent), workspace, ..SessionArgs::default() };
+        let args = launch::LaunchArgs { project, session, command, detach: true, ..Default::default() };
+        return Ok(LaunchRequest::Terminal(Box::new(
+            Box::pin(launch::build_request(feed.app, &args)).await?,
+        )));
+    }
+    let mut request = StartTaskRequest {
+        project,
+        prompt: message,
+        agent: agent.name().into(),
+        command,
+        ..Default::default()
+    };
+    if let Some(workspace) = workspace {
+        request.set_workspace(workspace.to_proto());
+    }
+    Box::pin(task::add_uploads(feed.app, &mut request, Files::NotFromHere)).await?;
+    Ok(LaunchRequest::Task(Box::new(request)))
 }
 
 /// Sends a launch request. If `request` already has a request id, this call repeats a launch that the cluster did not confirm.
-async fn send_launch(
-    feed: Feed<'_>,
-    request: LaunchRunnersRequest,
-) -> std::result::Result<Launched, LaunchFailure> {
-    let (earlier_id, operation) = (request.request_id.parse().ok(), format!("launch in {}", request.project));
-    // The request is kept with the id under which it was sent, so that repeating it cannot launch a second session.
-    let sent_request = RefCell::new(request);
-    let call = async |channel, request_id| {
-        sent_request.borrow_mut().request_id = request_id;
-        let request = sent_request.borrow().clone();
-        client::runners(channel).launch_runners(request).await
+async fn send_launch(feed: Feed<'_>, request: LaunchRequest) -> std::result::Result<Launched, LaunchFailure> {
+    let (project, earlier_id) = match &request {
+        LaunchRequest::Task(task) => (&task.project, &task.request_id),
+        LaunchRequest::Terminal(launch) => (&launch.project, &launch.request_id),
     };
-    let response = Box::pin(async { feed.app.client()?.mutate(&operation, earlier_id, call).await }).await;
-    let response = response.map_err(|failure| {
-        let was_sent = !sent_request.borrow().request_id.is_empty();
-        if was_sent && matches!(failure.exit_status(), Exit::Timeout | Exit::Unreachable) {
+    let (earlier_id, operation) = (earlier_id.parse().ok(), format!("launch in {project}"));
+    // The request is kept with the id under which it was sent, so that repeating it cannot launch a second session.
+    let sent_request = RefCell::new(None);
+    let call = async |channel, request_id| match request.clone() {
+        LaunchRequest::Task(mut task) => {
+            task.request_id = request_id;
+            sent_request.replace(Some(LaunchRequest::Task(task.clone())));
+            let reply = client::tasks(channel).start_task(*task).await;
+            reply.map(|response| response.map(describe_task))
+        }
+        LaunchRequest::Terminal(mut launch) => {
+            launch.request_id = request_id;
+            sent_request.replace(Some(LaunchRequest::Terminal(launch.clone())));
+            let reply = client::runners(channel).launch_runners(*launch).await;
+            reply.map(|response| response.map(describe_terminal))
+        }
+    };
+    let launched = Box::pin(async { feed.app.client()?.mutate(&operation, earlier_id, call).await }).await;
+    launched.map_err(|failure| {
+        let unconfirmed = sent_request.take().or_else(|| earlier_id.map(|_| request.clone()));
+        if unconfirmed.is_some() && matches!(failure.exit_status(), Exit::Timeout | Exit::Unreachable) {
             let problem = "The cluster has not confirmed the launch, so the session may or may not exist.";
-            return LaunchFailure {
-                problem: problem.into(),
-                unconfirmed: Some(Box::new(sent_request.take())),
-            };
+            return LaunchFailure { problem: problem.into(), unconfirmed };
         }
         LaunchFailure { problem: failure.render_one_line(), unconfirmed: None }
-    })?;
+    })
+}
+
+fn describe_task(response: StartTaskResponse) -> Launched {
+    let session = response.tasks.into_iter().next().unwrap_or_default();
+    let mut notes = response.notes;
+    notes.extend(task::sandbox_note(session.spec.as_ref().map(|spec| (session.name.as_str(), spec))));
+    Launched { notice: launch_notice(&session.name, &response.queued_reason, notes), row_key: session.id }
+}
+
+fn describe_terminal(response: LaunchRunnersResponse) -> Launched {
     let runner = response.runners.into_iter().next().unwrap_or_default();
-    let state =
-        if response.queued_reason.is_empty() { "is launched" } else { "is queued; press e to see why" };
-    let notice = [vec![format!("{} {state}", runner.name)], response.notes].concat().join("; ");
+    let notice = launch_notice(&runner.name, &response.queued_reason, response.notes);
     let session = runner.spec.and_then(|spec| spec.session);
-    // The dashboard selects the row that `row_key` names.
-    Ok(Launched { row_key: session.map_or(runner.id, |session| session.id), notice })
+    Launched { row_key: session.map_or(runner.id, |session| session.id), notice }
+}
+
+fn launch_notice(name: &str, queued_reason: &str, notes: Vec<String>) -> String {
+    let state = if queued_reason.is_empty() { "is launched" } else { "is queued; press e to see why" };
+    [vec![format!("{name} {state}")], notes].concat().join("; ")
 }

@@ -7,7 +7,7 @@
 use stratavore_adapter::Kind;
 use stratavore_proto::v1::{
     AuditEntry, BillLine, Budget, GetQuestionResponse, GetStatusResponse, LaunchRunnersRequest, Project,
-    Question, WatchRunnersResponse,
+    Question, StartTaskRequest, WatchRunnersResponse,
 };
 
 use super::data::Entry;
@@ -92,7 +92,7 @@ pub(super) enum Effect {
     Launch(Box<LaunchValues>),
     /// Sends a launch request again when it is unknown whether the cluster carried it out. The request keeps its id, so the
     /// cluster carries it out at most once.
-    RepeatLaunch(Box<LaunchRunnersRequest>),
+    RepeatLaunch(LaunchRequest),
     /// Answers the question `id`, either with one of its choices or with free text. The unused field is empty.
     Answer {
         id: String,
@@ -123,11 +123,19 @@ pub(super) struct LaunchValues {
     pub(super) project: String,
     /// Which coding agent to run, or `Kind::Command` for a plain command.
     pub(super) program: Kind,
+    /// Empty for a task with the usual command.
     pub(super) command: Vec<String>,
-    /// The first message to the coding agent.
+    /// The prompt of a task. Without one, the program gets a terminal.
     pub(super) message: String,
     /// Where the session's files come from.
     pub(super) workspace: Option<Workspace>,
+}
+
+/// The call that the launch form makes.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum LaunchRequest {
+    Task(Box<StartTaskRequest>),
+    Terminal(Box<LaunchRunnersRequest>),
 }
 
 /// The result of a successful launch.
@@ -142,5 +150,5 @@ pub(super) struct Launched {
 pub(super) struct LaunchFailure {
     pub(super) problem: String,
     /// The request as it was sent, if the cluster might have carried it out despite the error.
-    pub(super) unconfirmed: Option<Box<LaunchRunnersRequest>>,
+    pub(super) unconfirmed: Option<LaunchRequest>,
 }

@@ -7,12 +7,12 @@
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use stratavore_proto::v1::{
-    GetQuestionResponse, LaunchRunnersRequest, Project, Question, Runner, RunnerState, WatchRunnersResponse,
+    GetQuestionResponse, Project, Question, Runner, RunnerState, StartTaskRequest, WatchRunnersResponse,
 };
 
 use super::draw::draw;
 use super::keys::{Decoder, Key};
-use super::message::{Effect, LaunchFailure, Message};
+use super::message::{Effect, LaunchFailure, LaunchRequest, Message};
 use super::state::State;
 
 fn set_runners(state: &mut State, names: &[&str]) {
@@ -201,10 +201,26 @@ fn the_form_launches_only_from_a_start_button_that_was_drawn_and_only_once() {
 }
 
 #[test]
+fn a_task_leaves_its_usual_command_to_the_node_and_shows_that_it_gets_a_clone() {
+    for (message, command, place) in [("fix it", "", "a clone"), ("", "claude", "the project's directory")] {
+        let mut state = state_with_question();
+        open_form(&mut state);
+        type_keys(&mut state, &format!("{message}\t"));
+        assert!(screen(&mut state, 80, 24).contains(place), "{message}");
+        let effects = type_keys(&mut state, "\r");
+        let [Effect::Launch(launch)] = &effects[..] else { panic!("{effects:?}") };
+        assert_eq!((launch.message.as_str(), launch.command.concat().as_str()), (message, command));
+    }
+}
+
+#[test]
 fn an_unconfirmed_launch_is_repeated_unchanged() {
     let mut state = state_with_question();
     open_form(&mut state);
-    let request = Box::new(LaunchRunnersRequest { request_id: "the first".into(), ..Default::default() });
+    let request = LaunchRequest::Task(Box::new(StartTaskRequest {
+        request_id: "the first".into(),
+        ..Default::default()
+    }));
     let failure = LaunchFailure { problem: "not confirmed".into(), unconfirmed: Some(request.clone()) };
     state.update(Message::Launched(Err(failure)));
     assert_eq!(type_keys(&mut state, "other text\r\r"), [Effect::RepeatLaunch(request)]);

@@ -11,13 +11,15 @@ mod turn;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::{ChatCommand, Kind};
-use stratavore_proto::v1::{KillRunnersRequest, Session};
+use stratavore_proto::v1::continue_task_request::Purpose;
+use stratavore_proto::v1::{ContinueTaskRequest, Interaction, InteractionStyle, KillRunnersRequest, Session};
 use uuid::Uuid;
 
 pub(crate) use self::turn::{Turn, is_busy};
+use super::task;
 use crate::app::App;
 use crate::cmd::launch::{self, LaunchArgs};
-use crate::cmd::{resume, send};
+use crate::cmd::send;
 use crate::errors::{Exit, Failure, Result};
 use crate::{client, session};
 
@@ -54,10 +56,10 @@ pub(crate) fn refuse_god_flag(app: &App) -> Result<()> {
     }
 }
 
-/// Launches `args` as a chat with a coding agent. `message` is the first message, and can be empty.
-pub(crate) async fn start(app: &App, mut args: LaunchArgs, message: &str) -> Result<Session> {
+/// Launches `args` as a chat with a coding agent.
+pub(crate) async fn start(app: &App, mut args: LaunchArgs) -> Result<Session> {
     (args.no_tty, args.detach) = (true, true);
-    (args.session.chat, args.session.needs_coding_agent, args.session.message) = (true, true, message.into());
+    (args.session.chat, args.session.needs_coding_agent) = (true, true);
     let launched = Box::pin(launch::build_and_send(app, &args)).await?;
     Box::pin(get_with_retries(app, launched.runners.first().map_or("", |runner| &runner.id))).await
 }
@@ -94,9 +96,25 @@ pub(crate) async fn send_message(
     if session.live {
         send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
     } else {
-        Box::pin(resume::resume_for(app, &session.id, Some(message), sender)).await?;
+        Box::pin(resume(app, session, message, sender)).await?;
     }
     Ok(Turn::started_by(session, message))
+}
+
+/// Resumes a session without a terminal. `message` can be empty.
+pub(crate) async fn resume(app: &App, session: &Session, message: &str, sender: Sender) -> Result<()> {
+    let session = session::get_or_adopt(app, &session.id).await?;
+    let style = match sender {
+        Sender::Person => InteractionStyle::HeadlessChat,
+        Sender::Model => InteractionStyle::Headless,
+    };
+    let request = ContinueTaskRequest {
+        message: message.into(),
+        purpose: Some(Purpose::Interactive(Interaction { style: style.into(), ..Default::default() })),
+        no_queue: sender == Sender::Model,
+        ..Default::default()
+    };
+    Box::pin(task::resume(app, &session, request, None)).await.map(drop)
 }
 
 /// Writes a message or a cancellation to the input of a running chat. Retries reuse the request id, so the input arrives only

@@ -75,9 +75,9 @@ fn label_and_rows(form: &Form, field: Field, width: usize) -> (&'static str, Vec
             let placeholder = if form.program() == Kind::Command { "(empty: a shell)" } else { "(empty)" };
             ("Command", input_rows(&form.command(), placeholder, COMMAND_ROWS_MAX))
         }
-        Field::Workspace => ("Works in", choice_rows(workspace_name(form.workspace()))),
+        Field::Workspace => ("Works in", choice_rows(workspace_name(form.expected_workspace()))),
         Field::Message => {
-            ("Message", input_rows(&form.message, "(What shall it do? Optional.)", MESSAGE_ROWS_MAX))
+            ("Message", input_rows(&form.message, "(What shall it do? Empty: a terminal.)", MESSAGE_ROWS_MAX))
         }
         Field::Start => ("", vec!["[ Start ]".into()]),
     }
