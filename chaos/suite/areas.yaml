@@ -129,6 +129,7 @@ inbox:
 interfaces:
   gate:
     - "programs/doors::mcp::a_client_starts"
+    - "programs/doors::tasks::every_interface"
     - "programs/rest::calls::curl_gets_the_same"
     - "programs/roles::table::"
     - "programs/roles::variables::s12_a_withheld_edit"

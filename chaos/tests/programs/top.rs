@@ -201,7 +201,8 @@ fn it_survives_a_failover_marks_stale_data_and_restores_the_terminal() {
 }
 
 #[test]
-fn the_form_starts_claude_with_a_first_message_and_the_chart_shows_its_spending() {
+fn the_form_starts_a_task_and_the_chart_shows_its_spending() {
+    stratavore_needs::require_programs(&["bwrap"]);
     let farm = SessionFarm::with_real_agents(Plan::default(), 1);
     farm.project("api");
     farm.cli(&words("new web -- claude --permission-mode manual")).ok();

@@ -77,6 +77,18 @@ fn p22_sessions_of_the_previous_release_work_through_an_upgrade_and_its_open_que
     survival::each_round(|| upgrade(&old));
 }
 
+/// The previous release's nodes cannot start or continue a task for the new CLI.
+fn assert_new_cli_needs_new_nodes(farm: &mut SessionFarm, task: &str, old: &Binaries) {
+    let runners = farm.runners().len();
+    farm.use_programs(&Binaries::locate());
+    for line in [&["run", "-d", "--project", "web", "--isolation", "process", "hello"][..], &["resume", task]]
+    {
+        farm.cli(line).refused(1, &["upgrade all nodes first", "use the CLI of release"]);
+    }
+    farm.use_programs(old);
+    assert_eq!(farm.runners().len(), runners);
+}
+
 fn upgrade(old: &Binaries) {
     let new = Binaries::locate();
     let mut farm = SessionFarm::start(Plan::default().nodes(3).programs(old), 0);
@@ -90,6 +102,7 @@ fn upgrade(old: &Binaries) {
     let asking = farm.asking_claude();
     let question = farm.ask(&asking, "quince");
     eventually_true("the task's turn", TIMEOUT, || !farm.said(&task, "transcript", "tool").is_empty());
+    assert_new_cli_needs_new_nodes(&mut farm, &task, old);
 
     for (at, programs) in [(0, &new), (0, old), (0, &new), (1, &new), (2, &new)] {
         talkers.during(&mut farm, |farm| node_with(farm, at, programs));
