@@ -93,20 +93,6 @@ impl TaskResult {
 }
 
 impl SessionRecord {
-    #[must_use]
-    pub fn is_task(&self) -> bool {
-        let is_by_spec = self.spec.session.as_ref().is_some_and(|spec| match spec.mode {
-            Some(mode) => mode == Mode::Task,
-            None => !spec.has_conversation() && !self.spec.command.is_empty(),
-        });
-        is_by_spec
-            || self.summary.task
-            || self.summary.checks.is_some()
-            || self.is_woken()
-            || self.spec.session.as_ref().is_some_and(|spec| spec.action.is_some())
-            || self.is_planning()
-    }
-
     /// Whether the cluster has started its last run, for a pull.
     #[must_use]
     pub fn is_woken(&self) -> bool {
@@ -127,7 +113,8 @@ impl SessionRecord {
             stored.epoch == self.resume_point.map(|point| point.epoch)
                 && (stored.handed_checkpoint().is_some() || is_failure_on_record)
         };
-        self.result
+        self.task
+            .result
             .as_deref()
             .filter(is_final)
             .cloned()
@@ -142,7 +129,7 @@ impl SessionRecord {
 
     #[must_use]
     pub fn is_accepted(&self) -> bool {
-        self.result.as_ref().is_some_and(|result| result.acceptance.is_some())
+        self.task.result.as_ref().is_some_and(|result| result.acceptance.is_some())
     }
 
     #[must_use]
@@ -195,13 +182,8 @@ impl SessionRecord {
 
     /// The reason of a result for which lists show the session as `failed`.
     pub(super) fn shown_failure(&self) -> Option<&String> {
-        let result = self.result.as_ref().filter(|_| self.is_task() && self.has_succeeded)?;
-        let is_failure = match result.outcome {
-            Outcome::Failed | Outcome::ChecksFailed => true,
-            // A pull asks the question on the forge and in the inbox.
-            Outcome::NeedsAnswer => self.spec.publishing().is_none() && !self.is_planning(),
-            _ => false,
-        };
+        let result = self.task.result.as_ref().filter(|_| self.is_task() && self.has_succeeded)?;
+        let is_failure = matches!(result.outcome, Outcome::Failed | Outcome::ChecksFailed);
         result.reason.as_ref().filter(|_| is_failure)
     }
 
@@ -287,7 +269,7 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
         return (Outcome::Stopped, format!("{what} ({cause})"));
     }
     let is_for_checks =
-        code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::CheckState::Failed;
+        code == Some(CHECKS_FAILED_EXIT_CODE) && summary.check_state() == checks::CheckStatus::Failed;
     let reason = reported.unwrap_or_else(|| match code {
         Some(super::failed_start::NOT_STARTED_EXIT_CODE)
             if runner.epoch != session.resume_point.map(|point| point.epoch) =>
@@ -361,12 +343,13 @@ pub(crate) fn record(tx: &mut Tx<'_>) {
     for id in std::collections::BTreeSet::from_iter(tx.changed_sessions()) {
         let Some(session) = tx.state().session(id).filter(|session| !session.deleted) else { continue };
         let result = session.result(tx.state()).map(Box::new);
-        if result == session.result {
+        if result == session.task.result {
             continue;
         }
-        let was_success = session.result.as_ref().map(|result| result.outcome.is_success());
+        let was_success = session.task.result.as_ref().map(|result| result.outcome.is_success());
         let is_success = result.as_ref().map(|result| result.outcome.is_success());
-        let session = SessionRecord { result, ..session.clone() };
+        let mut session = session.clone();
+        session.task.result = result;
         match is_success.filter(|_| is_success != was_success && session.is_task()) {
             Some(true) => tx.emit_session_event(EventKind::TaskSucceeded, &session),
             Some(false) => tx.emit_session_event(EventKind::TaskFailed, &session),

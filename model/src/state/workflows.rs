@@ -1,4 +1,4 @@
-//! Finds the successors of a task, its attempts, and the profiles of a holder.
+//! Finds the successors of a task, its attempts, its children, and the profiles of a holder.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,24 @@ pub(super) struct WorkflowIndex {
     successors: BTreeMap<Uuid, BTreeSet<Uuid>>,
     /// By [`crate::workflow::Attempt::task`].
     attempts: BTreeMap<Uuid, BTreeSet<Uuid>>,
+    /// By [`crate::workflow::Handed::session`].
+    heirs: BTreeMap<Uuid, BTreeSet<Uuid>>,
+    /// By the session that has started them.
+    children: BTreeMap<Uuid, BTreeSet<Uuid>>,
 }
 
 impl WorkflowIndex {
     pub(super) fn update(&mut self, session: &SessionRecord, adding: bool) {
-        let Some(step) = session.step.as_deref().filter(|_| !session.deleted) else { return };
+        if session.deleted {
+            return;
+        }
+        if let Some(parent) = session.spec.ancestors().first() {
+            update_set(&mut self.children, parent, session.id, adding);
+        }
+        for handed in session.handed() {
+            update_set(&mut self.heirs, &handed.session, session.id, adding);
+        }
+        let Some(step) = session.step.as_deref() else { return };
         for predecessor in step.after.iter().filter(|_| session.resume_point.is_none()) {
             update_set(&mut self.successors, &predecessor.id, session.id, adding);
         }
@@ -31,7 +44,17 @@ impl WorkflowIndex {
 
 impl State {
     pub(crate) fn has_workflows(&self) -> bool {
-        self.index.workflows != WorkflowIndex::default()
+        !self.index.workflows.successors.is_empty() || !self.index.workflows.attempts.is_empty()
+    }
+
+    /// The successors that were handed this session's files, whether or not they have begun.
+    pub fn heirs(&self, session: Uuid) -> impl Iterator<Item = &SessionRecord> {
+        self.index.workflows.heirs.get(&session).into_iter().flatten().filter_map(|id| self.session(*id))
+    }
+
+    /// The sessions that this session has started.
+    pub fn children(&self, session: Uuid) -> impl Iterator<Item = &SessionRecord> {
+        self.index.workflows.children.get(&session).into_iter().flatten().filter_map(|id| self.session(*id))
     }
 
     /// The sessions that come after this task, and have not begun.

@@ -4,7 +4,7 @@ use stratavore_model::command::{AcceptTask, ArchiveSession, PublishSession};
 use stratavore_model::forge::Wording;
 use stratavore_model::session::change::{Change, ChangeAction, Warning};
 use stratavore_model::session::result::Outcome;
-use stratavore_model::session::stage::Stage;
+use stratavore_model::session::status::Stage;
 use stratavore_model::session::{Mode, Workspace};
 use stratavore_model::{Command, HostId, SessionSpec};
 
@@ -30,7 +30,7 @@ fn resume(lab: &mut Lab, action: ChangeAction) {
     launch.spec = (*lab.session_named("changed").spec).clone();
     let own = launch.spec.session.as_mut().unwrap();
     own.resumes = true;
-    own.action = Some(action.into());
+    own.run.action = Some(action.into());
     lab.apply_as_admin(Command::Launch(launch)).unwrap();
 }
 
@@ -67,7 +67,7 @@ pub(super) fn play(lab: &mut Lab) {
 
     let archive = |lab: &mut Lab, is_archived| {
         let outcome = lab.apply_as_admin(Command::ArchiveSession(ArchiveSession { session, is_archived }));
-        (outcome.is_ok(), lab.session_named("changed").advice(&lab.state).stage)
+        (outcome.is_ok(), lab.session_named("changed").status(&lab.state).stage)
     };
     assert_eq!(archive(lab, true), (true, Stage::Done));
     assert_eq!(archive(lab, false), (true, Stage::NeedsYou));
@@ -75,7 +75,7 @@ pub(super) fn play(lab: &mut Lab) {
     resume(lab, ChangeAction::Check);
     assert_eq!(archive(lab, true), (false, Stage::Working));
     fail(lab, host, "new");
-    assert!(!lab.session_named("changed").is_archived, "a new run brings it back");
+    assert!(!lab.session_named("changed").task.is_archived, "a new run brings it back");
 
     super::pulls::connect(lab);
     let session = lab.state.sessions().find(|session| session.spec.is_guarded()).unwrap().id;

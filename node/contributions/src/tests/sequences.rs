@@ -1,6 +1,8 @@
 //! Seeded sequences of a user's actions against the replicated state and the decisions about a pull request (rule G9). The oracle knows
 //! what the checks would say about each tree, and what the user has accepted and dismissed.
 
+mod neighbours;
+
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
@@ -8,10 +10,11 @@ use stratavore_forge::CiState;
 use stratavore_model::command::{AcceptTask, JoinSession};
 use stratavore_model::session::change::{Change, ChangeAction, CheckStatus, Warning};
 use stratavore_model::session::checks::CheckReport;
-use stratavore_model::session::stage::{Action as Advised, Stage};
+use stratavore_model::session::status::{Action as Advised, Stage};
 use stratavore_model::session::{Mode, Summary, Workspace};
 use stratavore_model::{Actor, Command, Exit, HostId, RunnerState, SessionRecord, SessionSpec};
 
+use self::neighbours::Neighbours;
 use super::Scene;
 use crate::lab::Lab;
 use crate::lab::tasks::{FEATURES, task};
@@ -36,6 +39,7 @@ enum Action {
     Accept,
     Dismiss,
     Publish,
+    Neighbour(neighbours::Action),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +52,7 @@ struct Files {
 struct World {
     lab: Lab,
     host: HostId,
+    neighbours: Neighbours,
     pull: Option<Scene>,
     files: Files,
     past: Vec<Files>,
@@ -67,7 +72,7 @@ struct World {
 impl World {
     fn new(is_broken: bool) -> Self {
         let mut lab = Lab::new();
-        lab.create_project("tasks", 5).unwrap();
+        lab.create_project("tasks", 50).unwrap();
         let host = lab.add_connected_host("a", 9);
         lab.connect_with_features(host, &[&FEATURES[..], &["changes"]].concat());
         let mut first = task(NAME, &[]);
@@ -81,6 +86,7 @@ impl World {
         first.spec.session = Some(spec.into());
         lab.launch_tasks(vec![first]).unwrap();
         let mut world = Self {
+            neighbours: Neighbours::new(&mut lab),
             lab,
             host,
             pull: None,
@@ -120,7 +126,7 @@ impl World {
         let own = launch.spec.session.as_mut().unwrap();
         own.resumes = true;
         own.chat = chat;
-        own.action = action.map(Box::new);
+        own.run.action = action.map(Box::new);
         self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
     }
 
@@ -219,6 +225,7 @@ impl World {
                 self.dismissed_losses = self.losses;
             }
             Action::Dismiss => {}
+            Action::Neighbour(action) => self.neighbours.act(&mut self.lab, self.host, action),
             Action::Publish => self.pull.get_or_insert_with(Scene::with_pull_request).row.requests += 1,
         }
         if let Some(mut scene) = self.pull.take() {
@@ -266,6 +273,7 @@ impl World {
 
     fn judge(&self, action: Action) -> Result<(), TestCaseError> {
         let state = &self.lab.state;
+        self.neighbours.judge_counts(state)?;
         let record = self.record();
         let is_accepted = self.accepted == Some(self.files);
         let status = match (self.is_checked(), self.files.is_broken) {
@@ -274,7 +282,7 @@ impl World {
             (true, true) => CheckStatus::Failed,
         };
         prop_assert_eq!(record.checks(state).0, status);
-        let advice = record.advice(state);
+        let advice = record.status(state);
         if status == CheckStatus::Failed {
             prop_assert_eq!(record.are_files_accepted(state), is_accepted);
             prop_assert!(is_accepted || advice.stage == Stage::NeedsYou, "{advice:?}");
@@ -313,7 +321,8 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
         Just(Action::Dismiss),
         Just(Action::Publish),
     ];
-    prop::collection::vec(action, 1..12)
+    let action = prop_oneof![3 => action, 2 => neighbours::action().prop_map(Action::Neighbour)];
+    prop::collection::vec(action, 1..20)
 }
 
 proptest! {
@@ -336,7 +345,7 @@ fn killing_a_chat_between_turns_leaves_the_task_ready_for_review() {
         world.act(Action::Chat(edit));
         let result = world.record().result(&world.lab.state).unwrap();
         assert_eq!(result.reason.as_deref(), Some("its chat was stopped between turns (killed)"));
-        let advice = world.record().advice(&world.lab.state);
+        let advice = world.record().status(&world.lab.state);
         assert_eq!((advice.stage, &advice.actions[0]), (Stage::Review, &first));
     }
 }
