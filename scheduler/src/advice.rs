@@ -16,7 +16,9 @@ pub(crate) fn advice(view: &View<'_>, need: &Need<'_>) -> String {
         let misfits = all_misfit_reasons(host, load, need);
         let permanent =
             misfits.iter().filter(|misfit| !misfit.is_caused_by_load() || misfit.applies(host, &empty, need));
-        (misfits.contains(&Misfit::OtherHost), permanent.count(), misfits.len(), lacking(host, load, need))
+        // A command can open a cordoned host. It cannot revive a dead one, and somebody wants a draining one empty.
+        let effort = (permanent.count(), misfits.contains(&Misfit::NotReady), host.draining);
+        (misfits.contains(&Misfit::OtherHost), effort, misfits.len(), lacking(host, load, need))
     });
     let Some((host, load)) = nearest else { return String::new() };
     let mut steps = Vec::new();

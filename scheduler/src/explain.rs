@@ -21,7 +21,7 @@ use crate::score::{environment_bonus, score};
 use crate::view::View;
 
 /// The explanation for one runner.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Explanation {
     /// One sentence.
     pub summary: String,

@@ -3,6 +3,8 @@
 
 #![allow(clippy::duplicate_mod, reason = "each file names `lab` for itself")]
 
+#[path = "advice.rs"]
+mod advice;
 #[path = "brute_force.rs"]
 mod brute_force;
 #[path = "environments.rs"]

@@ -15,6 +15,7 @@ use stratavore_model::inbox::{
     ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, escape_invisible, resolve_question,
 };
 use stratavore_model::session::result::Outcome;
+use stratavore_model::session::status::Reason;
 use stratavore_model::state::canonical;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{Command, ProjectName, Rejected, SessionRecord, State, session};
@@ -71,32 +72,33 @@ impl Filter {
 
     /// The tasks that have ended with a plan or a question, newest first.
     fn waiting_tasks(&self, state: &State) -> Vec<v1::WaitingTask> {
-        // A pull request opens a question of its own for anything but a plan.
-        let waits = |task: &&SessionRecord| {
+        let has_asked = |task: &&SessionRecord| {
             !task.deleted
-                && task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
+                && task.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
                 && self.selects(state, &task.project, task.id)
-                && task.attempt().is_none_or(|attempt| attempt.is_chosen)
-                && state
-                    .contribution_of(task)
-                    .is_none_or(|pull| task.is_planning() && pull.status.state.is_open())
         };
-        let mut tasks = Vec::from_iter(state.sessions().filter(waits));
+        let mut tasks = Vec::from_iter(state.sessions().filter(has_asked));
         tasks.sort_by_key(|task| std::cmp::Reverse(task.active_at));
-        Vec::from_iter(tasks.into_iter().map(|task| {
-            v1::WaitingTask {
-                session: task.id.to_string(),
-                session_name: task.name.to_string(),
-                project: task.project.to_string(),
-                reason: task.result(state).and_then(|result| result.reason).unwrap_or_default(),
-                has_plan: task.is_planning(),
-                next: task
-                    .advice(state)
-                    .actions
-                    .first()
-                    .map(|action| crate::convert::change::next_to_proto(action, task)),
+        let mut waiting = Vec::new();
+        for task in tasks {
+            let status = task.status(state);
+            if let Some(reason @ (Reason::Plan | Reason::NeedsAnswer(_))) = &status.reason
+                && status.is_in_inbox()
+            {
+                waiting.push(v1::WaitingTask {
+                    session: task.id.to_string(),
+                    session_name: task.name.to_string(),
+                    project: task.project.to_string(),
+                    reason: crate::convert::status::Subject::session(task, state).describe(reason),
+                    has_plan: task.is_planning(),
+                    next: status
+                        .actions
+                        .first()
+                        .map(|action| crate::convert::change::next_to_proto(action, task)),
+                });
             }
-        }))
+        }
+        waiting
     }
 
     /// Returns the pending questions, and the number of questions that did not fit into the response. If `with_closed` is set,

@@ -18,7 +18,7 @@ use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::workflows::resolve_task;
 use crate::convert::preview::report_to_proto;
-use crate::convert::{command, id, wait};
+use crate::convert::{command, id, status};
 use crate::error::ApiError;
 use crate::persons::is_personal;
 
@@ -50,7 +50,7 @@ fn observe(state: &State, source: &SessionRecord, is_base: bool) -> Observation 
         return Observation { status: Status::Over, runner: None, preview };
     };
     let status = row.preview_status(state);
-    let detail = || Some(wait::detail(row, state)).filter(|text| !text.is_empty());
+    let detail = || Some(status::detail(row, state)).filter(|text| !text.is_empty());
     preview.instance_id = row.id.to_string();
     preview.runner = row.runner.map(|id| id.to_string()).unwrap_or_default();
     preview.started_at_unix_ms = id::millis_to_proto(row.created_at);

@@ -9,13 +9,15 @@ use stratavore_journal::publishing::NOT_COMMITTED;
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::inbox::{NETWORK, OPTIONS, PLAN, TOOL};
 use stratavore_model::session::result::Outcome;
+use stratavore_model::session::status::{DrainStep, Wait};
 use stratavore_model::session::{SessionState, mailbox};
 use stratavore_model::spending::{self, Period, Pricing, Unit, Usage};
 use stratavore_model::{Actor, Millis, ProjectName, SessionRecord, State, Want};
 
 use super::secrets::Secrets;
 use crate::convert::credentials::Run;
-use crate::convert::{explain, wait};
+use crate::convert::explain;
+use crate::convert::status::{self, Subject};
 
 const PROGRESS_MINUTES: u64 = 10;
 
@@ -165,19 +167,17 @@ fn activity(state: &State, session: &SessionRecord, now: Millis) -> Activity {
     let waiting = |reason: String| {
         Activity::Waiting(format!("the session waits: {}", Secrets::of(state, session).hide(&reason)))
     };
-    if let Some(reason) = wait::describe(session, state) {
-        return waiting(reason);
+    match session.wait(state) {
+        Some(Wait::Host | Wait::RunnerQuota | Wait::Quota(_) | Wait::RestartDelay { .. }) => {
+            let reason = queue_reason(state, session, now);
+            return if reason.is_empty() { Activity::Working } else { waiting(reason) };
+        }
+        None | Some(Wait::Stopping | Wait::Drain { step: DrainStep::Leaving, .. }) => {}
+        Some(wait) => return waiting(Subject::session(session, state).describe_wait(&wait)),
     }
     let (is_live, ends_by_itself) =
         (session.owning_runner(state).is_some(), session.summary.task || session.is_woken());
     match session.shown_state(state) {
-        SessionState::Pending
-            if session.owning_runner(state).is_some_and(|owner| !owner.reason.is_empty()) =>
-        {
-            waiting(queue_reason(state, session, now))
-        }
-        SessionState::Parked => waiting(session.detail(state)),
-        SessionState::Paused => waiting("it is paused".into()),
         SessionState::Waiting => Activity::Asking,
         SessionState::Running if !session.is_woken() => Activity::Running,
         SessionState::Idle | SessionState::Failed if is_live && !ends_by_itself => {
@@ -186,7 +186,7 @@ fn activity(state: &State, session: &SessionRecord, now: Millis) -> Activity {
         SessionState::Resting | SessionState::Failed if !is_live => match failure(state, session) {
             Some(reason) => Activity::Failed(reason),
             None if session.summary.closed && session.summary.problem.is_empty() => Activity::Done,
-            None => wait::describe_storing(session, state, now).map_or(Activity::Unstored, waiting),
+            None => status::describe_storing(session, state, now).map_or(Activity::Unstored, waiting),
         },
         _ => Activity::Working,
     }

@@ -1,7 +1,7 @@
 //! Converts the summary of a session's change, the actions on it, and the advice about what to do next.
 
 use stratavore_model::session::change::{Change, ChangeAction, CheckStatus, Warning};
-use stratavore_model::session::stage::Action;
+use stratavore_model::session::status::Action;
 use stratavore_model::{SessionRecord, State};
 use stratavore_proto::v1::{self, change_action};
 
@@ -20,6 +20,7 @@ pub(crate) fn from_proto(change: v1::SessionChange) -> Change {
         report: change.report.map(forge::report_from_proto),
         warnings: change.warnings.into_iter().map(warning).collect(),
         has_gap: change.has_gap,
+        commands: change.commands,
     }
 }
 
@@ -44,6 +45,8 @@ pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionCha
         warnings: session.open_warnings(state).into_iter().cloned().map(warning).collect(),
         has_gap: change.has_gap,
         is_accepted: session.are_files_accepted(state),
+        commands: None,
+        check_runs: super::check_run::to_proto(session, state),
     }
 }
 

@@ -29,7 +29,9 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
         stratavore_model::session::session_of_runner(state, record).filter(|_| record.is_live());
     v1::Runner {
         activity: live_session.map(|session| session.shown_state(state).as_str().into()).unwrap_or_default(),
-        activity_detail: live_session.map(|session| super::wait::detail(session, state)).unwrap_or_default(),
+        activity_detail: live_session
+            .map(|session| super::status::detail(session, state))
+            .unwrap_or_default(),
         outcome: super::result::outcome_of_runner(record, state).unwrap_or_default().into(),
         id: record.id.to_string(),
         name: record.name.to_string(),
@@ -395,7 +397,10 @@ pub(crate) fn start_request(
         known_exits: session::known_exits(record),
         restarts_after_full_disk: record.spec.outlasts_host_faults(state),
         sandbox: None,
+        model_refusal: None,
+        check_run: None,
     };
+    super::check_run::complete_start(&mut start, record, state);
     super::sandbox::enclose(&mut start, record, state);
     start
 }

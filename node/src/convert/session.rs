@@ -1,18 +1,21 @@
 //! Converts sessions, their specs and their summaries between the protobuf messages of the API and the types of
 //! `stratavore_model`. A *summary* is the host's latest report about a session.
 
+use stratavore_model::OldNeeds;
 use stratavore_model::session::checks::Checks;
 use stratavore_model::session::outage::{Outage, Service};
 use stratavore_model::session::plan::Plan;
 use stratavore_model::session::preview::PreviewSpec;
+use stratavore_model::session::run::{BusyHost, Conversation, RunOrders};
 use stratavore_model::session::start::{Phase, Start};
 use stratavore_model::session::{self, JournalPosition, Origin, Summary, Workspace};
+use stratavore_model::session::{Hold, LimitSource};
 use stratavore_model::spending::Pricing;
 use stratavore_model::{Rejected, RunnerRecord, SessionRecord, SessionSpec, State};
 use stratavore_proto::v1;
 use uuid::Uuid;
 
-use crate::convert::{change, forge, id, repository, result, runner};
+use crate::convert::{change, forge, id, repository, result, runner, status};
 
 const PLAN_ID_BYTES_MAX: usize = 64;
 
@@ -97,7 +100,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     // If no runner has the session now, show the host on which it last ran.
     let host =
         owning_runner.and_then(|runner| runner.host).or_else(|| record.resume_point.map(|point| point.host));
-    let mut summary = Summary { detail: super::wait::detail(record, state), ..record.summary.clone() };
+    let mut summary = Summary { detail: status::detail(record, state), ..record.summary.clone() };
     if let Some(start) = &mut summary.start {
         start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
         start.notes.extend(owning_runner.and_then(|_| super::cost_limit::late_warning(record, state)));
@@ -106,7 +109,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             start.notes.extend(run.credentials(state).warnings());
         }
     }
-    let advice = record.advice(state);
+    let task_status = record.status(state);
     let pricing =
         owning_runner.map(|_| stratavore_model::spending::pricing(state, record.id)).unwrap_or_default();
     v1::Session {
@@ -130,7 +133,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .unwrap_or_default(),
         withheld: record.summary.describe_withheld().unwrap_or_default(),
         left_behind: record.left_behind.clone(),
-        wait: super::wait::describe(record, state),
+        wait: status::wait_text(record, state),
         cost_micro_usd: owning_runner
             .map(|_| stratavore_model::spending::cost_limit::spent(state, record.id)),
         is_unpriced: pricing != Pricing::Listed,
@@ -151,17 +154,19 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
             .unwrap_or_default(),
         ancestors: record.spec.ancestors().iter().map(Uuid::to_string).collect(),
         pull: state.contribution_of(record).map(|pull| forge::pull_to_proto(pull, state)),
+        earlier_pulls: record.earlier_pulls(state).map(|pull| forge::pull_to_proto(pull, state)).collect(),
         overlaps: forge::overlaps_to_proto(record, state),
         preview: record.has_preview().then(v1::SessionPreview::default),
         after: record.predecessors().iter().map(|predecessor| predecessor.name.clone()).collect(),
         waits_for: record.waits_for(state),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
-        is_archived: record.is_archived,
+        is_archived: record.task.is_archived,
         result: result::to_proto(record, state),
         change: Some(change::to_proto(record, state).into()),
-        stage: advice.stage.as_str().into(),
-        next: advice.actions.iter().map(|action| change::next_to_proto(action, record)).collect(),
+        stage: task_status.stage.as_str().into(),
+        status_reason: status::Subject::session(record, state).reason_to_proto(&task_status),
+        next: task_status.actions.iter().map(|action| change::next_to_proto(action, record)).collect(),
     }
 }
 
@@ -191,7 +196,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         program: spec.needs.strip_prefix(session::PROGRAM_FEATURE_PREFIX).unwrap_or_default().into(),
         // The name under which the user's personal settings for the coding agent are stored.
         home: spec.home.clone(),
-        message: spec.message.clone(),
+        message: spec.run.message.clone(),
         origin: spec.origin.clone().map(origin),
         repository: spec.repository.as_deref().map(repository::of_session_to_proto),
         inputs: spec.inputs.clone(),
@@ -214,16 +219,16 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
             only_lowers: false,
         }),
         task_if_checked: spec.task_if_checked,
-        waits_for_busy_host: spec.waits_for_busy_host,
-        needs_test_reports: spec.needs_test_reports,
-        needs_check_port: spec.needs_check_port,
-        needs_services: spec.needs_services,
+        waits_for_busy_host: spec.run.busy_host == BusyHost::AlwaysWaits,
+        needs_test_reports: spec.old_needs.test_reports,
+        needs_check_port: spec.old_needs.check_port,
+        needs_services: spec.old_needs.services,
         plan: spec.is_planning(),
         // Clients and runners send a spec back to resume it, which must approve nothing.
         approves_plan: None,
-        action: spec.action.as_deref().cloned().map(change::action_to_proto).map(Box::new),
-        is_fresh: spec.is_fresh,
-        has_default_hold: spec.has_default_hold,
+        action: spec.run.action.as_deref().cloned().map(change::action_to_proto).map(Box::new),
+        is_fresh: spec.run.conversation == Conversation::Fresh,
+        has_default_hold: spec.hold == Hold::Default,
     }
 }
 
@@ -257,7 +262,6 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         workspace,
         needs,
         home,
-        message,
         origin,
         repository: repository.map(repository::of_session_from_proto).transpose()?,
         inputs,
@@ -270,22 +274,27 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         profile: spec.profile,
         instructions: spec.instructions,
         has_predecessors: false,
-        no_queue: false,
         cost_limit: spec.cost_limit.map(|limit| limit.micro_usd),
         mode: session::Mode::parse(&spec.mode),
         prompt: Some(spec.prompt).filter(|prompt| !prompt.is_empty()),
         task_if_checked: spec.task_if_checked,
-        waits_for_busy_host: spec.waits_for_busy_host,
-        needs_test_reports: spec.needs_test_reports,
-        needs_check_port: spec.needs_check_port,
-        needs_services: spec.needs_services,
+        cost_limit_source: match spec.cost_limit {
+            Some(limit) if limit.only_lowers => LimitSource::Model,
+            _ => LimitSource::Person,
+        },
         plan: spec.plan.then_some(Plan::Unapproved),
-        // A spec that is sent back must not repeat it. A launch request has a field of its own.
-        action: None,
-        is_fresh: false,
-        replaces_cost_limit: false,
-        yields_to_cost_limit_of_file: spec.cost_limit.is_some_and(|limit| limit.only_lowers),
-        has_default_hold: spec.has_default_hold,
+        hold: if spec.has_default_hold { Hold::Default } else { Hold::Named },
+        old_needs: OldNeeds {
+            test_reports: spec.needs_test_reports,
+            check_port: spec.needs_check_port,
+            services: spec.needs_services,
+        },
+        // A spec that is sent back must not repeat the other orders. A launch request has fields of its own for them.
+        run: RunOrders {
+            message,
+            busy_host: if spec.waits_for_busy_host { BusyHost::AlwaysWaits } else { BusyHost::WaitsIfQueued },
+            ..RunOrders::default()
+        },
     });
     if let Some(plan) = spec.approves_plan {
         if plan.len() > PLAN_ID_BYTES_MAX {

@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use stratavore_model::command::{AskAboutTask, RecoverTask, WithdrawConcern};
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::session::SessionState;
-use stratavore_model::session::checks::CheckState;
+use stratavore_model::session::checks::CheckStatus;
+use stratavore_model::session::status::AfterLoss;
 use stratavore_model::spending::{cost_limit, format_dollars};
 use stratavore_model::{
     Code, Command, Epoch, HostState, Millis, RunnerId, RunnerRecord, SessionRecord, State, Want,
@@ -15,7 +16,7 @@ use stratavore_model::{
 use stratavore_settings::timer::Timer;
 use tokio_util::sync::CancellationToken;
 
-use crate::convert::{explain, wait};
+use crate::convert::{explain, status};
 use crate::term::Term;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -122,7 +123,7 @@ impl TaskWatch {
     /// does not count.
     fn progress(&self, state: &State, session: &SessionRecord, runner: &RunnerRecord) -> Option<Progress> {
         let summary = &session.summary;
-        let is_checking = summary.check_state() == CheckState::Running;
+        let is_checking = summary.check_state() == CheckStatus::Running;
         let progress = |concern, patience| Progress {
             epoch: runner.epoch,
             steps: summary.steps,
@@ -134,17 +135,15 @@ impl TaskWatch {
             Duration::from_millis(Millis(summary.until_ms).since(session.active_at)) > PATIENCE;
         let factor = match session.shown_state(state) {
             _ if !runner.spec.is_agent_task() && !summary.task => return None,
-            SessionState::Throttled if is_long_wait && wait::is_at_usage_limit(session) => {
+            SessionState::Throttled if is_long_wait && session.is_at_usage_limit() => {
                 return Some(progress(Concern::UsageLimit, Duration::ZERO));
             }
             SessionState::Waiting | SessionState::Paused => return None,
             SessionState::Pending if runner.reason != Code::NoSuitableHost.as_str() => return None,
-            SessionState::Throttled if summary.outage.is_some() || wait::is_rate_limited(session) => {
+            SessionState::Throttled if summary.outage.is_some() || session.is_rate_limited() => {
                 return None;
             }
-            SessionState::Lost if wait::after_loss(runner, state) == wait::AfterLoss::Continues => {
-                SLOW_STEP_FACTOR
-            }
+            SessionState::Lost if runner.after_loss(state) == AfterLoss::Continues => SLOW_STEP_FACTOR,
             SessionState::Lost | SessionState::Pending | SessionState::Parked => 1,
             SessionState::Starting => SLOW_STEP_FACTOR,
             _ if is_checking || session.start_waits_for(state).is_some() => SLOW_STEP_FACTOR,
@@ -165,7 +164,7 @@ fn cost_question(cost_limit::Reached { budget, raised }: cost_limit::Reached<'_>
 fn limit_question(state: &State, session: &SessionRecord) -> String {
     format!(
         "This task is {}. It continues by itself when the limit ends. If you have bought more usage or changed the key, answer retry.",
-        wait::detail(session, state).trim_end_matches('.')
+        status::detail(session, state).trim_end_matches('.')
     )
 }
 
@@ -177,7 +176,7 @@ fn stall_question(
 ) -> String {
     let detail = match session.shown_state(state) {
         SessionState::Pending => explain::summarize(runner, state, state.now()),
-        _ => wait::detail(session, state),
+        _ => status::detail(session, state),
     };
     let cause =
         if detail.is_empty() { "a model request, a tool or a check has not returned" } else { &detail };

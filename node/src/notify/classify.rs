@@ -9,6 +9,7 @@ use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::inbox::channel::{ChannelRecord, Preferences, Priority};
 use stratavore_model::inbox::{POLICY, QuestionRecord};
 use stratavore_model::session::result::{Outcome, TaskResult};
+use stratavore_model::session::status::Reason;
 use stratavore_model::{
     Actor, EventKind, Millis, ProjectName, RecordedEvent, RunnerId, RunnerState, SessionRecord, State,
     session,
@@ -211,9 +212,9 @@ pub(super) fn classify_page(
         }
         let origin = event.runner.and_then(|id| {
             let origin_from_runner = state.runner(id).map(|row| {
-                // The end of a preview is no news.
+                // The end of a preview or a check run is no news.
                 let is_session = row.spec.session.is_some()
-                    && (row.spec.preview().is_none() || event.kind == EventKind::QuestionOpened);
+                    && (!row.spec.is_helper() || event.kind == EventKind::QuestionOpened);
                 (row.created_by.clone(), is_session)
             });
             origin_from_runner.or_else(|| origin_from_session(id))
@@ -252,10 +253,15 @@ pub(super) fn classify_page(
 
 /// Returns the group of an event about a session, or `None` if no group applies. `next` is the following event.
 fn group_of(state: &State, event: &RecordedEvent, next: Option<&RecordedEvent>) -> Option<Group> {
-    let has_plan = ended_task(state, event).is_some_and(|task| task.waiting_plan(state).is_some());
+    let has_asked = match ended_task(state, event).and_then(|task| task.own_status(state).reason) {
+        Some(Reason::Plan) => true,
+        // A pull opens a question of its own.
+        Some(Reason::NeedsAnswer(_)) => !is_step_of_pull(state, event),
+        _ => false,
+    };
     match effective_kind(state, event) {
-        EventKind::RunnerFailed if has_plan => Some(Group::Questions),
-        EventKind::TaskFailed if has_plan => is_late_result(state, event).then_some(Group::Questions),
+        EventKind::RunnerFailed if has_asked => Some(Group::Questions),
+        EventKind::TaskFailed if has_asked => is_late_result(state, event).then_some(Group::Questions),
         EventKind::QuestionOpened => {
             let answer = question_id(event).and_then(|id| state.question(id)?.answer.as_ref());
             // `through` says how the answer arrived.

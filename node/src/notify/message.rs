@@ -224,6 +224,7 @@ impl Composer<'_> {
             _ if disclosure < Disclosure::Full => String::new(),
             _ if let Some(task) = task => super::task::describe(self.state, task),
             (EventKind::SessionWaited | EventKind::SessionFailed, Some(summary)) => summary.detail.clone(),
+            _ if let Some(text) = super::task::describe_host(self.state, event) => text,
             (EventKind::SessionOutage, _) => format!("{reason}. Your tasks retry by themselves."),
             (EventKind::SessionTurnEnded, Some(summary)) => summary.last_sentence.clone(),
             (EventKind::RunnerStopped, Some(summary)) => format!("{reason}\n{}", summary.last_sentence),

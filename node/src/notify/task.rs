@@ -2,23 +2,41 @@
 
 use serde_json::{Value, json};
 use stratavore_adapter::answer;
-use stratavore_model::session::Summary;
-use stratavore_model::session::result::Outcome;
-use stratavore_model::{SessionRecord, State};
+use stratavore_model::session::status::{Reason, Wait};
+use stratavore_model::session::{Summary, session_of_runner};
+use stratavore_model::{EventKind, RecordedEvent, SessionRecord, State};
 
 use super::text;
+use crate::convert::status::Subject;
 
 /// Leaves room for the rest of a chat's message.
 const BYTES_MAX: usize = 1500;
 
 /// For the title, if the task waits for a person.
 pub(super) fn request(state: &State, task: &SessionRecord) -> Option<&'static str> {
-    let words = if task.is_planning() { "has a plan for you to approve" } else { "needs an answer" };
-    (task.result(state)?.outcome == Outcome::NeedsAnswer).then_some(words)
+    match task.own_status(state).reason? {
+        Reason::Plan => Some("has a plan for you to approve"),
+        Reason::NeedsAnswer(_) => Some("needs an answer"),
+        _ => None,
+    }
 }
 
 pub(super) fn next_command(state: &State, task: &SessionRecord) -> Option<String> {
-    Some(task.advice(state).actions.first()?.command(task.name.as_str()))
+    Some(task.status(state).actions.first()?.command(task.name.as_str()))
+}
+
+/// Explains the move or the loss of a session whose host is drained or silent.
+pub(super) fn describe_host(state: &State, event: &RecordedEvent) -> Option<String> {
+    if !matches!(event.kind, EventKind::RunnerRestarted | EventKind::RunnerLost) {
+        return None;
+    }
+    let session = session_of_runner(state, state.runner(event.runner?)?)?;
+    match session.own_status(state).reason? {
+        Reason::Waits(wait @ (Wait::Drain { .. } | Wait::HostLost { .. })) => {
+            Some(Subject::session(session, state).describe_wait(&wait))
+        }
+        _ => None,
+    }
 }
 
 /// Adds to the fields of the event with which a task has ended.
@@ -27,6 +45,9 @@ pub(super) fn add_fields(fields: &mut Value, state: &State, task: &SessionRecord
     fields["outcome"] = json!(result.outcome.as_str());
     fields["warnings"] = json!(Vec::from_iter(task.open_warnings(state).iter().map(|warning| &warning.kind)));
     fields["next"] = json!(next_command(state, task));
+    let status = task.status(state);
+    fields["stage"] = json!(status.stage.as_str());
+    fields["reason_kind"] = json!(status.reason.as_ref().map(Reason::kind));
 }
 
 pub(super) fn describe(state: &State, task: &SessionRecord) -> String {

@@ -17,7 +17,7 @@ use stratavore_store::Error;
 
 use super::calls::SessionRun;
 use super::{Sessions, store_key_from_proto};
-use crate::convert::{id, wait};
+use crate::convert::id;
 use crate::error::ApiError;
 use crate::persons;
 
@@ -65,7 +65,7 @@ impl Sessions {
 
     /// Has the host of a task try again while the store is full, because nobody is there to read a refusal.
     pub(super) fn wait_if_store_is_full(&self, run: SessionRun, error: ApiError) -> ApiError {
-        let deadline = self.raft.read(|state| wait::opening_deadline(state.session(run.session)?, state));
+        let deadline = self.raft.read(|state| state.session(run.session)?.opening_deadline(state));
         let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
         match error {
             ApiError::Store(Error::Full(why)) if deadline.is_some_and(|at| now_ms < at.0) => {
@@ -115,9 +115,12 @@ impl Sessions {
         if let Some(origin) =
             session.uncopied_origin().filter(|_| last_end.is_none_or(|last_end| last_end.epoch == 0))
         {
-            match session.spec.preview() {
-                Some(preview) => Box::pin(self.copy_for_preview(origin, preview, session)).await?,
-                None => Box::pin(self.copy_origin(origin, session)).await?,
+            if let Some(preview) = session.spec.preview() {
+                Box::pin(self.copy_for_preview(origin, preview, session)).await?;
+            } else if let Some(check_run) = session.spec.check_run() {
+                Box::pin(self.copy_for_check_run(origin, &check_run.revision, session)).await?;
+            } else {
+                Box::pin(self.copy_origin(origin, session)).await?;
             }
             last_end = latest_before_run(conversation::journal_ends(self, &scope).await?);
         }

@@ -113,6 +113,8 @@ impl Symptom {
             ["api_error_status", "apiErrorStatus"].iter().find_map(|key| Self::from_status(&line[key]));
         match line["error"].as_str() {
             Some("billing_error") => Self::NoCredit,
+            // Without any login, it sends no request, and so has no status.
+            Some("authentication_failed") => status.unwrap_or(Self::Status(401)),
             Some("server_error" | "overloaded" | "rate_limit") => status.unwrap_or(Self::NoResponse),
             _ => status.unwrap_or_default(),
         }
@@ -173,6 +175,7 @@ mod tests {
             (claude(json!({"error": "server_error", "api_error_status": 501})), Own),
             (claude(json!({"error": "unknown", "api_error_status": 402})), NeedsPerson),
             (claude(json!({"error": "billing_error", "api_error_status": 400})), NeedsPerson),
+            (claude(json!({"error": "authentication_failed"})), NeedsPerson),
             (claude(json!({"error": "invalid_request", "api_error_status": 400})), Own),
             (codex(json!({"response_too_many_failed_attempts": {"http_status_code": 429}})), Transient),
             (codex(json!({"httpConnectionFailed": {"httpStatusCode": null}})), Transient),

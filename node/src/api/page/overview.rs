@@ -31,11 +31,13 @@ use crate::tasks::TaskKind;
 /// The longest time for which a request waits for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// The time between two full passes, each of which rebuilds all rows. Between passes, a row is rebuilt only when a batch of
-/// applied Raft entries names its session or runner. A full pass catches the other changes, such as a status that expires as the
+/// applied Raft entries names its session, its runner or a relative. A full pass catches the other changes, such as a status that expires as the
 /// cluster's clock advances.
 ///
 /// This is also how long the table is kept after the last request for it.
 const PASS_PERIOD: Duration = Duration::from_secs(60);
+/// The topics whose changes can end a wait, or give it another reason.
+const CAUSES_OF_WAITS: [&str; 3] = ["budget", "host", "project"];
 /// The maximum number of rows that are built in one read of the replicated state. Raft entries cannot be applied during a read.
 const ROWS_PER_READ: usize = 256;
 /// How long a waiting request pauses after it has found nothing new for its client. Any change to the table wakes all waiting
@@ -120,18 +122,24 @@ fn all_keys(state: &State) -> Vec<Key> {
 }
 
 async fn apply_batch(raft: &Handle, table: &watch::Sender<Table>, batch: &AppliedBatch) {
-    let mut keys: BTreeSet<Key> = batch.sessions.iter().copied().map(Key::Session).collect();
-    if !batch.runners.is_empty() {
-        raft.read(|state| {
-            keys.extend(
-                batch.runners.iter().map(|id| state.runner(*id).map_or(Key::Runner(*id), Key::for_runner)),
-            );
-        });
-    }
-    rebuild_rows(raft, table, keys).await;
     // An event's kind begins with its topic: an event of kind `host.joined` changes the topic `host`.
     let topics: BTreeSet<_> =
         batch.events.iter().filter_map(|event| event.kind.as_str().split('.').next()).collect();
+    let mut keys: BTreeSet<Key> = batch.sessions.iter().copied().map(Key::Session).collect();
+    raft.read(|state| {
+        keys.extend(
+            batch.runners.iter().map(|id| state.runner(*id).map_or(Key::Runner(*id), Key::for_runner)),
+        );
+        // A question names its runner only in its event.
+        let askers = batch.events.iter().filter_map(|event| state.runner(event.runner?));
+        keys.extend(askers.map(Key::for_runner));
+        let relatives: Vec<_> = keys.iter().flat_map(|key| key.relatives(state)).collect();
+        keys.extend(relatives);
+    });
+    if CAUSES_OF_WAITS.iter().any(|topic| topics.contains(topic)) {
+        keys.extend(table.borrow().waiting_keys());
+    }
+    rebuild_rows(raft, table, keys).await;
     if !topics.is_empty() {
         table.send_modify(|table| topics.into_iter().for_each(|topic| table.mark_topic_changed(topic)));
     }

@@ -2,14 +2,14 @@
 //! at most one live runner at a time.
 
 use stratavore_model::forge::ContributionState;
-use stratavore_model::session::stage::Action;
-
+use stratavore_model::session::status::{Action, Reason, Status};
 use stratavore_model::spending::{self, METER_RETENTION_MS, Pricing};
 use stratavore_model::{RunnerId, RunnerRecord, RunnerSpec, SessionRecord, State};
-use stratavore_proto::v1::OverviewRow;
+use stratavore_proto::v1::{BudgetKey, OverviewRow};
 use uuid::Uuid;
 
 use super::table::Entry;
+use crate::convert::status::{self, Subject};
 use crate::convert::{forge, id, result};
 
 /// The length limit of a row's title and of its detail.
@@ -30,16 +30,23 @@ impl Key {
         runner.spec.session.as_ref().map_or(Self::Runner(runner.id), |session| Self::Session(session.id))
     }
 
+    /// The other rows whose status can change with this one.
+    pub(super) fn relatives(self, state: &State) -> Vec<Self> {
+        let Self::Session(id) = self else { return Vec::new() };
+        let relatives = state.session(id).map(|session| session.relatives(state)).unwrap_or_default();
+        relatives.into_iter().map(Self::Session).collect()
+    }
+
     /// Builds an [`Entry`]: the row, and the data that decides who can see it. Returns `None` if the session or runner no longer
     /// exists.
     pub(super) fn build_entry(self, state: &State) -> Option<Entry> {
         match self {
             Self::Session(id) => {
                 let session = state.session(id).filter(|session| !session.deleted);
-                // A preview shows its failures to its visitors, and needs a row only for a question about the network.
+                // A preview or a check run shows its failures elsewhere, and needs a row only for a question about the network.
                 let session = session.filter(|session| {
-                    session.spec.preview().is_none()
-                        || state.questions().any(|question| question.session == id)
+                    !session.spec.is_helper()
+                        || state.pending_questions().any(|question| question.session == id)
                 });
                 session.map(|session| session_entry(session, state))
             }
@@ -56,7 +63,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     let exit_detail =
         record.runner.and_then(|id| state.runner(id)?.exit.as_ref()).map(|exit| exit.detail.as_str());
     // What the session is waiting for, or its error message.
-    let detail = crate::convert::wait::detail(record, state);
+    let detail = status::detail(record, state);
     let pull = state.contribution_of(record);
     let withheld = summary.describe_withheld().unwrap_or_default();
     // The row's `detail`, a short status text, is the first of these that is not empty.
@@ -70,7 +77,6 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         &withheld,
         summary.last_sentence.as_str(),
     ];
-    let advice = record.advice(state);
     let command = command_line(&record.spec);
     let row = OverviewRow {
         id: record.id.to_string(),
@@ -91,8 +97,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         tokens: summary.tokens(),
         pull: pull.map(|pull| forge::pull_to_proto(pull, state)),
         checks: crate::convert::change::checks_word(record, state).into(),
-        stage: advice.stage.as_str().into(),
-        next: advice.actions.first().map(Action::kind).unwrap_or_default().into(),
+        is_queued: record.is_queued(state),
         warnings: u32::try_from(record.open_warnings(state).len()).unwrap_or(u32::MAX),
         overlaps: forge::overlaps_to_proto(record, state),
         after: record.waits_for(state),
@@ -104,15 +109,37 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         task_title: task_title(record),
         cost_micro_usd: cost(record, state),
         is_cost_estimated: spending::pricing(state, record.id) == Pricing::Extrapolated,
-        is_archived: record.is_archived,
+        is_archived: record.task.is_archived,
         attempt_group: record.attempt().map(|attempt| attempt.task.to_string()).unwrap_or_default(),
         builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),
         parent: record.spec.ancestors().first().map(Uuid::to_string).unwrap_or_default(),
         reason: truncate(&record.task_result(state).and_then(|result| result.reason).unwrap_or_default()),
+        ..row_of_status(&record.status(state), Subject::session(record, state))
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.
     Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
+}
+
+/// A row that has only the fields of its status.
+fn row_of_status(status: &Status<'_>, subject: Subject<'_>) -> OverviewRow {
+    let mut status_reason = subject.reason_to_proto(status);
+    if let Some(reason) = &mut status_reason {
+        reason.text = truncate(&reason.text);
+    }
+    let held_by = status.reason.as_ref().and_then(Reason::holding_budget).map(|budget| BudgetKey {
+        scope: budget.scope.clone(),
+        period: budget.period.as_str().into(),
+        unit: budget.unit.as_str().into(),
+    });
+    OverviewRow {
+        stage: status.stage.as_str().into(),
+        status_reason,
+        next: status.actions.first().map(Action::kind).unwrap_or_default().into(),
+        is_in_inbox: status.is_in_inbox(),
+        held_by,
+        ..OverviewRow::default()
+    }
 }
 
 fn task_title(record: &SessionRecord) -> Option<String> {
@@ -131,14 +158,6 @@ fn cost(record: &SessionRecord, state: &State) -> Option<u64> {
 }
 
 fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
-    let exit = record.exit.as_deref().filter(|_| !record.is_live());
-    let detail = match exit {
-        Some(exit) if !exit.detail.is_empty() => truncate(&exit.detail),
-        Some(exit) if exit.reason == "exited" => {
-            format!("exited with code {}", exit.code.unwrap_or_default())
-        }
-        _ => truncate(&record.reason).replace('_', " "),
-    };
     let row = OverviewRow {
         id: record.id.to_string(),
         runner: record.id.to_string(),
@@ -152,14 +171,15 @@ fn runner_entry(record: &RunnerRecord, state: &State) -> Entry {
         .into(),
         host: record.host.and_then(|id| state.host(id)).map(|host| host.name.to_string()).unwrap_or_default(),
         title: command_line(&record.spec),
-        detail,
+        detail: truncate(&record.describe_end()),
         created_by: record.created_by.to_string(),
         active_at_unix_ms: id::millis_to_proto(
             record.ended_at.or(record.started_at).unwrap_or(record.created_at),
         ),
         live: record.is_live(),
         priority: record.spec.priority,
-        ..OverviewRow::default()
+        is_queued: record.is_queued(),
+        ..row_of_status(&record.status(state), Subject::runner(record, state))
     };
     Entry { project: record.project.clone(), row, title_for_viewers: None }
 }

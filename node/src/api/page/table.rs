@@ -52,6 +52,16 @@ impl Table {
         self.revisions.keys().copied()
     }
 
+    /// The rows that wait for something. A budget, a quota or a host can change their status without changing their records.
+    pub(super) fn waiting_keys(&self) -> impl Iterator<Item = Key> + '_ {
+        let waits = |revision: &u64| {
+            self.entries
+                .get(revision)
+                .is_some_and(|entry| entry.row.live && entry.row.status_reason.is_some())
+        };
+        self.revisions.iter().filter(move |(_, revision)| waits(revision)).map(|(key, _)| *key)
+    }
+
     /// Inserts or replaces a row, or removes it if `entry` is `None`. If the content is the same, the revision does not advance.
     pub(super) fn set(&mut self, key: Key, entry: Option<Entry>) {
         if self.revisions.get(&key).and_then(|revision| self.entries.get(revision)) == entry.as_ref() {
@@ -106,6 +116,9 @@ impl Table {
             {
                 (row.title, row.detail, row.reason) = (title.clone(), String::new(), String::new());
                 row.task_title = None;
+                if let Some(reason) = &mut row.status_reason {
+                    reason.text.clear();
+                }
                 row.pull.iter_mut().for_each(|pull| (pull.title, pull.detail) = Default::default());
             }
             response.rows.push(row);
@@ -131,6 +144,7 @@ pub(super) struct Position {
 
 #[cfg(test)]
 mod tests {
+    use stratavore_proto::v1::StatusReason;
     use uuid::Uuid;
 
     use super::*;
@@ -147,6 +161,7 @@ mod tests {
             title: "conversation text".into(),
             detail: "conversation text".into(),
             reason: "conversation text".into(),
+            status_reason: Some(StatusReason { kind: "failed".into(), text: "conversation text".into() }),
             ..Default::default()
         };
         Some(Entry { project: project.parse().unwrap(), row, title_for_viewers: Some("claude".into()) })
@@ -182,7 +197,9 @@ mod tests {
         table.set(key(0), entry(0, "web"));
         table.set(key(1), entry(1, "other"));
         let roles = Roles { global: None, projects: [("web".parse().unwrap(), UserRole::Viewer)].into() };
-        let expected = OverviewRow { id: "0".into(), title: "claude".into(), ..Default::default() };
+        let status_reason = Some(StatusReason { kind: "failed".into(), text: String::new() });
+        let expected =
+            OverviewRow { id: "0".into(), title: "claude".into(), status_reason, ..Default::default() };
         assert_eq!(table.updates_since(None, &roles).0.rows, [expected]);
     }
 }
