@@ -1,7 +1,7 @@
 //! Shows the summary of a session's whole change, and the cluster's advice about what to do next.
 
 use serde::Serialize;
-use stratavore_proto::v1::{NextAction, Session, SessionChange, Warning};
+use stratavore_proto::v1::{NextAction, Session, SessionChange, StatusReason, Warning};
 use stratavore_proto::{CheckStatus, with_warnings};
 
 use super::json::non_empty;
@@ -13,7 +13,14 @@ use crate::suggested_commands::adapt_suggestions;
 pub(super) struct ProgressJson {
     change: Option<ChangeJson>,
     stage: Option<String>,
+    status_reason: Option<ReasonJson>,
     next: Vec<NextJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct ReasonJson {
+    kind: String,
+    text: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -49,6 +56,10 @@ impl From<&Session> for ProgressJson {
         Self {
             change: session.change.as_deref().cloned().map(ChangeJson::from),
             stage: non_empty(&session.stage),
+            status_reason: session
+                .status_reason
+                .clone()
+                .map(|StatusReason { kind, text }| ReasonJson { kind, text }),
             next: session.next.iter().map(NextJson::from).collect(),
         }
     }
@@ -76,6 +87,24 @@ impl From<SessionChange> for ChangeJson {
 impl From<&NextAction> for NextJson {
     fn from(action: &NextAction) -> Self {
         Self { kind: action.kind.clone(), command: action.command.clone() }
+    }
+}
+
+/// The kind of the reason for the session's stage. Empty if it simply works.
+pub(crate) fn reason_kind(session: &Session) -> &str {
+    session.status_reason.as_ref().map_or("", |reason| &reason.kind)
+}
+
+/// The words for that reason.
+pub(crate) fn reason_text(session: &Session) -> String {
+    session.status_reason.as_ref().map(|reason| adapt_suggestions(&reason.text)).unwrap_or_default()
+}
+
+/// Such as `needs_you (budget)`.
+pub(super) fn stage_text(session: &Session) -> String {
+    match reason_kind(session) {
+        "" => session.stage.clone(),
+        kind => format!("{} ({kind})", session.stage),
     }
 }
 

@@ -319,12 +319,20 @@ pub(crate) fn status_line(session: &Session) -> String {
         undelivered,
         report.missing,
         session.withheld.clone(),
+        obstacle(session),
         report.last_sentence,
         report.title,
     ]
     .into_iter()
     .find(|text| !text.is_empty())
     .unwrap_or_default()
+}
+
+/// The reason for its stage, if that says more than its last sentence.
+fn obstacle(session: &Session) -> String {
+    let is_held_up = matches!(session.stage.as_str(), "working" | "needs_you")
+        || matches!(change::reason_kind(session), "stopped" | "rejected");
+    if is_held_up { change::reason_text(session) } else { String::new() }
 }
 
 /// Explains the state: what the session waits for, why it failed, or when it continues. Empty if there is nothing to explain.
@@ -335,6 +343,9 @@ fn state_detail(session: &Session) -> String {
     let report = latest_report(session);
     match session.state() {
         SessionState::Waiting | SessionState::Parked | SessionState::Failed => report.detail,
+        SessionState::Resting if change::reason_kind(session) == "needs_answer" => {
+            change::reason_text(session)
+        }
         SessionState::Starting if !session.unsaved_on.is_empty() => report.detail,
         SessionState::Pending if !session.waits_for.is_empty() => report.detail,
         SessionState::Throttled if report.until_ms != 0 => {
@@ -392,6 +403,7 @@ pub(crate) fn details_text(session: &Session) -> String {
         ("model", report.model),
         ("title", report.title),
         ("state", session.state.clone()),
+        ("stage", change::stage_text(session)),
         ("detail", state_detail(session)),
         ("problem", report.problem),
         ("unsaved", session.withheld.clone()),

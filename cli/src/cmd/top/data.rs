@@ -124,19 +124,23 @@ impl Entry {
 
     pub(super) fn from_session(session: &Session) -> Self {
         let summary = crate::session::latest_report(session);
-        // A pull request opens a question of its own for anything but a plan.
-        let asking = session.result.as_ref().filter(|result| {
-            result.plan.is_some() || (result.outcome == "needs_answer" && session.pull.is_none())
-        });
+        let group = match (session.stage.as_str(), view::change::reason_kind(session)) {
+            ("needs_you", "plan" | "needs_answer" | "pull_stuck" | "budget") | (_, "choice") => {
+                Group::Waiting
+            }
+            ("needs_you", _) => Group::Failed,
+            _ => Group::Resting,
+        };
         // `status_line` can say what the session waits for. A live session's runner has its own `Entry`, with newer information
         // about that, so a live session gets only the coding agent's last sentence here.
-        let detail = match asking {
-            Some(result) => {
-                let next = view::change::next_commands(session, &[]).into_iter().next();
-                result.reason.clone() + &next.map(|command| format!("; next: {command}")).unwrap_or_default()
-            }
-            None if session.live => summary.last_sentence,
-            None => view::session::status_line(session),
+        let detail = if group == Group::Waiting {
+            let next = view::change::next_commands(session, &[]).into_iter().next();
+            view::change::reason_text(session)
+                + &next.map(|command| format!("; next: {command}")).unwrap_or_default()
+        } else if session.live {
+            summary.last_sentence
+        } else {
+            view::session::status_line(session)
         };
         let command = session.spec.as_ref().map(|spec| view::runner::command_line(&spec.command));
         Self {
@@ -146,13 +150,7 @@ impl Entry {
             project: to_single_line(&session.project),
             host: to_single_line(&session.host),
             state: to_single_line(&session.state),
-            group: if asking.is_some() {
-                Group::Waiting
-            } else if session.state == "failed" {
-                Group::Failed
-            } else {
-                Group::Resting
-            },
+            group,
             is_live: session.live,
             since_ms: session.active_at_unix_ms,
             detail: to_single_line(&detail),

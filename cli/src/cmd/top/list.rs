@@ -384,8 +384,11 @@ pub(super) fn build_items(data: &Data, now_ms: i64) -> Vec<ListItem> {
             .filter(|session| session.group == Group::Waiting && !entry.is_live)
             .unwrap_or(entry);
         let question = oldest_questions.get(entry.runner.as_str()).copied().cloned();
+        // Only its session says that a parked runner needs a person, such as for a budget.
+        let is_held = entry.state == "parked"
+            && data.sessions.get(&entry.session).is_some_and(|session| session.group == Group::Waiting);
         let group = match entry.group {
-            _ if question.is_some() => Group::Waiting,
+            _ if question.is_some() || is_held => Group::Waiting,
             // An old failure moves down to the other items that have ended.
             Group::Failed if !entry.is_live && now_ms - entry.since_ms > RECENT_MS => Group::Resting,
             group => group,
