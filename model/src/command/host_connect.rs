@@ -408,6 +408,34 @@ fn is_obsolete_order(tx: &Tx<'_>, observation: &Observation) -> bool {
         && observation.epoch.incarnation == tx.epoch().incarnation
 }
 
+fn project_for_orphans(name: ProjectName, created_at: crate::Millis) -> ProjectRecord {
+    ProjectRecord {
+        name,
+        path: "/".into(),
+        command: Vec::new(),
+        max_runners: MAX_RUNNERS_LIMIT,
+        created_at,
+        names_given: 0,
+        tells_overlaps: false,
+        gathers_evidence: false,
+        unsandboxed_tasks: false,
+        needs_test_reports: false,
+        needs_check_port: false,
+        needs_services: false,
+        reviewer: None,
+        agent: String::new(),
+        served_at: crate::Millis(0),
+        weight: 0,
+        max_cpu_milli: 0,
+        max_memory_bytes: 0,
+        time_zone: String::new(),
+        file: None,
+        isolation: crate::Isolation::Process,
+        sandbox: None,
+        repository: None,
+    }
+}
+
 /// Records a live runner that the cluster does not know. It goes into the project `orphaned`, where an operator can see and kill
 /// it (rule P14). Returns whether the runner was recorded and counts towards [`UNKNOWN_RUNNERS_MAX`].
 fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bool {
@@ -427,31 +455,7 @@ fn record_orphan(tx: &mut Tx<'_>, host: HostId, observation: &Observation) -> bo
         hold_ms = hold_at_placement(tx.state(), &spec).max(spec.hold_ms);
     }
     if tx.state().project(&project).is_none() {
-        tx.put(Row::from(ProjectRecord {
-            name: project.clone(),
-            path: "/".into(),
-            command: Vec::new(),
-            max_runners: MAX_RUNNERS_LIMIT,
-            created_at,
-            names_given: 0,
-            tells_overlaps: false,
-            gathers_evidence: false,
-            unsandboxed_tasks: false,
-            needs_test_reports: false,
-            needs_check_port: false,
-            needs_services: false,
-            reviewer: None,
-            agent: String::new(),
-            served_at: crate::Millis(0),
-            weight: 0,
-            max_cpu_milli: 0,
-            max_memory_bytes: 0,
-            time_zone: String::new(),
-            file: None,
-            isolation: crate::Isolation::Process,
-            sandbox: None,
-            repository: None,
-        }));
+        tx.put(Row::from(project_for_orphans(project.clone(), created_at)));
     }
     let runner = RunnerRecord {
         id: observation.runner,
