@@ -235,6 +235,7 @@ runners:
 sandbox:
   gate:
     - "programs/sandbox::plain::x1_x3"
+    - "programs/sandbox::defaults::only_a_task"
     - "programs/sandbox::escapes::"
     - "programs/sandbox::evidence::g8_"
     - "programs/sandbox::test_reports::g8_"
