@@ -12,7 +12,6 @@ use stratavore_proto::v1::host_service_client::HostServiceClient;
 use stratavore_proto::v1::join_service_client::JoinServiceClient;
 use stratavore_proto::v1::project_service_client::ProjectServiceClient;
 use stratavore_proto::v1::runner_service_client::RunnerServiceClient;
-use stratavore_proto::v1::task_service_client::TaskServiceClient;
 use stratavore_proto::v1::terminal_service_client::TerminalServiceClient;
 use stratavore_proto::v1::token_service_client::TokenServiceClient;
 use tokio::net::TcpStream;
@@ -45,8 +44,6 @@ pub(crate) async fn channel(at: SocketAddr, config: Arc<rustls::ClientConfig>) -
 pub(crate) struct Client {
     pub(crate) projects: ProjectServiceClient<Channel>,
     pub(crate) runners: RunnerServiceClient<Channel>,
-    /// Boxed, because the futures that hold several clients are at the size limit.
-    pub(crate) tasks: Box<TaskServiceClient<Channel>>,
     pub(crate) hosts: HostServiceClient<Channel>,
     pub(crate) tokens: TokenServiceClient<Channel>,
     pub(crate) events: EventServiceClient<Channel>,
@@ -64,7 +61,6 @@ impl Client {
         Self {
             projects: ProjectServiceClient::new(channel.clone()),
             runners: RunnerServiceClient::new(channel.clone()),
-            tasks: Box::new(TaskServiceClient::new(channel.clone())),
             hosts: HostServiceClient::new(channel.clone()),
             tokens: TokenServiceClient::new(channel.clone()),
             events: EventServiceClient::new(channel.clone()),

@@ -1,9 +1,12 @@
 //! Tests how the node starts and continues tasks. Without a host that can run it, a task stays queued, and takes messages.
 
+use stratavore_certs::tls;
+use stratavore_proto::v1::task_service_client::TaskServiceClient;
 use stratavore_proto::v1::{self, Isolation};
 use tonic::Status;
+use tonic::transport::Channel;
 
-use crate::client::{Client, reason, request_id};
+use crate::client::{Client, channel, reason, request_id};
 use crate::fake_agent::Host;
 use crate::harness::{Node, eventually};
 
@@ -42,11 +45,17 @@ fn confinement(spec: Option<&v1::RunnerSpec>) -> (Isolation, bool) {
     spec.map(|spec| (spec.isolation(), spec.unattended)).unwrap()
 }
 
-impl Client {
+struct TaskClient {
+    api: Client,
+    tasks: TaskServiceClient<Channel>,
+}
+
+impl TaskClient {
     async fn with_project(node: &Node) -> Self {
-        let mut client = Self::admin(node).await;
-        client.project("demo").await;
-        client
+        let mut api = Client::admin(node).await;
+        api.project("demo").await;
+        let channel = channel(node.at.grpc, tls::grpc_client(&node.admin()).unwrap()).await.unwrap();
+        Self { api, tasks: TaskServiceClient::new(channel) }
     }
 
     async fn start_task(&mut self, request: v1::StartTaskRequest) -> Result<v1::Session, Status> {
@@ -61,7 +70,7 @@ impl Client {
     }
 
     async fn launch_one(&mut self, request: v1::LaunchRunnersRequest) -> v1::Runner {
-        self.runners.launch_runners(request).await.unwrap().into_inner().runners.remove(0)
+        self.api.runners.launch_runners(request).await.unwrap().into_inner().runners.remove(0)
     }
 
     async fn turn_sandboxes_off(&mut self) {
@@ -71,7 +80,7 @@ impl Client {
             unsandboxed_tasks: Some(true),
             ..Default::default()
         };
-        self.projects.update_project(request).await.unwrap();
+        self.api.projects.update_project(request).await.unwrap();
     }
 
     /// A queued runner ends at once.
@@ -81,20 +90,20 @@ impl Client {
             runners: vec![runner.into()],
             ..Default::default()
         };
-        self.runners.kill_runners(request).await.unwrap();
+        self.api.runners.kill_runners(request).await.unwrap();
     }
 
     async fn runner_count(&mut self) -> usize {
         let filter = Some(v1::RunnerFilter { include_ended: true, ..Default::default() });
         let request = v1::ListRunnersRequest { filter, ..Default::default() };
-        self.runners.list_runners(request).await.unwrap().into_inner().runners.len()
+        self.api.runners.list_runners(request).await.unwrap().into_inner().runners.len()
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_gets_a_sandbox_unless_its_launch_or_its_project_says_otherwise() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let chat = v1::LaunchChoices { task: None, chat: true, message: "hi".into(), ..claude_task() };
     let none = (Isolation::Unspecified, false);
     for is_default in [true, false] {
@@ -122,7 +131,7 @@ async fn a_task_gets_a_sandbox_unless_its_launch_or_its_project_says_otherwise()
             assert_eq!(confinement(runner.spec.as_ref()), expected, "{choices:?}");
         }
         let request = v1::ResolveLaunchRequest { project: "demo".into(), ..Default::default() };
-        let shown = client.runners.resolve_launch(request).await.unwrap().into_inner();
+        let shown = client.api.runners.resolve_launch(request).await.unwrap().into_inner();
         assert_eq!((shown.isolation() == Isolation::Sandbox, shown.unattended), (is_default, is_default));
         client.turn_sandboxes_off().await;
     }
@@ -131,11 +140,11 @@ async fn a_task_gets_a_sandbox_unless_its_launch_or_its_project_says_otherwise()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_in_the_projects_directory_has_to_give_its_sandbox_up_explicitly() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let workspace = v1::Workspace::Path.into();
     let started = client.start_task(v1::StartTaskRequest { workspace, ..start_request() }).await;
     let launched =
-        client.runners.launch_runners(launch_request(v1::LaunchChoices { workspace, ..claude_task() }));
+        client.api.runners.launch_runners(launch_request(v1::LaunchChoices { workspace, ..claude_task() }));
     for refusal in [started.unwrap_err(), launched.await.unwrap_err()] {
         assert!(refusal.message().contains("a task gets a sandbox"), "{refusal}");
     }
@@ -148,7 +157,7 @@ async fn a_task_in_the_projects_directory_has_to_give_its_sandbox_up_explicitly(
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_comes_after_a_sandboxed_task_gets_a_sandbox_too() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let mut previous = client.start_task(start_request()).await.unwrap().name;
     for _ in 0..2 {
         let choices =
@@ -162,10 +171,10 @@ async fn a_command_that_comes_after_a_sandboxed_task_gets_a_sandbox_too() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_says_at_once_that_no_host_has_a_sandbox() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let _agent = Host::join(&node, "bare").await.connect(&node).await;
     eventually("the host is ready", || async {
-        let hosts = client.hosts.clone().list_hosts(v1::ListHostsRequest::default()).await.ok()?;
+        let hosts = client.api.hosts.clone().list_hosts(v1::ListHostsRequest::default()).await.ok()?;
         hosts.into_inner().hosts.iter().any(|host| host.state() == v1::HostState::Ready).then_some(())
     })
     .await;
@@ -182,7 +191,7 @@ async fn a_task_says_at_once_that_no_host_has_a_sandbox() {
 #[tokio::test(flavor = "multi_thread")]
 async fn p25_a_retry_starts_no_second_task_although_the_defaults_have_changed() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let request = start_request();
     let first = client.start_task(request.clone()).await.unwrap();
     client.turn_sandboxes_off().await;
@@ -196,7 +205,7 @@ async fn p25_a_retry_starts_no_second_task_although_the_defaults_have_changed() 
 #[tokio::test(flavor = "multi_thread")]
 async fn p25_a_message_arrives_once_whichever_way_it_has_taken() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let task = client.start_task(start_request()).await.unwrap();
     let waiting = |response: &v1::ContinueTaskResponse| response.task.as_ref().unwrap().waiting_messages;
 
@@ -228,7 +237,7 @@ async fn p25_a_message_arrives_once_whichever_way_it_has_taken() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_that_runs_refuses_what_only_its_next_run_could_follow() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let task = client.start_task(start_request()).await.unwrap();
     let changes: [fn(&mut v1::ContinueTaskRequest); 6] = [
         |request| request.message.clear(),
@@ -251,7 +260,7 @@ async fn a_task_that_runs_refuses_what_only_its_next_run_could_follow() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_task_without_a_sandbox_is_continued_without_one() {
     let node = Node::start().await;
-    let mut client = Client::with_project(&node).await;
+    let mut client = TaskClient::with_project(&node).await;
     let request = v1::StartTaskRequest { isolation: Isolation::Process.into(), ..start_request() };
     let task = client.start_task(request).await.unwrap();
     client.kill(&task.runner).await;
