@@ -186,7 +186,8 @@ fn check_env(env: &[(String, String)]) -> Result<(), Rejected> {
 pub fn spec_bytes(spec: &RunnerSpec) -> usize {
     let argv: usize = spec.command.iter().map(|argument| argument.len() + 1).sum();
     let env: usize = spec.env.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
-    argv + env + spec.session.as_ref().map_or(0, |session| session.message.len() + session.instructions.len())
+    argv + env
+        + spec.session.as_ref().map_or(0, |session| session.run.message.len() + session.instructions.len())
 }
 
 /// The option `--god REASON` exempts a launch from quotas. This is the maximum length of that reason, which must fit into the

@@ -85,6 +85,9 @@ impl CommandHandler for AdoptSession {
                 .iter_mut()
                 .for_each(|own| own.plan = Some(Plan::Unapproved));
         }
+        if !session.spec.is_helper() {
+            session.task.note_report(&session.summary);
+        }
         if row.as_ref() != Some(&session) {
             tx.emit_session_event(EventKind::SessionAdopted, &session);
             tx.put(session.into());
@@ -185,7 +188,7 @@ fn connect(
     (spec.image, spec.unattended) = (image, unattended);
     (spec.slots, spec.restart, spec.exemption) = (spec.slots.max(1), RestartPolicy::Never, String::new());
     if let Some((own, stored)) = spec.session.as_mut().zip(from_store.spec.session.as_ref()) {
-        (own.chat, own.message) = (stored.chat, String::new());
+        (own.chat, own.run.message) = (stored.chat, String::new());
     }
     let is_name_free = tx.state().live_runner_named(&from_store.name).is_none();
     let has_no_name = orphan.project.as_str() == ORPHANED;

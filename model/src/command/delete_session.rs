@@ -41,8 +41,7 @@ impl CommandHandler for DeleteSession {
         // has started and copied it. `origin.scope` is the origin's session id, as text.
         let session_id = session.id.to_string();
         let needs_this_session = |fork: &&SessionRecord| {
-            fork.spec.preview().is_none()
-                && fork.uncopied_origin().is_some_and(|origin| origin.scope == session_id)
+            !fork.spec.is_helper() && fork.uncopied_origin().is_some_and(|origin| origin.scope == session_id)
         };
         if let Some(fork) = tx.state().sessions().find(needs_this_session) {
             let message = format!(

@@ -220,8 +220,8 @@ impl Launch {
         owner::validate_and_complete_session_spec(tx.state(), &self.project, &mut spec, self.ids.len())?;
         if let Some(session) = &mut spec.session {
             crate::migration::hosts::add_needs_to_launch(tx, project, session);
-            session.no_queue =
-                self.no_queue && !session.waits_for_busy_host && session.mode == Some(session::Mode::Task);
+            let is_task_without_queue = self.no_queue && session.mode == Some(session::Mode::Task);
+            session.run.busy_host = session.run.busy_host.for_launch(is_task_without_queue);
         }
         if let Some(cluster) = tx.state().cluster() {
             check_hold(&spec, cluster)?;

@@ -13,7 +13,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
-use crate::session::{SessionState, Summary, checks, require_session};
+use crate::session::{SessionRecord, SessionState, Summary, checks, require_session};
 
 /// A host's summary of one session, with the epoch that the summary describes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -92,6 +92,7 @@ impl RecordSessionSummaries {
             return;
         }
         let before = std::mem::replace(&mut session.summary, summary);
+        update_task(&mut session, &before);
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
         let checks_became = |state| after.check_state() == state && before.check_state() != state;
@@ -102,8 +103,8 @@ impl RecordSessionSummaries {
             (became(SessionState::Failed), EventKind::SessionFailed),
             // The session is paused, for example because its budget is used up.
             (became(SessionState::Parked), EventKind::SessionParked),
-            (checks_became(checks::CheckState::Passed), EventKind::SessionChecksPassed),
-            (checks_became(checks::CheckState::Failed), EventKind::SessionChecksFailed),
+            (checks_became(checks::CheckStatus::Passed), EventKind::SessionChecksPassed),
+            (checks_became(checks::CheckStatus::Failed), EventKind::SessionChecksFailed),
             // `closed` means that the epoch has ended and the host has saved all its data.
             (after.closed && !before.closed, EventKind::SessionStored),
         ] {
@@ -114,7 +115,11 @@ impl RecordSessionSummaries {
         // Only the host has read the file of a task that starts from a repository or from other tasks.
         let limit_of = |summary: &Summary| summary.start.as_ref()?.cost_limit;
         if let Some(amount) = limit_of(after).filter(|_| limit_of(&before).is_none()) {
-            let own = session.spec.session.as_ref().filter(|spec| spec.yields_to_cost_limit_of_file);
+            let own = session
+                .spec
+                .session
+                .as_ref()
+                .filter(|spec| spec.cost_limit_source == crate::session::LimitSource::Model);
             if own.and_then(|spec| spec.cost_limit).is_some_and(|limit| limit > amount) {
                 crate::spending::cost_limit::replace(tx, session.id, amount);
             } else {
@@ -132,5 +137,15 @@ impl RecordSessionSummaries {
         crate::migration::hosts::add_needs_to_project(tx, &session);
         session.active_at = tx.now();
         tx.put(session.into());
+    }
+}
+
+/// Brings the task's record in line with the summary that has replaced `before`.
+fn update_task(session: &mut SessionRecord, before: &Summary) {
+    if !session.spec.is_helper() {
+        session.task.note_report(&session.summary);
+    }
+    if session.summary.closed && !before.closed && session.summary.checks.is_some() {
+        session.forget_replaced_verdicts();
     }
 }

@@ -72,7 +72,11 @@ impl<'a> Need<'a> {
             labels: &spec.labels,
             pinned,
             // Only a runner of a coding agent has a `session`. Its field `needs` is the name of one feature.
-            feature: spec.session.as_ref().map(|session| &session.needs),
+            feature: spec
+                .session
+                .as_ref()
+                .filter(|session| session.run.coding_agent == crate::session::run::AgentNeed::Required)
+                .map(|session| &session.needs),
             isolation: spec.isolation,
             needs_docker: spec.needs_docker,
             is_busy_task: is_paced(spec),
@@ -99,7 +103,9 @@ impl<'a> Need<'a> {
 /// batch must start at once.
 pub(crate) fn is_paced(spec: &RunnerSpec) -> bool {
     spec.session.as_ref().is_some_and(|session| {
-        session.mode == Some(crate::session::Mode::Task) && !session.chat && !session.no_queue
+        session.mode == Some(crate::session::Mode::Task)
+            && !session.chat
+            && session.run.busy_host != crate::session::run::BusyHost::DoesNotWait
     }) && spec.cpu_milli == 0
         && !spec.together
 }

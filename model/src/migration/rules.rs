@@ -125,6 +125,8 @@ pub(crate) enum OldRule {
     SessionsNeedFeatures,
     /// Whether a session is a task is guessed from its spec and its summary: see [`super::tasks`].
     GuessedTasks,
+    /// A session forgets a pull request when it gets another.
+    OnlyNewestPull,
     /// A check or an update needs its coding agent and a budget from the start, and no task has check runs.
     ChecksNeedModel,
 }
@@ -190,7 +192,10 @@ impl OldRule {
             | Self::LossesAreFinal
             | Self::RotationScopesSecrets
             | Self::WholeDollars => 10,
-            Self::SessionsNeedFeatures | Self::GuessedTasks | Self::ChecksNeedModel => 11,
+            Self::SessionsNeedFeatures
+            | Self::GuessedTasks
+            | Self::OnlyNewestPull
+            | Self::ChecksNeedModel => 11,
         };
         version < replaced_in
     }

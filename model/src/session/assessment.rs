@@ -75,7 +75,10 @@ impl Assessment {
 impl SessionRecord {
     #[must_use]
     pub fn assessment(&self) -> Option<&Assessment> {
-        self.summary.report.as_ref()?.assessment.as_deref()
+        match self.deciding_verdict() {
+            Some(verdict) => verdict.assessment.as_ref(),
+            None => self.summary.report.as_ref()?.assessment.as_deref(),
+        }
     }
 
     #[must_use]

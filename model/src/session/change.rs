@@ -4,7 +4,8 @@
 use serde::Serialize;
 
 use super::assessment::shorten;
-use super::checks::{CheckReport, CheckState};
+use super::checks::CheckReport;
+pub use super::checks::CheckStatus;
 use super::result::{Acceptance, Outcome, TaskResult};
 use super::{SHORT_TEXT_BYTES_MAX, SessionRecord, SessionSpec};
 use crate::apply::reply::{Code, Rejected};
@@ -17,8 +18,8 @@ const WARNING_BYTES_MAX: usize = 800;
 const WARNINGS_MAX: usize = 16;
 const ARGUMENT_BYTES_MAX: usize = 2048;
 /// The kinds of warning on which decisions depend.
-const UNFINISHED: &str = "unfinished";
-
+pub(super) const UNFINISHED: &str = "unfinished";
+pub(super) const LOST_WORK: &str = "lost_work";
 pub(super) const DETACHED_BASE: &str = "detached_base";
 
 /// The API's message `SessionChange` describes the fields.
@@ -35,6 +36,8 @@ pub struct Change {
     pub report: Option<CheckReport>,
     pub warnings: Vec<Warning>,
     pub has_gap: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commands: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
@@ -42,68 +45,6 @@ pub struct Warning {
     pub id: String,
     pub kind: String,
     pub text: String,
-}
-
-/// What the checks say about the newest files of a session. Programs that cannot know this crate use the type of the same name in
-/// `stratavore_proto`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum CheckStatus {
-    /// The session has no checks.
-    NotNeeded,
-    /// Its host does not say. Also stands for a word of a later release.
-    #[default]
-    Unknown,
-    Missing,
-    /// The checks have only run on other files, with other commands, or with excuses from another base.
-    Outdated,
-    Running,
-    Fixing,
-    Passed,
-    Failed,
-    FailsOnBase,
-}
-
-impl CheckStatus {
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NotNeeded => "none",
-            Self::Unknown => "unknown",
-            Self::Missing => "missing",
-            Self::Outdated => "outdated",
-            Self::Running => "running",
-            Self::Fixing => "fixing",
-            Self::Passed => "passed",
-            Self::Failed => "failed",
-            Self::FailsOnBase => "fails_on_base",
-        }
-    }
-
-    #[must_use]
-    pub fn parse(word: &str) -> Self {
-        use CheckStatus::{Failed, FailsOnBase, Fixing, Missing, NotNeeded, Outdated, Passed, Running};
-        let known = [NotNeeded, Missing, Outdated, Running, Fixing, Passed, Failed, FailsOnBase];
-        known.into_iter().find(|status| status.as_str() == word).unwrap_or_default()
-    }
-
-    /// Whether the files have checks that have yet to run.
-    #[must_use]
-    pub const fn is_due(self) -> bool {
-        matches!(self, Self::Missing | Self::Outdated)
-    }
-}
-
-impl From<CheckState> for CheckStatus {
-    fn from(state: CheckState) -> Self {
-        match state {
-            CheckState::NotRun => Self::Missing,
-            CheckState::Running => Self::Running,
-            CheckState::Fixing => Self::Fixing,
-            CheckState::Passed => Self::Passed,
-            CheckState::Failed => Self::Failed,
-            CheckState::FailsOnBase => Self::FailsOnBase,
-        }
-    }
 }
 
 /// An acceptance that outlasts its run. It holds while the files and the base are the same.
@@ -137,7 +78,9 @@ impl Change {
         self.warnings.iter_mut().for_each(|warning| shorten(&mut warning.text, WARNING_BYTES_MAX));
         let of_warnings = self.warnings.iter_mut().flat_map(|warning| [&mut warning.id, &mut warning.kind]);
         let optional =
-            [&mut self.tree, &mut self.base, &mut self.branch, &mut self.title].into_iter().flatten();
+            [&mut self.tree, &mut self.base, &mut self.branch, &mut self.title, &mut self.commands]
+                .into_iter()
+                .flatten();
         for text in optional.chain(of_warnings).chain([&mut self.checks]) {
             shorten(text, SHORT_TEXT_BYTES_MAX);
         }
@@ -158,8 +101,8 @@ impl Change {
 
 impl SessionSpec {
     pub(super) fn check_action(&self, state: &State) -> Result<(), Rejected> {
-        let Some(action) = self.action.as_deref() else { return Ok(()) };
-        let Some(session) = self.source(state).filter(|_| self.resumes && self.message.is_empty()) else {
+        let Some(action) = self.run.action.as_deref() else { return Ok(()) };
+        let Some(session) = self.source(state).filter(|_| self.resumes && self.run.message.is_empty()) else {
             return Err(Rejected::bad_argument(
                 "action",
                 "only a resume without a message can check or update a session",
@@ -215,7 +158,7 @@ impl SessionSpec {
 
 impl SessionRecord {
     /// The summary of its change, if that describes its newest files.
-    fn current_change(&self) -> Option<&Change> {
+    pub(super) fn current_change(&self) -> Option<&Change> {
         self.summary.change.as_deref().filter(|change| change.tree.is_some())
     }
 
@@ -224,12 +167,18 @@ impl SessionRecord {
     pub fn checks(&self, state: &State) -> (CheckStatus, Option<&CheckReport>) {
         let of_run = self.summary.checks.as_deref();
         let is_live = self.owning_runner(state).is_some();
-        let status = CheckStatus::from(self.summary.check_state());
+        let status = self.summary.check_state().or_missing();
         if is_live && matches!(status, CheckStatus::Running | CheckStatus::Fixing) {
             return (status, of_run);
         }
+        if let Some(verdict) = self.deciding_verdict() {
+            return (verdict.status(), verdict.report.as_ref());
+        }
         if let Some(change) = self.current_change() {
+            let has_check_run =
+                self.current_check_run().is_some_and(|run| run.running_session(state).is_some());
             return match CheckStatus::parse(&change.checks) {
+                status if status.is_due() && has_check_run => (CheckStatus::Running, None),
                 CheckStatus::Running if !is_live => (CheckStatus::Missing, None),
                 status => (status, change.report.as_ref()),
             };
@@ -244,6 +193,17 @@ impl SessionRecord {
         }
     }
 
+    /// Those of its host, and those of a check run on its newest files.
+    fn reported_warnings(&self) -> Vec<&Warning> {
+        let mut all = Vec::from_iter(self.summary.change.iter().flat_map(|change| &change.warnings));
+        for warning in self.deciding_verdict().iter().flat_map(|verdict| &verdict.warnings) {
+            if all.iter().all(|known| known.id != warning.id) {
+                all.push(warning);
+            }
+        }
+        all
+    }
+
     /// The warnings that nothing has resolved, and nobody has dismissed.
     #[must_use]
     pub fn open_warnings(&self, state: &State) -> Vec<&Warning> {
@@ -253,8 +213,8 @@ impl SessionRecord {
                 matches!(result.outcome, Outcome::Failed | Outcome::Stopped | Outcome::Accepted)
             })
         };
-        let all = self.summary.change.iter().flat_map(|change| &change.warnings);
-        all.filter(|warning| !self.dismissed_warnings.contains(&warning.id))
+        let all = self.reported_warnings().into_iter();
+        all.filter(|warning| !self.task.dismissed_warnings.contains(&warning.id))
             .filter(|warning| warning.kind != UNFINISHED || !is_known_unfinished())
             .collect()
     }
@@ -271,7 +231,7 @@ impl SessionRecord {
     }
 
     pub(crate) fn dismiss_warnings(&mut self, ids: &[String]) -> Result<(), Rejected> {
-        let all = self.summary.change.as_ref().map_or(&[][..], |change| &change.warnings);
+        let all = self.reported_warnings();
         if let Some(id) = ids.iter().find(|id| all.iter().all(|warning| warning.id != **id)) {
             return Err(Rejected::bad_argument(
                 "warnings",
@@ -279,15 +239,16 @@ impl SessionRecord {
                 format!("read its current warnings with `stratavore sessions show {}`", self.name),
             ));
         }
-        let is_dismissed = |id: &String| ids.contains(id) || self.dismissed_warnings.contains(id);
-        self.dismissed_warnings = all.iter().map(|warning| warning.id.clone()).filter(is_dismissed).collect();
+        let is_dismissed = |id: &String| ids.contains(id) || self.task.dismissed_warnings.contains(id);
+        self.task.dismissed_warnings =
+            all.iter().map(|warning| warning.id.clone()).filter(is_dismissed).collect();
         Ok(())
     }
 
     /// Makes the acceptance of `result` outlast the current run.
     pub(crate) fn keep_acceptance(&mut self, state: &State, result: &TaskResult, acceptance: &Acceptance) {
         let covers_checks = self.checks(state).0 == CheckStatus::Failed;
-        self.kept_acceptance = self.current_change().and_then(|change| {
+        self.task.kept_acceptance = self.current_change().and_then(|change| {
             Some(Box::new(KeptAcceptance {
                 acceptance: acceptance.clone(),
                 tree: change.tree.clone()?,
@@ -300,7 +261,8 @@ impl SessionRecord {
 
     fn valid_acceptance(&self) -> Option<&KeptAcceptance> {
         let change = self.current_change()?;
-        self.kept_acceptance
+        self.task
+            .kept_acceptance
             .as_deref()
             .filter(|kept| Some(&kept.tree) == change.tree.as_ref() && kept.base == change.base)
     }

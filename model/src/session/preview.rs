@@ -192,10 +192,15 @@ impl SessionRecord {
         shows_first_files || !has_newer_result || summary.checkpoint == spec.checkpoint
     }
 
-    /// Refuses to resume, fork or enter a preview, which would bring the caller's keys to the application.
+    /// Refuses to resume, fork or enter a preview, which would bring the caller's keys to the application. A check run is refused
+    /// too, because its verdict would no longer be for the stored files.
     pub fn check_is_no_preview(&self) -> Result<(), Rejected> {
-        let Some(spec) = self.spec.preview() else { return Ok(()) };
-        let message = format!("{} is a preview, which only runs the application", self.name);
-        Err(Rejected::new(Code::NotAllowed, message, format!("use its session {} instead", spec.source)))
+        let Some(source) = self.spec.helped_session() else { return Ok(()) };
+        let what = match self.spec.preview() {
+            Some(_) => "a preview, which only runs the application",
+            None => "a check run, which only runs the checks",
+        };
+        let message = format!("{} is {what}", self.name);
+        Err(Rejected::new(Code::NotAllowed, message, format!("use its session {source} instead")))
     }
 }

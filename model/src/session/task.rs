@@ -8,8 +8,13 @@ use super::check_run::CheckRun;
 use super::result::TaskResult;
 use super::run::Purpose;
 use super::{Mode, SessionRecord, Summary};
+use crate::forge::ContributionRecord;
+use crate::migration::OldRule;
 use crate::runner::RunnerSpec;
+use crate::state::State;
 use crate::state::canonical::is_zero;
+
+const EARLIER_PULLS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct TaskRecord {
@@ -30,6 +35,9 @@ pub struct TaskRecord {
     /// The newest last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub check_runs: Vec<CheckRun>,
+    /// The ids of the contributions that it had before the one in its spec, the newest last.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub earlier_pulls: Vec<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -48,6 +56,20 @@ impl TaskRecord {
     pub(super) fn for_run(spec: &RunnerSpec, previous: Option<Self>) -> Self {
         let previous = previous.unwrap_or_default();
         Self { kind: Kind::of_launch(spec, previous.kind), result: None, is_archived: false, ..previous }
+    }
+
+    /// Remembers the pull request of the spec `before`, if the spec `after` has another one or none.
+    pub(crate) fn keep_pull(&mut self, state: &State, before: &RunnerSpec, after: &RunnerSpec) {
+        let Some(old) = before.publishing().map(|publishing| &publishing.pull) else { return };
+        let new = after.publishing().map(|publishing| &publishing.pull);
+        if new == Some(old) || old.is_empty() || state.has_old_rule(OldRule::OnlyNewestPull) {
+            return;
+        }
+        self.earlier_pulls.retain(|id| id != old);
+        if self.earlier_pulls.len() >= EARLIER_PULLS_MAX {
+            self.earlier_pulls.remove(0);
+        }
+        self.earlier_pulls.push(old.clone());
     }
 
     /// A chat becomes a task when its host finds checks to run, which the node cannot see.
@@ -84,5 +106,12 @@ impl SessionRecord {
     #[must_use]
     pub fn is_task(&self) -> bool {
         self.task.kind == Kind::Task
+    }
+
+    /// The pull requests that it had before its current one, the newest last, as far as the cluster still has them.
+    pub fn earlier_pulls<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a ContributionRecord> {
+        let current = self.spec.publishing().map(|publishing| &publishing.pull);
+        let ids = self.task.earlier_pulls.iter().filter(move |id| Some(*id) != current);
+        ids.filter_map(|id| state.contribution(id))
     }
 }

@@ -341,6 +341,19 @@ pub(crate) fn blocking_budget<'a>(
     all.find(|budget| budget.action == Action::Park && budget.unit.measure(request_cost) > budget.unspent())
 }
 
+/// Whether a budget would refuse or delay the session's next request.
+#[must_use]
+pub fn is_spent(state: &State, session: &crate::SessionRecord) -> bool {
+    let (project, spec) = (session.project.as_str(), &session.spec);
+    let file_scope = spec.has_file_budget().then(|| project_file_scope(project));
+    let scopes = session_scopes(project, session.person(state), session.id);
+    let scopes = scopes.into_iter().chain(file_scope).chain(spec.inherited_scopes());
+    scopes.flat_map(|scope| budgets(state, Some(&scope))).any(|budget| {
+        let is_used_up = budget.is_exhausted() || budget.has_stopped_work();
+        budget.action != Action::Warn && is_used_up && budget.window.contains(state.now())
+    })
+}
+
 /// Refuses to launch a coding agent if a budget would refuse its first request. With `no_queue`, the user does not want to wait,
 /// so the launch is also refused if a budget would delay that request.
 pub(crate) fn check_launch(
@@ -356,6 +369,9 @@ pub(crate) fn check_launch(
     else {
         return Ok(());
     };
+    if session.starts_without_model(tx.state()) {
+        return Ok(());
+    }
     // The secret `CLAUDE_CODE_OAUTH_TOKEN` is the login of a Claude subscription. With a subscription, requests cost no dollars,
     // so only a token budget can refuse the launch.
     let might_have_subscription = || {

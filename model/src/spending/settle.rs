@@ -366,6 +366,10 @@ impl Effects {
         if budget.unit.measure(cost) == 0 || budget.unspent() > 0 || !meter.is_subject_to(state, budget) {
             return;
         }
+        let spec = state.session(meter.session).and_then(|session| session.spec.session.as_deref());
+        if spec.is_some_and(|spec| spec.never_calls_model(state)) {
+            return;
+        }
         let runner = meter.runner.filter(|_| meter.is_live(state));
         let reason = format!("{budget} is spent");
         if budget.action == Action::Stop {

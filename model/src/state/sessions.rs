@@ -84,16 +84,24 @@ impl State {
 
     /// The sessions that are previews of others.
     pub fn previews(&self) -> impl Iterator<Item = &SessionRecord> {
-        let prefix = crate::session::preview::NAME_PREFIX;
+        self.sessions_with_prefix(crate::session::preview::NAME_PREFIX)
+            .filter(|row| row.spec.preview().is_some())
+    }
+
+    /// The sessions that check the files of others.
+    pub fn check_run_sessions(&self) -> impl Iterator<Item = &SessionRecord> {
+        self.sessions_with_prefix(crate::session::check_run::NAME_PREFIX)
+            .filter(|row| row.spec.check_run().is_some())
+    }
+
+    fn sessions_with_prefix(&self, prefix: &'static str) -> impl Iterator<Item = &SessionRecord> {
         let named = self
             .index
             .sessions
             .by_name
             .range(prefix.to_owned()..)
             .take_while(move |(name, _)| name.starts_with(prefix));
-        named
-            .flat_map(|(_, ids)| self.sessions_in(Some(ids)))
-            .filter(|row| row.spec.preview().is_some() && !row.deleted)
+        named.flat_map(|(_, ids)| self.sessions_in(Some(ids))).filter(|row| !row.deleted)
     }
 
     /// The sessions that ran on the host last, whether they run or rest, in id order.

@@ -37,7 +37,7 @@ commands! {
     CreateProject { name, path, command, max_runners, agent, max_memory_bytes, time_zone, repository }
     SetQuota { project, max_runners }
     SetResourceQuotas { project, runners, cpu_milli, memory_bytes, configured }
-    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer }
+    UpdateProject { project, path, sets_command, command, agent, weight, time_zone, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer, unsandboxed_tasks }
     RemoveProject { project }
     UseTerminal { runner, how }
     SetRoles { user, role, projects, keeps_others }

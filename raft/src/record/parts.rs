@@ -40,6 +40,7 @@ numbered!(
 );
 numbered!(model::LeaseBound as LeaseBound, "lease bound", [Unbounded, Bounding, Bounded]);
 impl Widened for model::Isolation {
+    type Later = i32;
     type Earlier = bool;
 
     fn put_both(&self) -> (i32, bool) {
@@ -63,6 +64,7 @@ impl Widened for model::Isolation {
 }
 
 impl Widened for Option<model::Isolation> {
+    type Later = i32;
     type Earlier = Option<bool>;
 
     fn put_both(&self) -> (i32, Option<bool>) {
@@ -102,10 +104,13 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec {
-    preview, id, resumes, agent, chat, workspace, needs, home, message, origin, repository, inputs, environments,
-    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked, no_queue,
-    cost_limit, waits_for_busy_host, needs_test_reports, plan, action, has_default_hold, needs_check_port,
-    needs_services, is_fresh, replaces_cost_limit, yields_to_cost_limit_of_file
+    preview, id, resumes, agent, chat, workspace, needs, home, origin, repository, inputs, environments,
+    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked,
+    cost_limit, cost_limit_source: yields_to_cost_limit_of_file, plan, hold: has_default_hold,
+    old_needs: OldNeeds { test_reports: needs_test_reports, check_port: needs_check_port, services: needs_services },
+    run: RunOrders { message: message, action: action, conversation: is_fresh, cost_limit: replaces_cost_limit,
+        coding_agent: agent_is_optional, check_run: check_run;
+        busy_host: waits_for_busy_host | no_queue }
 });
 message!(model::workflow::Task as Task { project, name, count, no_queue, spec, after, rivals, rule });
 numbered!(model::workflow::ChoiceRule as ChoiceRule, "rule of choice", [Best, First, Manual]);

@@ -72,6 +72,7 @@ message!(model::inbox::PolicyRecord as PolicyRow {
 message!(model::ProjectRecord as ProjectRow {
     name, path, command, max_runners, created_at: created_at_ms, names_given, agent, weight, served_at: served_at_ms,
     max_cpu_milli, max_memory_bytes, time_zone, file, isolation | isolated, sandbox, repository, tells_overlaps, gathers_evidence, reviewer,
+    unsandboxed_tasks,
     needs_test_reports, needs_check_port,
     needs_services
 });
@@ -105,7 +106,11 @@ message!(model::SessionRecord as SessionRow {
     id, name, project, spec, created_by, runner, resume_point: joint, requested_host: wish, summary,
     created_at: created_at_ms, left_behind, former_variables,
     active_at: active_at_ms, losses: losses_ms, deleted, loss_accepted_for, resumed_by, allowed_hosts, overlaps,
-    step, has_succeeded, result, kept_acceptance, dismissed_warnings, fences, is_archived
+    step, has_succeeded, fences,
+    task: TaskRecord {
+        kind: is_task, result: result, kept_acceptance: kept_acceptance, dismissed_warnings: dismissed_warnings, is_archived: is_archived,
+        check_runs: check_runs, earlier_pulls: earlier_pulls
+    }
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });
 message!(model::pool::UnsavedRun as UnsavedRun { session, epoch, name });

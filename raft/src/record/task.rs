@@ -1,17 +1,20 @@
 //! How a session's mode and a task's result are stored.
 
 use stratavore_model::inbox::concern::Concern;
-use stratavore_model::session::Mode;
 use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
 use stratavore_model::session::change::{Change, ChangeAction, KeptAcceptance, Warning};
+use stratavore_model::session::check_run::{CheckRun, CheckRunSpec, Revision, Verdict};
 use stratavore_model::session::plan::Plan;
 use stratavore_model::session::report::TaskReport;
 use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
+use stratavore_model::session::run::{AgentNeed, BusyHost, Conversation, LimitOrder};
+use stratavore_model::session::task::Kind;
+use stratavore_model::session::{Hold, LimitSource, Mode};
 use stratavore_proto::raft as pb;
 use stratavore_proto::raft::change_action::Action;
 
 use super::RecordError;
-use super::fields::{Field, Stored, message, scalar};
+use super::fields::{Field, Stored, Widened, message, scalar};
 
 scalar!(Mode as String: |mode: &Self| mode.as_str().to_owned(), |word: String| {
     Self::parse(&word).ok_or(RecordError::Unknown("mode of a session"))
@@ -32,6 +35,47 @@ scalar!(Plan as String: |plan: &Self| match plan {
     Some(("approved", id)) => Ok(Self::Approved(id.into())),
     _ => Err(RecordError::Unknown("state of a plan")),
 });
+
+/// Stores an enum with two variants as a flag, which is set for the second.
+macro_rules! flag {
+    ($type:ty: $unset:ident | $set:ident) => {
+        scalar!($type as bool: |value: &Self| *value == Self::$set, |is_set| Ok(if is_set { Self::$set } else { Self::$unset }));
+    };
+}
+
+flag!(Conversation: Continued | Fresh);
+flag!(LimitOrder: Keep | Replace);
+flag!(LimitSource: Person | Model);
+flag!(AgentNeed: Required | Optional);
+flag!(Hold: Named | Default);
+scalar!(Kind as Option<bool>: |kind: &Self| match kind {
+    Self::Task => Some(true),
+    Self::Other => Some(false),
+    Self::Unrecorded => None,
+}, |is_task| Ok(match is_task {
+    Some(true) => Self::Task,
+    Some(false) => Self::Other,
+    None => Self::Unrecorded,
+}));
+
+impl Widened for BusyHost {
+    type Later = bool;
+    type Earlier = bool;
+
+    fn put_both(&self) -> (bool, bool) {
+        (*self == Self::AlwaysWaits, *self == Self::DoesNotWait)
+    }
+
+    fn take_either(waits_for_busy_host: bool, no_queue: bool) -> Result<Self, RecordError> {
+        match (waits_for_busy_host, no_queue) {
+            (false, false) => Ok(Self::WaitsIfQueued),
+            (true, false) => Ok(Self::AlwaysWaits),
+            (false, true) => Ok(Self::DoesNotWait),
+            (true, true) => Err(RecordError::Invalid("rule for a busy host")),
+        }
+    }
+}
+
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
     withheld_from_start, by_products, ignored, assessment, setup_failure, later_replies, cause
@@ -44,8 +88,12 @@ message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptan
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });
 message!(KeptAcceptance as KeptAcceptance { acceptance, tree, base, failure, covers_checks });
 message!(Change as SessionChange {
-    tree, base, branch, title, description, description_is_cut, checks, report, warnings, has_gap
+    tree, base, branch, title, description, description_is_cut, checks, report, warnings, has_gap, commands
 });
+message!(Revision as Revision { checkpoint, tree, base });
+message!(CheckRunSpec as CheckRunSpec { task, revision, excuses_base, is_committed });
+message!(CheckRun as CheckRun { session, runner, revision, verdict });
+message!(Verdict as CheckVerdict { commands, checks, report, warnings, assessment });
 message!(Warning as Warning { id, kind, text });
 
 impl Stored for ChangeAction {

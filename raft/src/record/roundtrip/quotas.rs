@@ -52,6 +52,7 @@ pub(super) fn project_row() -> Row {
         names_given: 3,
         tells_overlaps: true,
         gathers_evidence: true,
+        unsandboxed_tasks: true,
         needs_test_reports: true,
         needs_check_port: true,
         needs_services: true,

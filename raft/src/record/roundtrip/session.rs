@@ -7,6 +7,7 @@ use model::command::{
 };
 use model::repository::SessionRepository;
 use model::session::change::{Change, ChangeAction, KeptAcceptance, Warning};
+use model::session::check_run::{CheckRun, CheckRunSpec, Revision, Verdict};
 use model::session::result::{Acceptance, Outcome, TaskResult};
 use model::session::start::{Phase, Start};
 use model::session::{JournalPosition, Origin, ResumePoint, Summary, Workspace};
@@ -31,7 +32,6 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         workspace: Workspace::Scratch,
         needs: "sessions".into(),
         home: "home.1".into(),
-        message: "go".into(),
         origin: Some(Origin { scope: "seed.1".into(), end: POINT, turn: Some(0) }),
         repository: Some(Box::new(SessionRepository {
             url: "u".into(),
@@ -63,20 +63,27 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         mode: Some(model::session::Mode::Task),
         prompt: Some("p".into()),
         task_if_checked: true,
-        no_queue: true,
         cost_limit: Some(5),
-        waits_for_busy_host: true,
-        needs_test_reports: true,
-        needs_check_port: true,
-        needs_services: true,
+        cost_limit_source: model::session::LimitSource::Model,
+        old_needs: model::OldNeeds { test_reports: true, check_port: true, services: true },
         plan: Some(model::session::plan::Plan::Approved("1".into())),
-        has_default_hold: true,
-        is_fresh: true,
-        replaces_cost_limit: true,
-        yields_to_cost_limit_of_file: true,
-        action: Some(
-            ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
-        ),
+        hold: model::session::Hold::Default,
+        run: model::RunOrders {
+            message: "go".into(),
+            action: Some(
+                ChangeAction::Upload { branch: "b".into(), commit: "c".into(), pack: "p".into() }.into(),
+            ),
+            conversation: model::session::run::Conversation::Fresh,
+            cost_limit: model::session::run::LimitOrder::Replace,
+            busy_host: model::session::run::BusyHost::DoesNotWait,
+            coding_agent: model::session::run::AgentNeed::Optional,
+            check_run: Some(Box::new(CheckRunSpec {
+                task: SESSION_ID,
+                revision: revision(),
+                excuses_base: true,
+                is_committed: true,
+            })),
+        },
     })
 }
 
@@ -92,7 +99,19 @@ fn change() -> Box<Change> {
         report: Some(Default::default()),
         warnings: vec![Warning { id: "1".into(), kind: "flaky".into(), text: "w".into() }],
         has_gap: true,
+        commands: Some("c".into()),
     })
+}
+
+fn revision() -> Revision {
+    Revision { checkpoint: "c".into(), tree: "t".into(), base: Some("b".into()) }
+}
+
+fn check_run() -> CheckRun {
+    let Change { commands, checks, report, warnings, .. } = *change();
+    let verdict = Verdict { commands, checks, report, warnings, assessment: Some(Default::default()) };
+    let runner = model::RunnerId::from_random(Default::default());
+    CheckRun { session: SESSION_ID, runner, revision: revision(), verdict: Some(Box::new(verdict)) }
 }
 
 fn kept_acceptance() -> Box<KeptAcceptance> {
@@ -154,17 +173,22 @@ fn session_record() -> SessionRecord {
     SessionRecord {
         step: Some(Box::new(Step { after, skipped_because: "s".into(), attempt: Some(attempt) })),
         has_succeeded: true,
-        kept_acceptance: Some(kept_acceptance()),
-        dismissed_warnings: vec!["1".into()],
-        is_archived: true,
         fences: vec![model::session::losses::Fence { host: host_id(), at: Millis(4) }],
-        result: Some(Box::new(TaskResult {
-            outcome: Outcome::Accepted,
-            reason: Some("r".into()),
-            epoch: Some(EPOCH),
-            checkpoint: Some("c".into()),
-            acceptance: Some(kept_acceptance().acceptance),
-        })),
+        task: model::TaskRecord {
+            kind: model::session::task::Kind::Task,
+            earlier_pulls: vec!["p".into()],
+            kept_acceptance: Some(kept_acceptance()),
+            dismissed_warnings: vec!["1".into()],
+            is_archived: true,
+            check_runs: vec![check_run()],
+            result: Some(Box::new(TaskResult {
+                outcome: Outcome::Accepted,
+                reason: Some("r".into()),
+                epoch: Some(EPOCH),
+                checkpoint: Some("c".into()),
+                acceptance: Some(kept_acceptance().acceptance),
+            })),
+        },
         allowed_hosts: vec!["example.com:443".into()],
         overlaps: vec![model::session::overlap::Overlap {
             other: Some(SESSION_ID),

@@ -1,0 +1,370 @@
+//! A *check run* runs a task's checks on one stored revision, in a session of its own (rules G8 and G9 in docs/internals/protocol.md).
+//! It has no conversation, no model key and no budget, stores no files, and leaves the task free to run meanwhile. Its verdict is
+//! recorded in the task, and its session is then deleted.
+//!
+//! Its runner's name is derived from the task and the revision. Live runners have unique names, so a revision is checked once at a time.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::assessment::Assessment;
+use super::change::{LOST_WORK, UNFINISHED, Warning};
+use super::checks::{CheckReport, CheckStatus};
+use super::result::{Outcome, TaskResult};
+use super::run::RunOrders;
+use super::{Mode, Origin, SessionRecord, SessionSpec, Workspace, require_session};
+use crate::apply::tx::Tx;
+use crate::event::EventKind;
+use crate::migration::OldRule;
+use crate::runner::{OnDisconnect, RunnerSpec};
+use crate::state::canonical;
+use crate::{Code, HostRecord, HostState, Rejected, RunnerId, State};
+
+/// The feature of a host that can do check runs, and can start a check or an update without a model key.
+pub const CHECK_RUNS_FEATURE: &str = "check-runs";
+/// The first cluster version with check runs.
+pub const CLUSTER_VERSION: u32 = 11;
+pub(crate) const NAME_PREFIX: &str = "check-";
+/// Every node keeps the check runs of all tasks in memory.
+const RUNS_PER_TASK_MAX: usize = 8;
+/// For this long after its end, people can read a check run's log.
+const LOG_KEPT_MS: u64 = 60 * 60 * 1000;
+
+/// Stored files, and the commit that they are compared with.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Revision {
+    /// The commit of a checkpoint.
+    pub checkpoint: String,
+    /// The tree of that checkpoint.
+    pub tree: String,
+    /// `None` outside a git repository.
+    pub base: Option<String>,
+}
+
+/// Makes a session a check run. Its [`Origin`] says where the revision and the task's checks are stored.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct CheckRunSpec {
+    pub task: Uuid,
+    pub revision: Revision,
+    /// What also fails on the base does not count, as in a pull request.
+    pub excuses_base: bool,
+    /// The files are those of HEAD, so the evidence is for that commit.
+    pub is_committed: bool,
+}
+
+/// What a task keeps of a check run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct CheckRun {
+    pub session: Uuid,
+    pub runner: RunnerId,
+    pub revision: Revision,
+    /// `None` while it runs, and if its checks have not come to an end.
+    pub verdict: Option<Box<Verdict>>,
+}
+
+/// The report with which a check run ends.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+pub struct Verdict {
+    /// As in [`super::change::Change`], like the next three.
+    pub commands: Option<String>,
+    pub checks: String,
+    pub report: Option<CheckReport>,
+    pub warnings: Vec<Warning>,
+    pub assessment: Option<Assessment>,
+}
+
+/// What the leader does about a check run's session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cleanup {
+    /// Its task was deleted.
+    Kill(RunnerId),
+    Delete,
+}
+
+impl Revision {
+    fn has_same_files(&self, other: &Self) -> bool {
+        self.tree == other.tree && self.base == other.base
+    }
+}
+
+impl Verdict {
+    #[must_use]
+    pub fn status(&self) -> CheckStatus {
+        CheckStatus::parse(&self.checks)
+    }
+
+    /// The verdict of the check run in `session`, once its host has reported one for `revision`.
+    fn of(session: &SessionRecord, revision: &Revision) -> Option<Self> {
+        let change = session.summary.change.as_deref().filter(|_| session.summary.closed)?;
+        let is_set_up = session.summary.report.as_ref().is_none_or(|report| report.setup_failure.is_empty());
+        let is_final = match CheckStatus::parse(&change.checks) {
+            // A registry that is down says nothing about the files.
+            CheckStatus::Failed => {
+                is_set_up || session.evidence().is_some_and(|evidence| evidence.change.holds == Some(false))
+            }
+            // The files under test can write a verdict too, and then end the run before the host has tried them (rule G8).
+            CheckStatus::Passed | CheckStatus::FailsOnBase | CheckStatus::NotNeeded => session.has_succeeded,
+            _ => false,
+        };
+        // An interruption of the check run says nothing about the task.
+        let is_about_files = |warning: &&Warning| ![UNFINISHED, LOST_WORK].contains(&warning.kind.as_str());
+        let is_for_revision = change.tree.as_ref() == Some(&revision.tree) && change.base == revision.base;
+        (is_final && is_for_revision).then(|| Self {
+            commands: change.commands.clone(),
+            checks: change.checks.clone(),
+            report: change.report.clone(),
+            warnings: change.warnings.iter().filter(is_about_files).cloned().collect(),
+            assessment: session.assessment().cloned(),
+        })
+    }
+
+    fn describe_failure(&self) -> String {
+        let mut results = self.report.iter().flat_map(|report| &report.results);
+        match results.find(|result| !result.failure.is_empty() && !result.fails_on_base) {
+            Some(result) => format!("a check has failed: `{:.80}` {}", result.command, result.failure),
+            None => "its checks fail in a fresh sandbox".into(),
+        }
+    }
+}
+
+impl CheckRun {
+    /// Its session, for as long as a verdict can still come.
+    #[must_use]
+    pub fn running_session<'a>(&self, state: &'a State) -> Option<&'a SessionRecord> {
+        let is_running =
+            |row: &&SessionRecord| row.owning_runner(state).is_some() || row.is_being_stored(state);
+        state.session(self.session).filter(|_| self.verdict.is_none()).filter(is_running)
+    }
+
+    /// [`CheckStatus::Missing`] if it has ended without a verdict.
+    #[must_use]
+    pub fn status(&self, state: &State) -> CheckStatus {
+        match &self.verdict {
+            Some(verdict) => verdict.status(),
+            None if self.running_session(state).is_some() => CheckStatus::Running,
+            None => CheckStatus::Missing,
+        }
+    }
+}
+
+impl CheckRunSpec {
+    #[must_use]
+    pub fn runner_name(&self) -> String {
+        let hash = canonical::hash(&(&self.revision.tree, &self.revision.base));
+        let files = u32::from_be_bytes(std::array::from_fn(|at| hash[at]));
+        format!("{NAME_PREFIX}{:.12}-{files:08x}", self.task.simple().to_string())
+    }
+
+    pub(super) fn validate(&self, state: &State) -> Result<(), Rejected> {
+        if state.has_old_rule(OldRule::ChecksNeedModel) {
+            let message = format!("a check run needs cluster version {CLUSTER_VERSION}");
+            return Err(Rejected::new(Code::VersionTooOld, message, "run `stratavore cluster finalize`"));
+        }
+        require_session(state, self.task)?.check_not_planning()
+    }
+}
+
+impl RunnerSpec {
+    #[must_use]
+    pub fn check_run(&self) -> Option<&CheckRunSpec> {
+        self.session.as_ref()?.run.check_run.as_deref()
+    }
+
+    /// The session that a preview or a check run works for. Such a helper is in no list of sessions, and its end is no news.
+    #[must_use]
+    pub fn helped_session(&self) -> Option<Uuid> {
+        self.preview().map(|preview| preview.source).or_else(|| Some(self.check_run()?.task))
+    }
+
+    #[must_use]
+    pub fn is_helper(&self) -> bool {
+        self.helped_session().is_some()
+    }
+}
+
+impl HostRecord {
+    #[must_use]
+    pub fn has_check_runs(&self) -> bool {
+        self.features.iter().any(|feature| feature == CHECK_RUNS_FEATURE)
+    }
+}
+
+impl SessionRecord {
+    /// The launch of a check run for this task. It inherits the checks, the confinement and the requirements for a host.
+    #[must_use]
+    pub fn spec_for_check_run(&self, check_run: CheckRunSpec, origin: Origin) -> RunnerSpec {
+        let own = &self.spec;
+        RunnerSpec {
+            command: vec!["stratavore-check".into(), self.name.to_string()],
+            isolation: own.isolation,
+            image: own.image.clone(),
+            cpu_milli: own.cpu_milli,
+            memory_bytes: own.memory_bytes,
+            labels: own.labels.clone(),
+            host: own.host.clone(),
+            constraints: own.constraints.clone(),
+            file: own.file.clone(),
+            priority: own.priority.min(0),
+            max_runtime_ms: own.max_runtime_ms,
+            no_stdin: true,
+            // It starts again elsewhere if its host is lost.
+            on_disconnect: OnDisconnect::Stop,
+            session: Some(Box::new(SessionSpec {
+                needs: CHECK_RUNS_FEATURE.into(),
+                workspace: Workspace::Worktree,
+                mode: Some(Mode::Task),
+                origin: Some(origin),
+                checks: own.session.as_ref().and_then(|session| session.checks.clone()),
+                run: RunOrders { check_run: Some(Box::new(check_run)), ..RunOrders::default() },
+                ..*SessionSpec::for_plain_command()
+            })),
+            ..RunnerSpec::default()
+        }
+    }
+
+    /// Its check runs on its newest files and their base, the newest first.
+    fn check_runs_on_newest_files(&self) -> impl Iterator<Item = &CheckRun> {
+        let change = self.current_change();
+        self.task.check_runs.iter().rev().filter(move |run| {
+            change.is_some_and(|change| {
+                change.tree.as_ref() == Some(&run.revision.tree) && change.base == run.revision.base
+            })
+        })
+    }
+
+    /// The last check run that was started on its newest files.
+    #[must_use]
+    pub fn current_check_run(&self) -> Option<&CheckRun> {
+        self.check_runs_on_newest_files().next()
+    }
+
+    /// The verdict of a check run, if that takes the place of what the session itself says about its newest files. It fills a gap or
+    /// contradicts a pass, but never clears the session's own failure.
+    #[must_use]
+    pub fn deciding_verdict(&self) -> Option<&Verdict> {
+        let change = self.current_change().filter(|change| change.commands.is_some())?;
+        let mut verdicts = self.check_runs_on_newest_files().filter_map(|run| run.verdict.as_deref());
+        let verdict = verdicts.find(|verdict| verdict.commands == change.commands)?;
+        let decides = match CheckStatus::parse(&change.checks) {
+            CheckStatus::Missing | CheckStatus::Outdated => true,
+            CheckStatus::Passed | CheckStatus::FailsOnBase => verdict.status() == CheckStatus::Failed,
+            _ => false,
+        };
+        decides.then_some(verdict)
+    }
+
+    /// Whether a check run can stand in for the session's own checks of its newest files. Outside a sandbox, those may rely on ignored
+    /// files that no checkpoint has. After one check run that has decided nothing, the session does it itself.
+    #[must_use]
+    pub fn can_use_check_run(&self, state: &State) -> bool {
+        let can_do_it = |host: &HostRecord| {
+            host.state == HostState::Ready && host.has_check_runs() && self.spec.isolation.is_offered_by(host)
+        };
+        self.spec.isolation.is_sandboxed()
+            && self.stored_checkpoint().is_some()
+            && self.current_change().is_some_and(|change| change.commands.is_some())
+            && self.current_check_run().is_none()
+            && state.hosts().any(can_do_it)
+    }
+
+    /// Call it when the session has ended a run with checks of its own, which are newer than any verdict on the same files.
+    pub(crate) fn forget_replaced_verdicts(&mut self) {
+        let replaced = self.check_runs_on_newest_files().filter(|run| run.verdict.is_some());
+        let replaced = Vec::from_iter(replaced.map(|run| run.session));
+        self.task.check_runs.retain(|run| !replaced.contains(&run.session));
+    }
+
+    /// What is due for this session, which is a check run.
+    #[must_use]
+    pub fn check_run_cleanup(&self, state: &State) -> Option<Cleanup> {
+        let has_task = require_session(state, self.spec.check_run()?.task).is_ok();
+        if let Some(owner) = self.owning_runner(state) {
+            let is_wanted = owner.is_live() && owner.want == crate::Want::Run;
+            return (is_wanted && !has_task).then_some(Cleanup::Kill(owner.id));
+        }
+        let is_over = !has_task || state.now().since(self.active_at) >= LOG_KEPT_MS;
+        (is_over && !self.is_being_stored(state)).then_some(Cleanup::Delete)
+    }
+
+    /// Forgets the oldest check run, if there are too many. The verdict on its newest files stays (rule G9).
+    fn make_room_for_check_run(&mut self) {
+        if self.task.check_runs.len() <= RUNS_PER_TASK_MAX {
+            return;
+        }
+        let kept = self.check_runs_on_newest_files().find(|run| run.verdict.is_some()).map(|run| run.session);
+        if let Some(oldest) = self.task.check_runs.iter().position(|run| Some(run.session) != kept) {
+            self.task.check_runs.remove(oldest);
+        }
+    }
+
+    fn add_verdict(&mut self, at: usize, mut verdict: Verdict) {
+        let CheckRun { session, revision, .. } = self.task.check_runs[at].clone();
+        // No check run asks the reviewer, so the session's own second opinion on these files stays.
+        let is_reviewed = self.current_change().is_some_and(|change| {
+            change.tree.as_ref() == Some(&revision.tree) && !CheckStatus::parse(&change.checks).is_due()
+        });
+        if let Some(opinion) = self.assessment().and_then(|own| own.opinion.clone()).filter(|_| is_reviewed) {
+            verdict.assessment.get_or_insert_default().opinion = Some(opinion);
+        }
+        let commands = verdict.commands.clone();
+        self.task.check_runs[at].verdict = Some(Box::new(verdict));
+        self.task.check_runs.retain(|run| {
+            let is_replaced = run.session != session
+                && run.revision.has_same_files(&revision)
+                && run.verdict.as_ref().is_some_and(|earlier| earlier.commands == commands);
+            !is_replaced
+        });
+    }
+
+    /// The result that takes the place of a success, if a check run has found that the newest files fail.
+    fn result_after_failed_check_run(&self, state: &State) -> Option<TaskResult> {
+        let verdict = self.deciding_verdict().filter(|verdict| verdict.status() == CheckStatus::Failed)?;
+        let success = self.task_result(state).filter(|result| result.outcome.is_success())?;
+        Some(self.with_kept_acceptance(TaskResult {
+            outcome: Outcome::ChecksFailed,
+            reason: Some(verdict.describe_failure()),
+            epoch: success.epoch,
+            checkpoint: Some(self.stored_checkpoint()?.clone()),
+            acceptance: None,
+        }))
+    }
+}
+
+/// Records in their tasks the check runs that the entry has started, and the verdicts that it has brought.
+pub(crate) fn record(tx: &mut Tx<'_>) {
+    for id in BTreeSet::from_iter(tx.changed_sessions()) {
+        let Some((task, has_failed)) = updated_task(tx.state(), id) else { continue };
+        if has_failed {
+            tx.emit_session_event(EventKind::TaskFailed, &task);
+        }
+        tx.put(task.into());
+    }
+}
+
+/// The task of the check run in the session `id`, if that has news for it. Also says whether the task has failed by it.
+fn updated_task(state: &State, id: Uuid) -> Option<(SessionRecord, bool)> {
+    let session = state.session(id).filter(|session| !session.deleted)?;
+    let spec = session.spec.check_run()?;
+    let mut task = require_session(state, spec.task).ok()?.clone();
+    let runs = &mut task.task.check_runs;
+    let Some(at) = runs.iter().position(|run| run.session == id) else {
+        // One that has made room for later ones does not come back.
+        let runner = session.owning_runner(state).filter(|_| session.resume_point.is_none())?.id;
+        runs.push(CheckRun { session: id, runner, revision: spec.revision.clone(), verdict: None });
+        task.make_room_for_check_run();
+        return Some((task, false));
+    };
+    let verdict = Verdict::of(session, &spec.revision).filter(|_| runs[at].verdict.is_none())?;
+    task.add_verdict(at, verdict);
+    let result = task.result_after_failed_check_run(state);
+    let has_failed = result.as_ref().is_some_and(|result| !result.outcome.is_success());
+    if let Some(result) = result {
+        task.task.result = Some(Box::new(result));
+    }
+    Some((task, has_failed))
+}
+
+#[cfg(test)]
+mod tests;
