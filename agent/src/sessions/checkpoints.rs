@@ -364,8 +364,12 @@ impl SessionRun {
         if let Some(record) = newest_record.as_ref().filter(|_| self.plan.preview.is_some()) {
             return Ok(record.checkpoint.clone());
         }
+        // Nor is what checks leave behind, so the verdict and the evidence of a check run are for the files that it was given.
+        if let Some(record) = newest_record.as_ref().filter(|_| self.plan.work.check_run.is_some()) {
+            Box::pin(self.record_checkpoint(reason, None, steps)).await?;
+            return Ok(record.checkpoint.clone());
+        }
         let at_ms = now_ms();
-
         let checkpoint_source = CheckpointSource {
             vault: self.session_dir.vault_dir(),
             tree: self.work_tree().into(),

@@ -265,7 +265,7 @@ impl Sessions {
         }
         let uid = account.as_ref().map(|account| account.uid);
         // This variable holds the proof of identity that the runner presents when it calls the cluster.
-        if start.session.as_ref().is_none_or(|spec| spec.preview.is_none()) {
+        if start.check_run.is_none() && start.session.as_ref().is_none_or(|spec| spec.preview.is_none()) {
             start.env.push(self.authenticator.proof_env_var(key, &start.project, uid));
         }
         if is_sandboxed {

@@ -180,7 +180,8 @@ impl RunPlan {
             person: String::new(),
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
-        if spec.action.is_some() || spec.publishing.as_ref().is_some_and(|publishing| publishing.woken) {
+        let is_woken = spec.publishing.as_ref().is_some_and(|publishing| publishing.woken);
+        if is_woken || spec.action.is_some() || request.check_run.is_some() {
             start.wake();
         }
         let names = request.env.iter().map(|var| var.name.clone());
@@ -192,7 +193,7 @@ impl RunPlan {
             workspace: spec.workspace,
             home: spec.home.clone(),
             port,
-            work: if spec.preview.is_some() { Work::default() } else { Work::new(spec, &start) },
+            work: if spec.preview.is_some() { Work::default() } else { Work::new(request, spec, &start) },
             preview: spec.preview.clone().map(|spec| Box::new(spec.into())),
             start,
             person: String::new(),
@@ -224,6 +225,12 @@ impl RunPlan {
             finished_with: None,
             last_state: Default::default(),
         }
+    }
+
+    /// The session whose files a preview or a check run has.
+    pub(super) fn helped_session(&self) -> Option<&String> {
+        let of_preview = self.preview.as_ref().map(|preview| &preview.source);
+        of_preview.or_else(|| Some(&self.work.check_run.as_ref()?.task))
     }
 
     /// Whether both runs keep the session's files in the same place, for the same user.

@@ -271,9 +271,8 @@ impl Assessor<'_> {
         });
         let (first, last) = pair.await?.ok_or_else(|| Error::Failed("the files are not stored".into()))?;
         let work = &self.run.plan.work;
-        let base_tip = work.publishing.as_ref().and_then(|_| {
-            work.target.as_ref().map(|target| &target.tip).or(work.terms.first_commit.as_ref())
-        });
+        let tip = work.target.as_ref().map(|target| &target.tip).or(work.terms.first_commit.as_ref());
+        let base_tip = tip.filter(|_| work.assesses_commit());
         Ok(Sides { first, last: last.checkpoint, base_tip: base_tip.cloned() })
     }
 
@@ -315,7 +314,7 @@ impl Assessor<'_> {
             return Ok(None);
         }
         let may_be_excused =
-            |command: &&String| plan.work.publishing.is_some() && !plan.work.checks.contains(command);
+            |command: &&String| plan.work.excuses_base() && !plan.work.checks.contains(command);
         let subject = Subject {
             stage: self.request.stage,
             policy: plan.work.policy(self.request.list_edits.clone(), Some(comparison.changed.clone())),

@@ -96,7 +96,10 @@ pub(super) async fn prepare(
     }
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     let is_fork = journal.pinned.as_ref().is_some_and(|pinned| pinned.session != session_dir.session);
-    if !is_same_tree && (journal.previous_run.is_some() || is_fork) && preparation.plan.preview.is_none() {
+    if !is_same_tree
+        && (journal.previous_run.is_some() || is_fork)
+        && preparation.plan.helped_session().is_none()
+    {
         preparation.name_what_has_stayed();
     }
     Box::pin(preparation.pin(&journal)).await?;
@@ -222,7 +225,8 @@ impl Preparation<'_> {
         let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
         let plans = self.session_dir.read_plans().into_iter();
         let previous_plan = plans
-            .filter(|plan| plan.shares_files_with(&self.plan))
+            // An interrupted check run may have changed its files.
+            .filter(|plan| plan.shares_files_with(&self.plan) && plan.work.check_run.is_none())
             .find(|plan| Some(plan.epoch) == previous_epoch && plan.has_tree());
         if let Some(previous_plan) = previous_plan
             .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
@@ -400,8 +404,7 @@ impl Preparation<'_> {
         let (mut recipe, trusted) = (self.plan.recipe.clone(), self.plan.work.terms.settings_commit.clone());
         // What the setup makes of a stranger's files must serve no other session.
         if self.plan.start.is_guarded && !recipe.person.is_empty() {
-            let session =
-                self.plan.preview.as_ref().map_or(&self.session_dir.session, |preview| &preview.source);
+            let session = self.plan.helped_session().unwrap_or(&self.session_dir.session);
             recipe.person = format!("session/{session}");
         }
         let read = move || {
@@ -535,7 +538,10 @@ impl Preparation<'_> {
         if journal.pinned.as_ref() != Some(&pinned) {
             self.records.push(Record::Pinned(Box::new(pinned.clone())));
         }
-        if self.plan.work.publishing.is_some() || self.plan.start.is_guarded || self.plan.preview.is_some() {
+        if self.plan.work.publishing.is_some()
+            || self.plan.start.is_guarded
+            || self.plan.helped_session().is_some()
+        {
             pinned.branch.clear();
         }
         self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));

@@ -1,7 +1,9 @@
 //! The part of a preparation that says what the program begins with.
 
+use stratavore_adapter::mail::Message;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_journal::Record;
+use stratavore_proto::v1::MailCall;
 
 use super::Preparation;
 use crate::sessions::core::opening::Circumstances;
@@ -43,10 +45,7 @@ impl Preparation<'_> {
             unconfirmed_hosts: std::mem::take(&mut self.unconfirmed_hosts),
             now_ms: now_ms(),
         };
-        let (given, waiting) = match start.kind {
-            Kind::Command => Default::default(),
-            _ => mail::call(self.gateway, circumstances.mail_call(journal)).await?,
-        };
+        let (given, waiting) = self.fetch_messages(circumstances.mail_call(journal)).await?;
         let summary = journal.reader.summary();
         let opening = circumstances.open(journal, given, &waiting);
         self.plan.work.rounds_used = journal.rounds_used;
@@ -91,6 +90,14 @@ impl Preparation<'_> {
         }
         self.fetch_images(begins).await;
         Ok(())
+    }
+
+    /// Returns the messages that the run begins with, and the ids of those that still wait.
+    async fn fetch_messages(&self, call: MailCall) -> Result<(Vec<Message>, Vec<String>), Error> {
+        if self.plan.start.kind == Kind::Command || !self.plan.work.may_call_model() {
+            return Ok(Default::default());
+        }
+        mail::call(self.gateway, call).await
     }
 
     async fn fetch_images(&self, begins_conversation: bool) {

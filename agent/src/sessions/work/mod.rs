@@ -47,7 +47,7 @@ use stratavore_checkpoint::Baseline;
 use stratavore_journal::assessment::Gaps;
 use stratavore_journal::publishing::{self, STATEMENT_FILE, Statement, TurnKind, TurnReport};
 use stratavore_journal::{Strays, Verdict};
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_test_report::TestHistory;
 
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
@@ -63,7 +63,7 @@ pub(super) use self::live_checks::LiveResult;
 pub use self::live_checks::check_main;
 pub(super) use self::live_commit::CommitOrder;
 pub use self::live_commit::commit_main;
-pub use self::plan::{Action, Assessing, Publishing, Purpose, Reviewer, Work};
+pub use self::plan::{Action, Assessing, CheckRun, Publishing, Purpose, Reviewer, Work};
 pub(super) use self::services::Compose;
 pub use self::statement::REPORT_FILE;
 pub use self::test_history::TEST_HISTORY_FILE;
@@ -195,6 +195,11 @@ impl<'a> Steward<'a> {
         }
     }
 
+    /// The commit on which a failure excuses the same one here.
+    fn excusing_base(&self) -> Option<String> {
+        self.work.excuses_base().then(|| self.any_branch().fork_point())?
+    }
+
     fn conflicts(&self) -> Vec<PathBuf> {
         self.branch().map_or_else(|| self.update_conflicts(), |branch| branch.conflicts().unwrap_or_default())
     }
@@ -280,16 +285,13 @@ impl<'a> Steward<'a> {
 
     fn run_rounds(mut self, mut task: Task) -> io::Result<u8> {
         let mut verdict = Verdict { round: self.work.rounds_used, ..Verdict::default() };
-        let only_checks = self.work.action == Some(Action::Check);
-        let rounds = if only_checks {
-            0
-        } else {
-            self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS)
-        };
-        let (mut has_work, mut has_conflicts) = (task.has_work(), !self.conflicts().is_empty());
+        let may_call_model = self.work.may_call_model();
+        let rounds = self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS);
+        let mut has_work = may_call_model && task.has_work();
+        let mut has_conflicts = !self.conflicts().is_empty();
         // The run is there to resolve them, so that costs no round.
         let mut message =
-            (has_conflicts && !has_work && !only_checks && verdict.round == 0 && task.takes_messages())
+            (has_conflicts && !has_work && may_call_model && verdict.round == 0 && task.takes_messages())
                 .then(|| self.conflict_message());
         let mut is_reviewed = false;
         let mut has_worked = false;
@@ -320,13 +322,13 @@ impl<'a> Steward<'a> {
             }
             let unfixed = last_failure.take().filter(|(_, files)| self.fingerprint().as_ref() == Some(files));
             let (findings, review) = self.examine(verdict.round)?;
-            let review = review.filter(|_| task.takes_messages() && !only_checks);
+            let review = review.filter(|_| task.takes_messages() && may_call_model);
             has_conflicts = !self.conflicts().is_empty();
             let failing = verdict::failing_tests(&findings);
             let is_stuck = unfixed.is_some_and(|(tests, _)| failing.as_ref() == Some(&tests));
             // A failure that the base has too is worth a turn only after the model's own work.
             let is_worth_a_turn = findings.iter().any(Finding::counts) || (has_worked && review.is_none());
-            let may_go_on = task.takes_messages() && is_worth_a_turn && !is_stuck;
+            let may_go_on = may_call_model && task.takes_messages() && is_worth_a_turn && !is_stuck;
             (verdict, message) = verdict::judge(&findings, verdict.round, if may_go_on { rounds } else { 0 });
             if is_stuck {
                 verdict.problem += "; the last turn changed no file, and the same tests failed again";
@@ -334,14 +336,16 @@ impl<'a> Steward<'a> {
             is_reviewed = review.is_some();
             if is_reviewed {
                 message = review;
-                verdict.state = CheckState::Fixing;
+                verdict.state = CheckStatus::Fixing;
             }
             if let Some(message) = &mut message {
                 message
                     .extend(self.notes.drain(..).map(|note| format!("\n\n{NOTICE_MARK}Note that {note}.")));
                 self.save(&verdict);
             }
-            message = message.or_else(|| task.last_call());
+            if may_call_model {
+                message = message.or_else(|| task.last_call());
+            }
             if message.is_none() {
                 return Ok(self.end(verdict, &findings));
             }
@@ -436,7 +440,7 @@ impl<'a> Steward<'a> {
         let outputs =
             findings.iter().filter(|found| !found.result.failure.is_empty()).flat_map(|found| &found.output);
         outputs.filter(|text| !text.is_empty()).for_each(|text| drop(writeln!(io::stderr(), "{text}")));
-        let mut code = if verdict.state == CheckState::Failed { CHECKS_FAILED } else { 0 };
+        let mut code = if verdict.state == CheckStatus::Failed { CHECKS_FAILED } else { 0 };
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
         let commit = |branch: Branch<'_>| {
@@ -459,6 +463,9 @@ impl<'a> Steward<'a> {
         self.finish_report();
         if let Some(problem) = uncommitted.or(unmerged) {
             (code, verdict.problem) = (NOT_COMMITTED, redact(&self.secrets, problem));
+        }
+        if let Some(why) = self.work.model_refusal.as_ref().filter(|_| code != 0 && self.work.is_update()) {
+            verdict.problem += &format!("; the agent was not asked to fix that, because {why}");
         }
         if code != 0 {
             say(&verdict.problem);

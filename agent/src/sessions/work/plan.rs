@@ -45,6 +45,9 @@ pub struct Work {
     /// The title that the model has stated for work that has never been published.
     pub title: Option<String>,
     pub action: Option<Action>,
+    pub check_run: Option<CheckRun>,
+    /// See [`v1::RunnerStart::model_refusal`].
+    pub model_refusal: Option<String>,
     /// Set once the tree is in place, like the next.
     pub target: Option<Target>,
     pub base_rule: Option<BaseRule>,
@@ -66,6 +69,15 @@ pub struct Work {
 pub(crate) struct ListEdits {
     pub(crate) withdrawn: BTreeSet<String>,
     pub(crate) relisted: BTreeSet<String>,
+}
+
+/// See [`v1::CheckRunOrder`].
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CheckRun {
+    pub task: String,
+    pub excuses_base: bool,
+    pub is_committed: bool,
 }
 
 /// See [`v1::ChangeAction`]. An update merges [`Work::target`].
@@ -129,7 +141,13 @@ impl From<v1::Publishing> for Publishing {
 }
 
 impl Work {
-    pub(in crate::sessions) fn new(spec: &v1::SessionSpec, start: &Start) -> Self {
+    pub(in crate::sessions) fn new(request: &v1::RunnerStart, spec: &v1::SessionSpec, start: &Start) -> Self {
+        let check_run = request.check_run.clone().map(|order| CheckRun {
+            task: order.task,
+            excuses_base: order.excuses_base,
+            is_committed: order.is_committed,
+        });
+        let asked = spec.action.as_ref().and_then(|asked| asked.action.clone());
         let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
         Self {
             is_planning: spec.plan,
@@ -149,13 +167,30 @@ impl Work {
                 .collect(),
             publishing: spec.publishing.clone().map(Into::into),
             is_fresh: spec.is_fresh,
-            action: spec.action.as_ref().and_then(|asked| asked.action.clone()).map(Into::into),
+            action: if check_run.is_some() { Some(Action::Check) } else { asked.map(Into::into) },
+            check_run,
+            model_refusal: request.model_refusal.clone(),
             ..Self::default()
         }
     }
 
     pub(in crate::sessions) fn is_update(&self) -> bool {
         self.action.as_ref().is_some_and(|action| *action != Action::Check)
+    }
+
+    /// Otherwise the run starts no program, and leaves waiting messages to a later one.
+    pub(in crate::sessions) fn may_call_model(&self) -> bool {
+        self.action != Some(Action::Check) && self.model_refusal.is_none()
+    }
+
+    /// Whether what also fails on the base does not count (rule G6).
+    pub(in crate::sessions) fn excuses_base(&self) -> bool {
+        self.publishing.is_some() || self.check_run.as_ref().is_some_and(|run| run.excuses_base)
+    }
+
+    /// Whether the evidence is for a commit that the files are in.
+    pub(in crate::sessions) fn assesses_commit(&self) -> bool {
+        self.publishing.is_some() || self.check_run.as_ref().is_some_and(|run| run.is_committed)
     }
 
     /// What the journal records about this run. Call it once the terms are known.
@@ -254,7 +289,7 @@ impl Work {
             known_failures: self.terms.checks.known_failures.clone(),
             withdrawn,
             relisted,
-            excuses_base: self.publishing.is_some(),
+            excuses_base: self.excuses_base(),
             changed_files,
         }
     }
@@ -274,7 +309,7 @@ impl Work {
             && self.assessing.gathers_evidence
             && self.has_check_commands()
             && self.terms.problem.is_none()
-            && start.kind != Kind::Command
+            && (start.kind != Kind::Command || self.check_run.is_some())
     }
 
     /// Whether something follows the program's end. A plain command is a task also on a terminal, unless it is just the shell.

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use stratavore_checkpoint::CheckSettings;
 use stratavore_journal::Verdict;
-use stratavore_proto::CheckState;
+use stratavore_proto::CheckStatus;
 use stratavore_settings::project::NAME;
 use stratavore_test_report::Policy;
 
@@ -66,7 +66,7 @@ impl Steward<'_> {
     ) -> io::Result<(Vec<Finding>, Option<String>)> {
         let mut findings = Vec::new();
         if has_checks {
-            self.save(&Verdict { state: CheckState::Running, round, ..Verdict::default() });
+            self.save(&Verdict { state: CheckStatus::Running, round, ..Verdict::default() });
             self.rewritten.clear();
             let (fresh, review) = self.try_fresh_first()?;
             if fresh.serves_as_checks {
@@ -137,7 +137,7 @@ impl Steward<'_> {
     pub(super) fn list_edits(&self, top: &Path) -> ListEdits {
         let listed = |content: &[u8]| CheckSettings::parse(content).unwrap_or_default().known_failures;
         // The base branch may have got more entries since this one left it.
-        let before = match self.branch().and_then(|branch| branch.fork_point()) {
+        let before = match self.excusing_base() {
             Some(base) => listed(&Git(top).file(&base, NAME).ok().flatten().unwrap_or_default()),
             None => self.work.terms.checks.known_failures.clone(),
         };
@@ -179,6 +179,10 @@ impl Steward<'_> {
         }
         // A formatter or a generator has made files that no check has seen.
         if changed.is_empty() || findings.iter().all(|found| found.has_failed() && found.report.is_none()) {
+            return findings;
+        }
+        // The verdict of a check run is for the stored files, which only the first run has seen.
+        if self.work.check_run.is_some() {
             return findings;
         }
         say(&format!("{} changed during the checks, so they run again", names(&changed)));
@@ -248,7 +252,7 @@ impl Steward<'_> {
 
     /// In a pull request, runs the checks up to the `last` without the session's changes (rule G6). An earlier one may build what it tests.
     fn run_on_base(&mut self, order: &RunOrder, last: usize) -> io::Result<Vec<Finding>> {
-        let Some(base) = self.branch().and_then(|branch| branch.fork_point()) else { return Ok(Vec::new()) };
+        let Some(base) = self.excusing_base() else { return Ok(Vec::new()) };
         let mut scopes = order.scopes.clone();
         scopes[last + 1..].fill(Scope::Skip);
         let is_known = |index| {
