@@ -6,6 +6,7 @@ pub(crate) mod attempt;
 pub(crate) mod audit;
 pub(crate) mod change;
 pub(crate) mod channel;
+pub(crate) mod check_run;
 pub(crate) mod cluster;
 pub(crate) mod device;
 pub(crate) mod environment;

@@ -1,13 +1,18 @@
-//! Prepares a launch that checks or updates a session's change.
+//! Prepares a launch that checks or updates a session's change, and starts check runs.
 
 use stratavore_journal::names;
-use stratavore_model::{Rejected, SessionRecord, State, session};
+use stratavore_model::session::check_run;
+use stratavore_model::{Code, Command, Rejected, Reply, RunnerId, SessionRecord, State, session};
+use stratavore_proto::v1::continue_task_request::Purpose;
 use stratavore_proto::v1::{self, change_action::Action};
 
 use super::Api;
 use super::caller::{Authorized, Operate};
+use super::workflows::resolve_task;
 use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
+use crate::persons;
+use crate::sessions::check_runs::Files;
 
 impl Api {
     pub(super) async fn prepare_action(
@@ -61,6 +66,68 @@ impl Api {
             }
         }
         Ok(())
+    }
+
+    /// Answers a request with [`Purpose::CheckTurn`], which leaves the task as it is.
+    pub(super) async fn check_turn(
+        &self,
+        caller: &Authorized<Operate>,
+        request: &v1::ContinueTaskRequest,
+        turn: u32,
+    ) -> Result<v1::ContinueTaskResponse, ApiError> {
+        let bare = v1::ContinueTaskRequest {
+            request_id: request.request_id.clone(),
+            task: request.task.clone(),
+            purpose: Some(Purpose::CheckTurn(turn)),
+            ..Default::default()
+        };
+        if *request != bare {
+            let message = "a check of one turn takes no message, and changes no setting";
+            return Err(Rejected::bad_argument("check_turn", message, "leave out the other fields").into());
+        }
+        self.prepare_read(None).await?;
+        let task = Box::new(self.raft.read(|state| {
+            let task = resolve_task(state, caller, &request.task)?;
+            caller.require_permission(state, Some(&task.project))?;
+            Ok::<_, Rejected>(task.clone())
+        })?);
+        let runner = Box::pin(self.start_check_run(caller, &request.request_id, &task, turn)).await?;
+        Ok(self.raft.read(|state| v1::ContinueTaskResponse {
+            task: state.session(task.id).map(|task| persons::session_for(caller.actor(), task, state)),
+            check_run: Some(runner.to_string()),
+            ..Default::default()
+        }))
+    }
+
+    /// Starts a check run on the files that `task` had at the end of `turn`, unless one runs on them already. Returns its runner.
+    async fn start_check_run(
+        &self,
+        caller: &Authorized<Operate>,
+        request_id: &str,
+        task: &SessionRecord,
+        turn: u32,
+    ) -> Result<RunnerId, ApiError> {
+        self.require_cluster_version(check_run::CLUSTER_VERSION).await?;
+        let is_committed = false;
+        let plan = self.sessions.plan_check_run(task, caller.actor(), Files::OfTurn(turn), is_committed);
+        let launch = Box::pin(plan).await?;
+        let name = launch.name.clone();
+        let launched = |_: &State, reply: &Reply| match reply {
+            Reply::Launched { runners, .. } => runners.first().copied(),
+            _ => None,
+        };
+        match Box::pin(self.propose_and_respond(caller, request_id, Ok(Command::Launch(launch)), launched))
+            .await
+        {
+            Err(ApiError::Rejected(refusal)) if refusal.code == Code::NameTaken => {
+                let running = self.raft.read(|state| {
+                    let runner = state.live_runner_named(name.as_ref()?)?;
+                    (runner.spec.check_run()?.task == task.id).then_some(runner.id)
+                });
+                Ok(running.ok_or(refusal)?)
+            }
+            result => result,
+        }
     }
 }
 

@@ -66,7 +66,7 @@ fn matching_rows(
         (request.project.is_empty() || request.project == row.project.as_str())
             && (request.states.is_empty()
                 || request.states.iter().any(|wanted| wanted == row.shown_state(state).as_str()))
-            && row.spec.preview().is_none()
+            && !row.spec.is_helper()
             && caller.is_allowed(state, Some(&row.project))
     };
     match request.newest as usize {

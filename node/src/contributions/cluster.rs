@@ -7,11 +7,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stratavore_checkpoint::{Examination, Push, Remote, Signer, Target};
 use stratavore_contributions::loops::{Cluster, Failure, Result};
-use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Turn};
+use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Run, Turn};
 use stratavore_forge::{Account, SigningKey};
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::{
-    AdoptSession, AdvancePull, AnswerQuestion, RecordPoll, ResetBudget, SetBudget,
+    AdoptSession, AdvancePull, AnswerQuestion, PullLaunch, RecordPoll, ResetBudget, SetBudget,
 };
 use stratavore_model::forge::{ContributionRecord, ForgeRules, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
@@ -20,8 +20,10 @@ use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionReco
 
 use super::secrets::Secrets;
 use super::{facts, launch};
-use crate::convert::id;
+use crate::convert::{credentials, id};
+use crate::error::ApiError;
 use crate::sessions::Sessions;
+use crate::sessions::check_runs::Files;
 use crate::sessions::repositories::GitFailure;
 use crate::term::Term;
 
@@ -117,6 +119,28 @@ impl ProjectCluster {
         Ok(Some(Arc::new(BotSigner { account, key: SigningKey::parse(key.reveal())? })))
     }
 
+    /// The check run that spares the session `run`, if there can be one.
+    async fn check_run_for(&self, contribution: &Contribution, run: &Run) -> Result<Option<PullLaunch>> {
+        if !run.only_checks || !run.is_committed {
+            return Ok(None);
+        }
+        let task = self.session(contribution)?;
+        let person = Actor::User(id::parse("person", &run.person).map_err(refused)?);
+        let is_possible = self.term.raft.read(|state| {
+            let credentials = credentials::Run::of(&person, &task.project, &task.spec).credentials(state);
+            task.can_use_check_run(state) && !credentials.has_model_key_for_checks()
+        });
+        if !is_possible {
+            return Ok(None);
+        }
+        let files = Files::Checkpoint(&task.summary.checkpoint);
+        match self.sessions.plan_check_run(&task, &person, files, run.is_committed).await {
+            Ok(launch) => Ok(Some(PullLaunch { person, launch })),
+            Err(ApiError::Rejected(_)) => Ok(None),
+            Err(error) => Err(transient(error)),
+        }
+    }
+
     fn secrets(&self, session: &SessionRecord) -> Secrets {
         self.term.raft.read(|state| Secrets::of(state, session))
     }
@@ -204,6 +228,13 @@ impl Cluster for ProjectCluster {
                 .raft
                 .read(|state| launch::build(state, &self.sessions.config, &self.project, contribution, run))
         };
+        let launch = match run {
+            Some(run) => match Box::pin(self.check_run_for(contribution, &run)).await? {
+                Some(check_run) => Some(check_run),
+                None => Some(build(run).map_err(refused)?),
+            },
+            None => None,
+        };
         let step = Box::new(AdvancePull {
             id: contribution.id.clone(),
             project: self.project.clone(),
@@ -213,7 +244,7 @@ impl Cluster for ProjectCluster {
             notes: contribution.notes.to_json(),
             adopts: contribution.session,
             measures: contribution.measures(),
-            launch: run.map(build).transpose().map_err(refused)?,
+            launch,
             asks: asks.map(|Question { text, choices }| QuestionContent {
                 kind: OPTIONS.into(),
                 text,

@@ -30,7 +30,13 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
     // Of a session that only the store has, nobody knows how it has ended.
     state.session(session.id)?;
     let result = session.task_result(state)?;
-    let checks = session.summary.checks.as_deref().filter(|_| session.summary.closed);
+    let mut checks = session.summary.checks.as_deref().filter(|_| session.summary.closed);
+    let mut report = session.summary.report.as_deref().cloned();
+    let is_for_newest_files = result.checkpoint.as_ref() == Some(&session.summary.checkpoint);
+    if let Some(verdict) = session.deciding_verdict().filter(|_| is_for_newest_files) {
+        checks = verdict.report.as_ref();
+        report.get_or_insert_default().assessment = verdict.assessment.clone().map(Box::new);
+    }
     let acceptance = result.acceptance.as_ref();
     let lacks_evidence = checks.is_some()
         && !session.spec.isolation.is_sandboxed()
@@ -45,7 +51,7 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
         checkpoint: result.handed_checkpoint().cloned().unwrap_or_default(),
         checks: checks.cloned().map(forge::report_to_proto),
         checked_checkpoint: checks.and(result.checkpoint.as_ref()).cloned().unwrap_or_default(),
-        report: session.summary.report.as_deref().cloned().map(report_to_proto),
+        report: report.map(report_to_proto),
         accepted_by: acceptance.map(|acceptance| acceptance.by.to_string()).unwrap_or_default(),
         accepted_at_unix_ms: acceptance.map_or(0, |acceptance| id::millis_to_proto(acceptance.at)),
         accepted_because: acceptance.and_then(|acceptance| acceptance.reason.clone()).unwrap_or_default(),

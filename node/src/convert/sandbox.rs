@@ -1,7 +1,7 @@
 //! Converts the settings of sandboxes, and tells a host what a sandbox may reach.
 
 use stratavore_model::runner::sandbox::{HOST_LOGIN, Network, SandboxChange, SandboxRules, WEB_TOOLS};
-use stratavore_model::{Isolation, Rejected, RunnerRecord, SessionRecord, State};
+use stratavore_model::{Isolation, Rejected, RunnerRecord, SessionRecord, SessionSpec, State, spending};
 use stratavore_proto::v1;
 
 pub(crate) fn rules_to_proto(rules: SandboxRules) -> v1::SandboxRules {
@@ -23,10 +23,10 @@ pub(crate) fn change_from_proto(change: v1::SandboxChange) -> Result<Box<Sandbox
 pub(crate) fn egress_rules(state: &State, session: &SessionRecord) -> v1::EgressRules {
     let rules = state.project(&session.project).map(|project| project.sandbox_rules()).unwrap_or_default();
     let mut egress = egress_rules_of(&rules, &session.allowed_hosts);
-    if let Some(preview) = session.spec.preview() {
-        egress.hosts.extend(
-            state.session(preview.source).into_iter().flat_map(|source| source.allowed_hosts.clone()),
-        );
+    if let Some(source) = session.spec.helped_session() {
+        egress
+            .hosts
+            .extend(state.session(source).into_iter().flat_map(|source| source.allowed_hosts.clone()));
         egress.allows_web_tools = false;
         egress.allows_host_login = false;
     }
@@ -53,15 +53,31 @@ pub(crate) fn enclose(start: &mut v1::RunnerStart, runner: &RunnerRecord, state:
         image: spec.image.clone(),
         unattended: spec.unattended,
         has_docker: spec.needs_docker && project.is_some_and(|project| project.has_docker_at(spec.isolation)),
-        has_files_of_runner: (spec.parent.is_some() && session.origin.is_some()) || session.preview.is_some(),
+        has_files_of_runner: (spec.parent.is_some() && session.origin.is_some()) || spec.is_helper(),
         rules: state.session(session.id).map(|row| egress_rules(state, row)),
         gathers_evidence: project.is_some_and(|project| project.gathers_evidence),
         reviewer: project
             .filter(|_| session.has_conversation())
-            .and_then(|project| super::assessment::reviewer_of(state, project)),
+            .and_then(|project| super::assessment::reviewer_of(state, project))
+            .map(|reviewer| v1::Reviewer {
+                problem: why_no_review(state, session).or(reviewer.problem),
+                ..reviewer
+            }),
         ..v1::SandboxStart::default()
     };
     move_into(sandbox, start);
+}
+
+/// Why a check or an update does not ask the reviewer. An earlier opinion on the same change still holds.
+fn why_no_review(state: &State, spec: &SessionSpec) -> Option<String> {
+    let is_spent = || state.session(spec.id).is_some_and(|session| spending::is_spent(state, session));
+    if spec.never_calls_model(state) {
+        Some("a check calls no model".into())
+    } else if spec.starts_without_model(state) && is_spent() {
+        Some("the task's budget is spent".into())
+    } else {
+        None
+    }
 }
 
 fn move_into(sandbox: v1::SandboxStart, start: &mut v1::RunnerStart) {

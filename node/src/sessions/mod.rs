@@ -5,6 +5,7 @@
 //! A stream is either a journal or a *pack*, which holds data of checkpoints.
 
 pub(crate) mod calls;
+pub(crate) mod check_runs;
 mod copy;
 mod diffs;
 mod displaced;

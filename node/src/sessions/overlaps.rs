@@ -92,7 +92,7 @@ fn fields(state: &State) -> BTreeMap<ProjectName, Field> {
     let mut fields = BTreeMap::<_, Field>::new();
     for session in state
         .owned_sessions()
-        .filter(|session| session.summary.files_changed > 0 && session.spec.preview().is_none())
+        .filter(|session| session.summary.files_changed > 0 && !session.spec.is_helper())
     {
         let member = Member {
             name: session.name.to_string(),

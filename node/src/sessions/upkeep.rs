@@ -78,6 +78,7 @@ impl Sessions {
             }
             archiving_queued_until = now;
             Box::pin(self.clean_up_previews()).await;
+            Box::pin(self.clean_up_check_runs()).await;
             let mut result = self.clean_up_sessions(survey).await;
             if result.is_ok() && last_store_scan.is_none_or(|at| at.elapsed() > STORE_SCAN_INTERVAL) {
                 result = self.delete_scopes_without_rows().await;

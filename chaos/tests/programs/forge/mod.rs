@@ -24,6 +24,7 @@ macro_rules! on_each_forge {
 
 mod bad_input;
 mod changes;
+mod check_runs;
 mod evidence;
 mod gitlab;
 mod habits;

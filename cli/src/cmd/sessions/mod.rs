@@ -3,6 +3,7 @@
 
 mod accept;
 mod attempts;
+mod check_turn;
 mod diff;
 mod export;
 mod import;
@@ -106,8 +107,10 @@ enum Action {
         stratavore sessions accept parser --warnings")]
     Accept(accept::AcceptArgs),
     /// Run a session's checks on its newest files. The model is not called.
-    #[command(after_help = "Example:\n  stratavore sessions check web-1")]
-    Check(update::CheckArgs),
+    #[command(
+        after_help = "Examples:\n  stratavore sessions check web-1\n  stratavore sessions check web-1 --turn 2"
+    )]
+    Check(check_turn::CheckCommand),
     /// Merge new commits of a task's target branch into its work, and run the checks.
     #[command(after_help = "Example:\n  stratavore sessions update web-1")]
     Update(update::UpdateArgs),
@@ -146,7 +149,7 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Attempts { task } => attempts::compare(app, &task).await?,
         Action::Choose { attempt } => attempts::choose(app, &attempt).await?,
         Action::Accept(args) => Box::pin(accept::run(app, args)).await?,
-        Action::Check(args) => return Box::pin(update::check(app, args)).await,
+        Action::Check(args) => return Box::pin(check_turn::check(app, args)).await,
         Action::Update(args) => return Box::pin(update::update(app, args)).await,
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,

@@ -35,6 +35,8 @@ pub(crate) struct Run<'a> {
     pub(crate) is_guarded: bool,
     /// For a preview, the only secrets that it may get.
     pub(crate) preview_secrets: Option<&'a [String]>,
+    /// It gets no key for any model, since no budget of its task would count that.
+    pub(crate) is_check_run: bool,
 }
 
 impl<'a> Run<'a> {
@@ -48,6 +50,7 @@ impl<'a> Run<'a> {
             command: &[],
             is_guarded: false,
             preview_secrets: None,
+            is_check_run: false,
         }
     }
 
@@ -65,12 +68,13 @@ impl<'a> Run<'a> {
             command: &spec.command,
             is_guarded: spec.is_guarded(),
             preview_secrets,
+            is_check_run: spec.check_run().is_some(),
         }
     }
 
     /// The stored values that the run can have been given, also if its keys were chosen differently at its start.
     pub(crate) fn stored_values(self, state: &State) -> Vec<SecretRecord> {
-        if self.preview_secrets.is_some() {
+        if self.preview_secrets.is_some() || self.is_check_run {
             return self.credentials(state).entries().filter_map(|entry| entry.row.cloned()).collect();
         }
         let is_key = |row: &&SecretRecord| {
@@ -116,6 +120,9 @@ impl<'a> Credentials<'a> {
         }));
         if let Some(listed) = run.preview_secrets {
             variables.retain(|entry| is_for_preview(entry, listed));
+        }
+        if run.is_check_run {
+            variables.retain(|entry| !is_for_model(entry));
         }
         // Of a person's own variables, a guarded session has only those that pay for its model (rule G5).
         let is_visible = |entry: &Entry<'_>| {
@@ -252,6 +259,18 @@ impl<'a> Credentials<'a> {
         self.pairings.iter().any(|pairing| !pairing.keys.is_empty())
     }
 
+    /// Whether the session's own checks get a key, as they do for a model that its coding agent cannot use.
+    pub(crate) fn has_model_key_for_checks(&self) -> bool {
+        let of_agent = self.run.agent.map(|agent| agent.apis).unwrap_or_default();
+        self.pairings
+            .iter()
+            .any(|pairing| !pairing.keys.is_empty() && !of_agent.contains(&pairing.api.name()))
+    }
+
+    pub(crate) const fn is_suspended(&self) -> bool {
+        self.is_suspended
+    }
+
     /// The names of all variables that the runner gets.
     pub(crate) fn names(&self) -> Vec<String> {
         self.environment(std::iter::empty()).into_iter().map(|var| var.name).collect()
@@ -336,13 +355,17 @@ impl<'a> Credentials<'a> {
     }
 }
 
-/// A preview gets no model key, git token or personal secret, even if `preview.secrets` lists it.
-fn is_for_preview(entry: &Entry<'_>, listed: &[String]) -> bool {
-    let is_login = entry.provider().is_some()
-        || entry.name == stratavore_proto::GIT_TOKEN
+/// Whether the variable is a model's login, or says where that goes.
+fn is_for_model(entry: &Entry<'_>) -> bool {
+    entry.provider().is_some()
         || is_for_model_proxy(entry.name)
         || CLOUD_VARIABLES.contains(&entry.name)
-        || ModelApi::ALL.iter().any(|api| api.is_login_variable(entry.name));
+        || ModelApi::ALL.iter().any(|api| api.is_login_variable(entry.name))
+}
+
+/// A preview gets no model key, git token or personal secret, even if `preview.secrets` lists it.
+fn is_for_preview(entry: &Entry<'_>, listed: &[String]) -> bool {
+    let is_login = is_for_model(entry) || entry.name == stratavore_proto::GIT_TOKEN;
     !is_login
         && match entry.scope {
             Scope::Project => entry.is_plain() || listed.iter().any(|name| name == entry.name),

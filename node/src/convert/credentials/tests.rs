@@ -187,3 +187,14 @@ fn a_preview_gets_only_listed_project_secrets_that_are_no_logins() {
     let credentials = Credentials::decide(run, of_project.iter(), of_person.iter());
     assert_eq!(credentials.environment(std::iter::empty()), [variable("LISTED", "P")]);
 }
+
+#[test]
+fn a_check_run_gets_the_secrets_of_its_task_but_no_model_key() {
+    let of_project = rows("SHARED=P key=P url=http://p GEMINI_API_KEY=P openai@http://o=P");
+    let of_person = rows("OWN=U key=U anthropic@http://a=U");
+    let project = "web".parse().unwrap();
+    let run = Run { is_check_run: true, ..Run::new(&Actor::System, &project) };
+    let credentials = Credentials::decide(run, of_project.iter(), of_person.iter());
+    assert_eq!(credentials.environment(std::iter::empty()), [variable("OWN", "U"), variable("SHARED", "P")]);
+    assert_eq!(credentials.refusal(), None);
+}

@@ -1,0 +1,71 @@
+//! Checks need neither a conversation, a model key nor a budget (rules G8 and G9).
+
+use stratavore_chaos::forge::ForgeFarm;
+
+use super::changes::{GIT, checked_farm, push_to_main};
+use crate::roles::words;
+
+/// Returns how many requests the model has got so far.
+fn take_away_the_model(farm: &ForgeFarm) -> usize {
+    farm.line("secrets remove ANTHROPIC_API_KEY");
+    farm.line("secrets remove OPENAI_API_KEY");
+    farm.line("budget set --scope project:web total 0 --action stop");
+    farm.stub.requests().len()
+}
+
+#[test]
+fn g9_any_turn_is_checked_and_updated_without_a_key_or_a_budget() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "fix", "run: echo good >src/new"]).ok();
+    farm.cli(&["run", "-c", "fix", "run: echo BAD >src/new"]).exits(10);
+    farm.cli(&["run", "-c", "fix", "run: echo fixed >src/new"]).ok();
+    let requests = take_away_the_model(&farm);
+    let before = farm.session("fix");
+
+    let first = farm.cli(&words("sessions check fix --turn 1 -o json")).ok().json();
+    assert_eq!((&first["checks"], &first["base"]), (&"passed".into(), &before["change"]["base"]), "{first}");
+    assert_ne!(first["tree"], before["change"]["tree"]);
+    let second = farm.cli(&words("sessions check fix --turn 2")).exits(10);
+    assert!(second.stdout.contains("sh check: exited with 1"), "{second}");
+    farm.cli(&words("sessions check fix --turn 99")).refused(2, &["no files for that turn"]);
+    let after = farm.session("fix");
+    for field in ["runner", "result", "change", "turns"] {
+        assert_eq!(after[field], before[field], "{field}");
+    }
+    assert_eq!(farm.session_names(), ["fix"]);
+
+    push_to_main(&farm, "echo more >src/other");
+    farm.cli(&words("sessions update fix")).ok();
+    farm.beside("fix", "echo BAD >src/mine");
+    farm.cli(&words("sessions check fix")).exits(10);
+    assert_eq!(farm.stub.requests().len(), requests);
+}
+
+#[test]
+fn g9_a_pull_request_is_checked_and_published_when_its_budget_is_spent() {
+    let farm = checked_farm();
+    for name in ["loose", "good", "bad"] {
+        farm.cli(&["run", "--name", name, &format!("run: echo one >src/{name}")]).ok();
+    }
+    let requests = take_away_the_model(&farm);
+
+    // The session itself has to commit these files.
+    farm.beside("loose", "echo two >>src/loose");
+    farm.line("pr loose");
+    farm.await_ready("loose");
+
+    for (name, line) in [("good", "two"), ("bad", "BAD")] {
+        farm.beside(name, &format!("echo {line} >>src/{name}; git add -A; {GIT} commit -qm 'Add a line'"));
+    }
+    let runners = || ["good", "bad"].map(|name| farm.session(name)["runner"].clone());
+    let before = runners();
+    farm.line("pr good");
+    let pull = farm.await_ready("good");
+    assert!(pull.body.contains("`sh check`: passed"), "{pull:?}");
+    farm.cli(&words("pr bad")).exits(5).says(&["checks still fail"]);
+    assert_eq!(farm.session("bad")["result"]["outcome"], "checks_failed");
+    farm.line("sessions accept bad");
+    farm.await_ready("bad");
+    assert_eq!(runners(), before, "check runs have left the sessions alone");
+    assert_eq!(farm.stub.requests().len(), requests);
+}
