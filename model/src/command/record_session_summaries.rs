@@ -91,8 +91,7 @@ impl RecordSessionSummaries {
         if (note.epoch, self.host) != (newest.epoch, newest.host) || summary == session.summary {
             return;
         }
-        let before = std::mem::replace(&mut session.summary, summary);
-        update_task(&mut session, &before);
+        let before = replace_summary(&mut session, summary);
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
         let checks_became = |state| after.check_state() == state && before.check_state() != state;
@@ -140,12 +139,14 @@ impl RecordSessionSummaries {
     }
 }
 
-/// Brings the task's record in line with the summary that has replaced `before`.
-fn update_task(session: &mut SessionRecord, before: &Summary) {
+/// Also brings the task's record in line with it. Returns the earlier summary.
+fn replace_summary(session: &mut SessionRecord, summary: Summary) -> Summary {
+    let before = std::mem::replace(&mut session.summary, summary);
     if !session.spec.is_helper() {
         session.task.note_report(&session.summary);
     }
     if session.summary.closed && !before.closed && session.summary.checks.is_some() {
         session.forget_replaced_verdicts();
     }
+    before
 }

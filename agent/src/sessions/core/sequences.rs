@@ -269,7 +269,7 @@ proptest! {
             let status = CheckStatus::parse(&summary.checks);
             let has_checked = matches!(action, Action::FollowUp(_) | Action::Update | Action::Check);
             let is_success = matches!(status, CheckStatus::Passed | CheckStatus::FailsOnBase);
-            prop_assert!(status == world.verdict().into() || !(has_checked || is_success), "{status:?}");
+            prop_assert!(status == world.verdict() || !(has_checked || is_success), "{status:?}");
             if before.0 == world.files && !has_checked && !matches!(action, Action::ChangeChecks) {
                 prop_assert_eq!(status, before.1, "the result belongs to the files");
             }
