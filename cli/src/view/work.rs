@@ -181,6 +181,11 @@ pub(super) fn why_stuck(session: &Session) -> String {
     session.pull.iter().filter(|pull| pull.state == "stuck").map(|pull| pull.detail.as_str()).collect()
 }
 
+fn earlier_pulls(session: &Session) -> String {
+    let opened = session.earlier_pulls.iter().filter(|pull| !pull.url.is_empty());
+    Vec::from_iter(opened.map(|pull| format!("{} ({})", pull.url, pull.state))).join(", ")
+}
+
 /// The rows of `sessions show`. Some are empty.
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let Pull { issue_url, url, state, detail, ci, review, .. } = session.pull.clone().unwrap_or_default();
@@ -193,6 +198,7 @@ pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
         ("after", session.after.join(", ")),
         ("attempt at", format!("{}{}", session.attempt_of, if session.chosen { " (chosen)" } else { "" })),
         ("issue", if issue_url == url { String::new() } else { issue_url }),
+        ("earlier pulls", earlier_pulls(session)),
         ("pull request", url),
         ("pull state", if detail.is_empty() { state } else { format!("{state}: {detail}") }),
         ("CI", ci),

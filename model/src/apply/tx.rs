@@ -203,7 +203,7 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put(&mut self, mut row: Row) {
-        if self.state.has_old_rule(crate::migration::OldRule::GuessedTasks) {
+        if self.state.has_old_rule(OldRule::GuessedTasks) {
             crate::migration::tasks::guess_kind_again(&mut row);
         }
         crate::migration::tasks::fill_in_kind(&mut row);

@@ -169,10 +169,12 @@ pub(crate) fn attach(
 /// [`attach`] for a session that exists. Returns the pull's id.
 pub(crate) fn attach_later(tx: &mut Tx<'_>, mut session: SessionRecord, pull: String) -> String {
     let person = session.person(tx.state()).clone();
+    let before = Arc::clone(&session.spec);
     if let Some(spec) = Arc::make_mut(&mut session.spec).session.as_deref_mut() {
         spec.publishing.get_or_insert_default().pull = pull;
         attach(tx, spec, &session.project, &session.name, &person);
     }
+    session.task.keep_pull(tx.state(), &before, &session.spec);
     let id = session.spec.publishing().map(|publishing| publishing.pull.clone()).unwrap_or_default();
     tx.put(session.into());
     id

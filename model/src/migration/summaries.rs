@@ -16,6 +16,11 @@ pub(crate) fn clear_unknown_fields(state: &State, summary: &mut Summary) {
     if !state.is_version_at_least(10) {
         clear_fields_of_version_10(summary);
     }
+    if !state.is_version_at_least(11)
+        && let Some(change) = &mut summary.change
+    {
+        change.commands = None;
+    }
 }
 
 fn clear_fields_of_version_9(summary: &mut Summary) {

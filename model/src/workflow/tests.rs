@@ -249,7 +249,7 @@ fn report(summary: &mut Summary) -> &mut TaskReport {
 }
 
 fn outcome(lab: &Lab, name: &str) -> Option<Outcome> {
-    lab.session_named(name).result.as_ref().map(|result| result.outcome)
+    lab.session_named(name).task.result.as_ref().map(|result| result.outcome)
 }
 
 #[test]

@@ -7,6 +7,7 @@ use stratavore_model::command::{
 use stratavore_model::forge::outcome::Measures;
 use stratavore_model::forge::{ContributionState, ContributionStatus, ForgeLogin, ForgeRules, Publishing};
 use stratavore_model::inbox::QuestionContent;
+use stratavore_model::session::Mode;
 use stratavore_model::session::overlap::Overlap;
 use stratavore_model::{Actor, Command, EventKind, Isolation, SecretBytes, SessionSpec};
 
@@ -119,4 +120,31 @@ pub(super) fn outcome(lab: &mut Lab) {
     let outcome = lab.state.outcome(ID).expect("it outlives the contribution");
     assert_eq!((outcome.state, outcome.measures.tokens), (ContributionState::Merged, 7));
     assert!(outcome.review_wait_ms().is_some());
+}
+
+/// A task keeps the pull request that was closed, when it gets another.
+pub(super) fn second_pull(lab: &mut Lab) {
+    connect(lab);
+    let mut launch = lab.launch_command("cloned", 1);
+    let runner = launch.ids[0];
+    let spec =
+        SessionSpec { publishing: Some(Box::default()), mode: Some(Mode::Task), ..SessionSpec::default() };
+    launch.spec.session = Some(Box::new(spec));
+    lab.apply_as_admin(Command::Launch(launch)).unwrap();
+    let session = lab.state.runner(runner).unwrap().spec.session.as_ref().unwrap().id;
+    let pull_of = |lab: &Lab| lab.state.contribution_of(lab.state.session(session).unwrap()).unwrap().clone();
+    let first = pull_of(lab);
+    let closed = AdvancePull {
+        id: first.id.clone(),
+        revision: first.revision,
+        runner: Some(runner),
+        ..step(lab, ContributionState::Closed)
+    };
+    lab.apply_as_system(Command::AdvancePull(Box::new(closed))).unwrap();
+    lab.apply_as_admin(Command::PublishSession(PublishSession { session, wording: None })).unwrap();
+
+    let task = lab.state.session(session).unwrap();
+    assert!(task.is_task());
+    assert_ne!(pull_of(lab).id, first.id);
+    assert_eq!(Vec::from_iter(task.earlier_pulls(&lab.state).map(|pull| &pull.id)), [&first.id]);
 }
