@@ -264,6 +264,7 @@ sessions:
   gate:
     - "adapter/"
     - "checkpoint/"
+    - "check-status/"
     - "journal/"
     - "launch/"
     - "store/"

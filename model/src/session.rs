@@ -347,7 +347,7 @@ pub struct SessionRecord {
     /// Whether its last runner has exited with 0, for when that runner's row is gone.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub has_succeeded: bool,
-    #[serde(rename = "(inline)")]
+    #[serde(flatten)]
     pub task: task::TaskRecord,
     /// Those of `losses` whose host may only have been disconnected.
     #[serde(skip_serializing_if = "Vec::is_empty")]

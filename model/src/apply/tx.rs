@@ -203,9 +203,6 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn put(&mut self, mut row: Row) {
-        if self.state.has_old_rule(OldRule::GuessedTasks) {
-            crate::migration::tasks::guess_kind_again(&mut row);
-        }
         crate::migration::tasks::fill_in_kind(&mut row);
         let (key, after) = (row.key(), Some(row.clone()));
         let before = self.state.put(row);

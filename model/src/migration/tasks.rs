@@ -6,23 +6,13 @@ use crate::session::task::Kind;
 use crate::session::{Mode, SessionRecord};
 use crate::state::row::Row;
 
-/// Gives a session's row its kind, if it has none.
+/// Gives a session's row the kind that follows from its other fields, unless it has recorded one. Call this whenever a row enters the
+/// state.
 pub(crate) fn fill_in_kind(row: &mut Row) {
-    if let Row::Session(session) = row
-        && session.task.kind == Kind::Unrecorded
-    {
-        let kind = guess_kind(session);
+    let Row::Session(session) = row else { return };
+    let kind = guess_kind(session);
+    if session.task.kind.is_guessed() && session.task.kind != kind {
         Arc::make_mut(session).task.kind = kind;
-    }
-}
-
-/// [`super::OldRule::GuessedTasks`]: the kind follows each change of the row.
-pub(crate) fn guess_kind_again(row: &mut Row) {
-    if let Row::Session(session) = row {
-        let kind = guess_kind(session);
-        if session.task.kind != kind {
-            Arc::make_mut(session).task.kind = kind;
-        }
     }
 }
 
@@ -35,5 +25,5 @@ fn guess_kind(session: &SessionRecord) -> Kind {
         is_by_mode || spec.run.action.is_some() || spec.is_planning()
     });
     let is_by_report = session.summary.task || session.summary.checks.is_some();
-    if is_by_spec || is_by_report || session.is_woken() { Kind::Task } else { Kind::Other }
+    if is_by_spec || is_by_report || session.is_woken() { Kind::GuessedTask } else { Kind::GuessedOther }
 }

@@ -1,4 +1,4 @@
-//! The canonical bytes of a [`SessionSpec`]. They are part of stored hashes, so the names and the order here must not change (rule P22
+//! The fields of a [`SessionSpec`] in hashes and in exports. Both are stored, so the names and the order here must not change (rule P22
 //! in docs/internals/protocol.md).
 
 use serde::ser::{Serialize, SerializeStruct, Serializer};
@@ -6,6 +6,9 @@ use serde::ser::{Serialize, SerializeStruct, Serializer};
 use super::run::{AgentNeed, BusyHost, Conversation, LimitOrder, RunOrders};
 use super::{Hold, LimitSource, SessionSpec};
 use crate::state::canonical::is_zero;
+
+/// JSON only needs to know that there are some, and the canonical format does not use the number.
+const FIELDS_ALWAYS_WRITTEN: usize = 9;
 
 impl Serialize for SessionSpec {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -48,8 +51,7 @@ impl Serialize for SessionSpec {
                     check_run,
                 },
         } = self;
-        // The canonical format does not use the number of fields.
-        let mut out = serializer.serialize_struct("SessionSpec", 0)?;
+        let mut out = serializer.serialize_struct("SessionSpec", FIELDS_ALWAYS_WRITTEN)?;
         out.serialize_field("id", id)?;
         out.serialize_field("resumes", resumes)?;
         out.serialize_field("agent", agent)?;

@@ -18,8 +18,7 @@ const EARLIER_PULLS_MAX: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct TaskRecord {
-    /// It is not hashed, because the rows of cluster version 10 have no such field.
-    #[serde(skip)]
+    #[serde(rename = "task_kind", skip_serializing_if = "Kind::is_guessed")]
     pub kind: Kind,
     /// Read it with [`SessionRecord::result`].
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -40,22 +39,25 @@ pub struct TaskRecord {
     pub earlier_pulls: Vec<String>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub enum Kind {
     /// People judge it by its result.
     Task,
     /// A chat, a terminal, a preview or a check run.
     Other,
-    /// Only on its way into the state, from an old row or from the store: see [`crate::migration`].
+    /// Like the next, for a row whose last run did not record its kind. It is neither stored nor hashed: see [`crate::migration`].
+    GuessedTask,
     #[default]
-    Unrecorded,
+    GuessedOther,
 }
 
 impl TaskRecord {
     /// The record with which a run begins. `previous` is that of the session which it resumes.
-    pub(super) fn for_run(spec: &RunnerSpec, previous: Option<Self>) -> Self {
+    pub(super) fn for_run(state: &State, spec: &RunnerSpec, previous: Option<Self>) -> Self {
         let previous = previous.unwrap_or_default();
-        Self { kind: Kind::of_launch(spec, previous.kind), result: None, is_archived: false, ..previous }
+        let is_recorded = !state.has_old_rule(OldRule::GuessedTasks);
+        let kind = if is_recorded { Kind::of_launch(spec, previous.kind) } else { Kind::default() };
+        Self { kind, result: None, is_archived: false, ..previous }
     }
 
     /// Remembers the pull request of the spec `before`, if the spec `after` has another one or none.
@@ -74,13 +76,21 @@ impl TaskRecord {
 
     /// A chat becomes a task when its host finds checks to run, which the node cannot see.
     pub(crate) fn note_report(&mut self, summary: &Summary) {
-        if summary.task || summary.checks.is_some() {
+        if self.kind == Kind::Other && (summary.task || summary.checks.is_some()) {
             self.kind = Kind::Task;
         }
     }
 }
 
 impl Kind {
+    const fn is_task(self) -> bool {
+        matches!(self, Self::Task | Self::GuessedTask)
+    }
+
+    pub(crate) const fn is_guessed(&self) -> bool {
+        matches!(self, Self::GuessedTask | Self::GuessedOther)
+    }
+
     fn of_launch(spec: &RunnerSpec, previous: Self) -> Self {
         let Some(session) = spec.session.as_deref() else { return Self::Other };
         let is_task = match session.purpose() {
@@ -90,7 +100,7 @@ impl Kind {
             Purpose::Chat => {
                 session.mode == Some(Mode::Task)
                     || session.is_planning()
-                    || (session.task_if_checked && previous == Self::Task)
+                    || (session.task_if_checked && previous.is_task())
             }
             // A request with a complete spec need not name the mode of a plain command.
             Purpose::Terminal => {
@@ -105,7 +115,7 @@ impl Kind {
 impl SessionRecord {
     #[must_use]
     pub fn is_task(&self) -> bool {
-        self.task.kind == Kind::Task
+        self.task.kind.is_task()
     }
 
     /// The pull requests that it had before its current one, the newest last, as far as the cluster still has them.

@@ -14,10 +14,6 @@ use serde::ser::{self, Serialize};
 
 use crate::migration::OldRule;
 
-/// The serde name of a field whose value is a struct, and whose fields are written as if the outer struct had them. This lets a type
-/// group adjacent fields without changing its bytes.
-const INLINE: &str = "(inline)";
-
 /// How the fields of a struct are written. Its number is the first byte of every encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
@@ -113,11 +109,12 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn write_inline<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NotCanonical> {
-        value.serialize(&mut *self)?;
+    /// `name` is a text. Both it and a tag begin with their length, but a tag keeps only the first byte of that.
+    fn write_key_as_tag<T: Serialize + ?Sized>(&mut self, name: &T) -> Result<(), NotCanonical> {
         if self.format == Format::Tagged {
-            // The zero that ends the inner struct.
-            self.out.pop();
+            let start = self.out.len();
+            name.serialize(&mut *self)?;
+            self.out.drain(start + 1..start + size_of::<u64>());
         }
         Ok(())
     }
@@ -139,14 +136,14 @@ macro_rules! integer_methods {
     };
 }
 
-impl ser::Serializer for &mut Encoder<'_> {
+impl<'e, 'o> ser::Serializer for &'e mut Encoder<'o> {
     type Ok = ();
     type Error = NotCanonical;
     type SerializeSeq = Self;
     type SerializeTuple = Self;
     type SerializeTupleStruct = Self;
     type SerializeTupleVariant = Self;
-    type SerializeMap = Self;
+    type SerializeMap = Entries<'e, 'o>;
     type SerializeStruct = Self;
     type SerializeStructVariant = Self;
 
@@ -255,9 +252,10 @@ impl ser::Serializer for &mut Encoder<'_> {
         Ok(self)
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Self, NotCanonical> {
-        self.write_known_length(length)?;
-        Ok(self)
+    fn serialize_map(self, length: Option<usize>) -> Result<Entries<'e, 'o>, NotCanonical> {
+        let Some(length) = length else { return Ok(Entries::Fields(self)) };
+        self.write_length(length);
+        Ok(Entries::Map(self))
     }
 
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Self, NotCanonical> {
@@ -310,9 +308,6 @@ macro_rules! impl_for_named_fields {
             type Error = NotCanonical;
 
             fn serialize_field<T: Serialize + ?Sized>(&mut self, name: &'static str, value: &T) -> Result<(), NotCanonical> {
-                if name == INLINE {
-                    return self.write_inline(value);
-                }
                 self.write_tag(name)?;
                 value.serialize(&mut **self)
             }
@@ -326,20 +321,34 @@ macro_rules! impl_for_named_fields {
 
 impl_for_named_fields! { SerializeStruct, SerializeStructVariant, }
 
-impl ser::SerializeMap for &mut Encoder<'_> {
+/// Serde presents a struct that has a `flatten` field as a map of unknown length. It gets the bytes of a struct with all of those
+/// fields, so a type can group adjacent fields without changing its hash.
+enum Entries<'e, 'o> {
+    Map(&'e mut Encoder<'o>),
+    Fields(&'e mut Encoder<'o>),
+}
+
+impl ser::SerializeMap for Entries<'_, '_> {
     type Ok = ();
     type Error = NotCanonical;
 
     fn serialize_key<T: Serialize + ?Sized>(&mut self, key: &T) -> Result<(), NotCanonical> {
-        key.serialize(&mut **self)
+        match self {
+            Self::Map(encoder) => key.serialize(&mut **encoder),
+            Self::Fields(encoder) => encoder.write_key_as_tag(key),
+        }
     }
 
     fn serialize_value<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), NotCanonical> {
-        value.serialize(&mut **self)
+        let (Self::Map(encoder) | Self::Fields(encoder)) = self;
+        value.serialize(&mut **encoder)
     }
 
     fn end(self) -> Result<(), NotCanonical> {
-        Ok(())
+        match self {
+            Self::Map(_) => Ok(()),
+            Self::Fields(encoder) => encoder.write_tag(""),
+        }
     }
 }
 
@@ -388,11 +397,11 @@ mod tests {
     }
 
     #[test]
-    fn p22_grouping_fields_inline_keeps_the_bytes() {
+    fn p22_flattening_a_group_of_fields_keeps_the_bytes() {
         #[derive(serde::Serialize)]
         struct Grouped {
             before: u8,
-            #[serde(rename = "(inline)")]
+            #[serde(flatten)]
             group: Older,
             z: u8,
         }

@@ -51,11 +51,11 @@ flag!(Hold: Named | Default);
 scalar!(Kind as Option<bool>: |kind: &Self| match kind {
     Self::Task => Some(true),
     Self::Other => Some(false),
-    Self::Unrecorded => None,
+    Self::GuessedTask | Self::GuessedOther => None,
 }, |is_task| Ok(match is_task {
     Some(true) => Self::Task,
     Some(false) => Self::Other,
-    None => Self::Unrecorded,
+    None => Self::default(),
 }));
 
 impl Widened for BusyHost {

@@ -226,6 +226,9 @@ fn set_mode_and_message(
     if style == Style::Task || (style == Style::Action && kind_of(spec) != Kind::Command) {
         spec.session.get_or_insert_default().mode = Mode::Task.name().into();
     }
+    if style == Style::Chat {
+        spec.session.get_or_insert_default().chat = true;
+    }
     continue_from(spec, last);
     let is_task = mode_of(spec) == Mode::Task;
     let own = spec.session.get_or_insert_default();
@@ -238,10 +241,7 @@ fn set_mode_and_message(
     };
     match style {
         Style::Task | Style::Action => own.chat = false,
-        Style::Chat => {
-            own.chat = true;
-            own.task_if_checked = false;
-        }
+        Style::Chat => own.task_if_checked = false,
         Style::AsBefore if is_task => own.chat = lacks_prompt,
         Style::AsBefore => {}
     }

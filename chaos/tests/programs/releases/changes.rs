@@ -6,6 +6,7 @@ use serde_json::Value;
 use stratavore_chaos::binaries::Binaries;
 use stratavore_chaos::farm::text;
 use stratavore_chaos::release::changes::{self, SHOWN, UPDATED, WARNED};
+use stratavore_chaos::release::sessions::PROJECT;
 
 use super::automation::{assert_promises_kept, has_sandboxes};
 use super::sessions::open_as_just_recorded;
@@ -15,7 +16,11 @@ use super::stored::{is_kept, items, shown, use_stub};
 fn everything_that_a_release_has_promised_of_changes_is_there() {
     let farm = changes::found(&Binaries::locate());
     if has_sandboxes(&farm) {
-        assert_promises_kept(changes::run(farm), changes::DIRECTORY);
+        let scenario = changes::run(farm);
+        // The record has `session.task_failed`, which release 0.6.0 wrongly emitted for the stopped preview.
+        scenario.farm.line(&format!("launch {PROJECT} -d --name fails --workspace scratch -- false"));
+        scenario.farm.cli(&["wait", "fails"]).exits(1);
+        assert_promises_kept(scenario, changes::DIRECTORY);
     }
 }
 

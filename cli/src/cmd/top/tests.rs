@@ -205,6 +205,9 @@ fn a_task_leaves_its_usual_command_to_the_node_and_shows_that_it_gets_a_clone() 
     for (message, command, place) in [("fix it", "", "a clone"), ("", "claude", "the project's directory")] {
         let mut state = state_with_question();
         open_form(&mut state);
+        let (name, path) = ("web".into(), "/srv/web".into());
+        let project = Project { name, path, command: vec!["claude".into()], ..Default::default() };
+        state.update(Message::Projects(Ok(vec![project])));
         type_keys(&mut state, &format!("{message}\t"));
         assert!(screen(&mut state, 80, 24).contains(place), "{message}");
         let effects = type_keys(&mut state, "\r");

@@ -370,21 +370,21 @@ fn work_counts_as_handed_on_only_while_a_successor_brings_it_to_a_person() {
 
 #[test]
 fn a_child_needs_a_person_only_once_its_parent_has_ended() {
-    let mut farm = Farm::new(vec![task("parent", &[]), task("job", &[])]);
+    let mut farm = Farm::new(vec![agent("parent"), agent("job")]);
     farm.lab.finish_task(farm.host, "job", 1);
     let parent = Parent {
         runner: farm.lab.runner_of("parent").id,
         sessions: vec![farm.lab.session_named("parent").id],
     };
     farm.edit_spec("job", |spec| spec.parent = Some(parent.into()));
-    assert_eq!(farm.words("job"), "done read_by_parent rerun");
+    assert_eq!(farm.words("job"), "done read_by_parent continue");
     assert_eq!(
         farm.lab.session_named("parent").relatives(&farm.lab.state),
         [farm.lab.session_named("job").id]
     );
     farm.lab.checks_invariants = false;
     farm.kill("parent", false);
-    assert_eq!(farm.words("job"), "needs_you failed rerun");
+    assert_eq!(farm.words("job"), "needs_you failed continue");
 }
 
 #[test]

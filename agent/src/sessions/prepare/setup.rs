@@ -1,0 +1,89 @@
+//! The part of a preparation that reads the project's settings in the tree, and decides which setup is due.
+
+use stratavore_adapter::Mode;
+use stratavore_journal::Record;
+use stratavore_journal::change::Event;
+
+use super::Preparation;
+use crate::sessions::journal::Journal;
+use crate::sessions::owner::Access;
+use crate::sessions::target::Receiver;
+use crate::sessions::{Error, SessionDir, preview, run_blocking, terms};
+
+impl Preparation<'_> {
+    /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
+    /// that no program has worked in the tree. The project's own directory is never set up.
+    pub(super) async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
+        let work = terms::settle(
+            Receiver { progress: self.progress, dir: self.session_dir, plan: &self.plan },
+            journal,
+        );
+        self.plan.work = Box::pin(work).await?;
+        self.plan.work.settle_mode(&mut self.plan.start);
+        Box::pin(preview::prepare(self.session_dir, &mut self.plan)).await?;
+        if (journal.previous_run.is_none() || self.merge.is_some()) && self.plan.preview.is_none() {
+            self.record_baseline(journal).await;
+        }
+        if let Some(merge) = self.merge.take() {
+            self.plan.work.terms.conflicts = merge.conflicts;
+            self.plan.work.terms.merge_notes = merge.notes;
+        }
+        if journal.terms.as_ref() != Some(&self.plan.work.terms) {
+            self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
+        }
+        self.records.push(Event::Run(self.plan.work.describe_run(&self.plan.start)).into());
+        let target =
+            self.plan.work.target.clone().filter(|target| journal.change.target.as_ref() != Some(target));
+        self.records.extend(target.map(|target| Event::Target(target).into()));
+        let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
+        if !self.session_dir.owns_tree(&tree) {
+            return Ok(());
+        }
+        let sandbox = self.plan.sandbox.as_ref();
+        let has_docker = sandbox.is_some_and(|sandbox| sandbox.docker.is_some());
+        let is_sandboxed = sandbox.is_some();
+        // Any image can name commands in its metadata.
+        let is_container = sandbox.is_some_and(|sandbox| sandbox.runtime.is_some());
+        let marker = SessionDir::setup_marker(&self.session_dir.coding_agent_home());
+        let (mut recipe, trusted) = (self.plan.recipe.clone(), self.plan.work.terms.settings_commit.clone());
+        // What the setup makes of a stranger's files must serve no other session.
+        if self.plan.start.is_guarded && !recipe.person.is_empty() {
+            let session = self.plan.helped_session().unwrap_or(&self.session_dir.session);
+            recipe.person = format!("session/{session}");
+        }
+        let read = move || {
+            let mut problem =
+                owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
+            if recipe.is_repair() {
+                recipe.settings = std::mem::take(&mut recipe.settings).without_setup();
+            }
+            let has_setup = recipe.settings.has_setup()
+                || is_container
+                || (has_docker && recipe.settings.services.is_some());
+            if has_setup && is_sandboxed {
+                // Without the hash, the environment fits no other tree.
+                recipe.inputs = uuid::Uuid::new_v4().simple().to_string();
+                problem =
+                    problem.or_else(|| owner.inputs_hash(tree).map(|inputs| recipe.inputs = inputs).err());
+            }
+            recipe.is_due = has_setup && is_new;
+            recipe.is_due.then(|| owner.open(&marker, Access::Replace)).transpose()?;
+            Ok((recipe, problem))
+        };
+        let (recipe, problem) = run_blocking(read).await?;
+        problem.into_iter().for_each(|problem| self.show_and_record_note(problem.to_string()));
+        for warning in recipe.settings.warnings.iter().filter(|_| is_new) {
+            self.show_and_record_note(warning.clone());
+        }
+        self.plan.setup = recipe.settings.setup.clone().filter(|_| is_new);
+        self.plan.work.lacks_private_network = !is_sandboxed && !recipe.settings.servers.is_empty();
+        self.plan.recipe = recipe;
+        self.plan.recipe.is_proof = self.plan.start.kind == stratavore_adapter::Kind::Command
+            && self.plan.start.command.last().is_some_and(|word| word == stratavore_proto::PROOF_MARK);
+        let has_task = self.plan.start.mode == Mode::Task || self.plan.work.task_if_checked;
+        if has_task && self.plan.start.kind != stratavore_adapter::Kind::Command {
+            self.plan.recipe.retry = self.plan.start.retry;
+        }
+        Ok(())
+    }
+}
