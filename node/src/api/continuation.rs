@@ -88,8 +88,8 @@ fn next_step(
     if let Some(limit) = request.cost_limit_micro_usd.filter(|_| !is_done(ids.cost_limit)) {
         // The limit of a running task changes only while it is paused at the old one.
         let question = state
-            .pending_questions_of(runner.id)
-            .find(|question| question.is_open() && question.concern == Some(Concern::CostLimit))
+            .concern_of(runner.id)
+            .filter(|question| question.is_open() && question.concern == Some(Concern::CostLimit))
             .ok_or_else(|| still_running(record.name.as_str()))?;
         if limit <= cost_limit::spent(state, id) {
             let message = "the task has already spent that much, and its limit includes what it has spent";
