@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 use serde_json::Value;
-use stratavore_proto::v1::{GetQuestionResponse, Policy, Question, WaitingTask};
+use stratavore_proto::v1::{GetQuestionResponse, ListQuestionsResponse, Policy, Question, WaitingTask};
 
 use super::json::{self, non_empty};
 use super::style::{CAUTION, QUIET, paint};
@@ -16,6 +16,8 @@ use crate::suggested_commands::adapt_suggestions;
 
 /// The most lines of a question that a list shows. `inbox show` prints all of them.
 const LISTED_LINES_MAX: usize = 20;
+/// Old failures must not push the questions off the screen.
+const OTHER_TASKS_MAX: usize = 10;
 
 /// A question as `-o json` prints it.
 #[derive(Debug, Serialize)]
@@ -137,25 +139,32 @@ pub(crate) fn format_question(question: &Question, lines_max: usize) -> String {
     format!("{text}  {footer}\n")
 }
 
-/// Prints a list of questions. `omitted_count` is the number of further questions that the server left out.
-pub(crate) fn print_list(
-    output: Output,
-    tasks: &[WaitingTask],
-    questions: &[Question],
-    omitted_count: u32,
-) -> Result<()> {
+/// Prints the questions, and the tasks that need a person.
+pub(crate) fn print_list(output: Output, listed: ListQuestionsResponse) -> Result<()> {
+    let ListQuestionsResponse { questions, more: omitted_count, tasks, other_tasks } = listed;
     match output {
         Output::Json => {
-            let items = questions.iter().cloned().map(QuestionJson::from).collect();
-            let tasks = tasks.iter().map(task_json).collect();
-            json::print(&json::Object::new("QuestionList", InboxJson { items, tasks }))?;
-        }
-        Output::Table if questions.is_empty() && tasks.is_empty() => {
-            super::print_message("no open questions")
+            let inbox = InboxJson {
+                items: questions.into_iter().map(QuestionJson::from).collect(),
+                tasks: tasks.iter().map(task_json).collect(),
+                other_tasks: other_tasks.iter().map(task_json).collect(),
+            };
+            json::print(&json::Object::new("QuestionList", inbox))?;
         }
         Output::Table => {
-            let texts = questions.iter().map(|question| format_question(question, LISTED_LINES_MAX));
-            super::print(&Vec::from_iter(tasks.iter().map(format_task).chain(texts)).join("\n"))?;
+            let mut texts = Vec::from_iter(tasks.iter().map(format_task));
+            texts.extend(questions.iter().map(|question| format_question(question, LISTED_LINES_MAX)));
+            if texts.is_empty() {
+                super::print_message("no open questions");
+            }
+            texts.extend(other_tasks.iter().take(OTHER_TASKS_MAX).map(format_task));
+            super::print(&texts.join(
+                "
+",
+            ))?;
+            if other_tasks.len() > OTHER_TASKS_MAX {
+                super::print_message("older tasks need you too; `stratavore sessions` lists them");
+            }
         }
     }
     if omitted_count > 0 {
@@ -170,6 +179,7 @@ pub(crate) fn print_list(
 struct InboxJson {
     items: Vec<QuestionJson>,
     tasks: Vec<Value>,
+    other_tasks: Vec<Value>,
 }
 
 fn task_json(WaitingTask { session, session_name, project, reason, has_plan, next }: &WaitingTask) -> Value {

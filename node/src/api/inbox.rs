@@ -14,8 +14,7 @@ use stratavore_model::command::{AddPolicy, AnswerQuestion, RemovePolicy};
 use stratavore_model::inbox::{
     ALLOW, DENY, QUESTION_BYTES_MAX, QuestionRecord, escape_invisible, resolve_question,
 };
-use stratavore_model::session::result::Outcome;
-use stratavore_model::session::status::Reason;
+use stratavore_model::session::status::{Action, Reason, Stage};
 use stratavore_model::state::canonical;
 use stratavore_model::state::query::require_project;
 use stratavore_model::{Command, ProjectName, Rejected, SessionRecord, State, session};
@@ -45,6 +44,14 @@ struct Filter {
     session: Option<Uuid>,
 }
 
+/// Each list has the newest first.
+#[derive(Debug, Default)]
+struct WaitingTasks {
+    /// They have ended with a plan or a question.
+    asking: Vec<v1::WaitingTask>,
+    others: Vec<v1::WaitingTask>,
+}
+
 impl Filter {
     /// An empty `project` selects all projects, and an empty `session_name` selects all sessions.
     fn new(
@@ -70,33 +77,38 @@ impl Filter {
             && self.caller.is_allowed(state, Some(project))
     }
 
-    /// The tasks that have ended with a plan or a question, newest first.
-    fn waiting_tasks(&self, state: &State) -> Vec<v1::WaitingTask> {
-        let has_asked = |task: &&SessionRecord| {
-            !task.deleted
-                && task.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::NeedsAnswer)
-                && self.selects(state, &task.project, task.id)
+    /// The tasks that need a person and have no question in the inbox.
+    fn waiting_tasks(&self, state: &State) -> WaitingTasks {
+        let is_listed = |task: &&SessionRecord| {
+            !task.deleted && !task.spec.is_helper() && self.selects(state, &task.project, task.id)
         };
-        let mut tasks = Vec::from_iter(state.sessions().filter(has_asked));
-        tasks.sort_by_key(|task| std::cmp::Reverse(task.active_at));
-        let mut waiting = Vec::new();
-        for task in tasks {
+        let mut needy = Vec::new();
+        for task in state.sessions().filter(is_listed) {
             let status = task.status(state);
-            if let Some(reason @ (Reason::Plan | Reason::NeedsAnswer(_))) = &status.reason
-                && status.is_in_inbox()
-            {
-                waiting.push(v1::WaitingTask {
-                    session: task.id.to_string(),
-                    session_name: task.name.to_string(),
-                    project: task.project.to_string(),
-                    reason: crate::convert::status::Subject::session(task, state).describe(reason),
-                    has_plan: task.is_planning(),
-                    next: status
-                        .actions
-                        .first()
-                        .map(|action| crate::convert::change::next_to_proto(action, task)),
-                });
+            if status.stage == Stage::NeedsYou && status.actions.first() != Some(&Action::Inbox) {
+                needy.push((task, status));
             }
+        }
+        needy.sort_by_key(|(task, _)| std::cmp::Reverse(task.active_at));
+        let mut waiting = WaitingTasks::default();
+        for (task, status) in needy {
+            let Some(reason) = &status.reason else { continue };
+            let list = match reason {
+                Reason::Plan | Reason::NeedsAnswer(_) => &mut waiting.asking,
+                _ if waiting.others.len() < LISTED_MAX => &mut waiting.others,
+                _ => continue,
+            };
+            list.push(v1::WaitingTask {
+                session: task.id.to_string(),
+                session_name: task.name.to_string(),
+                project: task.project.to_string(),
+                reason: crate::convert::status::Subject::session(task, state).describe(reason),
+                has_plan: *reason == Reason::Plan,
+                next: status
+                    .actions
+                    .first()
+                    .map(|action| crate::convert::change::next_to_proto(action, task)),
+            });
         }
         waiting
     }
@@ -141,10 +153,15 @@ impl Api {
             let with_closed = request.all;
             let filter = Filter::new(state, caller, &request.project, &request.session)?;
             let (questions, more) = filter.list(state, with_closed);
-            let mut tasks = filter.waiting_tasks(state);
+            let WaitingTasks { asking: mut tasks, others: other_tasks } = filter.waiting_tasks(state);
             let more_tasks = u32::try_from(tasks.len().saturating_sub(LISTED_MAX)).unwrap_or(u32::MAX);
             tasks.truncate(LISTED_MAX);
-            Ok(v1::ListQuestionsResponse { questions, more: more.saturating_add(more_tasks), tasks })
+            Ok(v1::ListQuestionsResponse {
+                questions,
+                more: more.saturating_add(more_tasks),
+                tasks,
+                other_tasks,
+            })
         })
     }
 

@@ -22,6 +22,7 @@ fn a_budget_exhausted_mid_turn_parks_until_it_is_raised_or_stops_or_warns() {
     assert!(text(&parked, "detail").contains("project:web") && farm.stub.requests().len() == 2, "{parked}");
     assert!(run(&farm, "budget explain web-1").ok().stdout.contains("does not cover"));
     assert!(parked["stage"] == "needs_you" && parked["status_reason"]["kind"] == "budget", "{parked}");
+    assert_eq!(run(&farm, "inbox -o json").ok().json()["other_tasks"][0]["session_name"], name);
     let explained = run(&farm, "explain web-1").ok();
     assert!(
         explained.stdout.contains("does not cover") && explained.stdout.contains("budget set"),

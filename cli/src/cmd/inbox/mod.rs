@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
 use stratavore_proto::v1::{
-    AnswerQuestionRequest, GetQuestionRequest, ListQuestionsRequest, Question, WatchQuestionsRequest,
+    AnswerQuestionRequest, GetQuestionRequest, ListQuestionsRequest, ListQuestionsResponse, Question,
+    WatchQuestionsRequest,
 };
 use uuid::Uuid;
 
@@ -95,8 +96,7 @@ pub(crate) async fn run(app: &App, args: InboxArgs) -> Result<ExitCode> {
             let request = ListQuestionsRequest { project, session, all: args.all };
             let call = async |channel| client::inbox(channel).list_questions(request.clone()).await;
             let listed = app.client()?.read("list the questions", call).await?;
-            let omitted_count = listed.more;
-            view::inbox::print_list(app.output(), &listed.tasks, &listed.questions, omitted_count)?;
+            view::inbox::print_list(app.output(), listed)?;
         }
     }
     OK
@@ -146,9 +146,11 @@ async fn answer(app: &App, args: AnswerArgs) -> Result<()> {
             .cause(format!("question {} is {}", question.id, view::inbox::describe_outcome(&question)))
             .advise(format!("stratavore attach {}", question.session_name)));
     }
-    let omitted_count = 0;
     match app.output() {
-        Output::Json => view::inbox::print_list(Output::Json, &[], &[question], omitted_count),
+        Output::Json => {
+            let listed = ListQuestionsResponse { questions: vec![question], ..Default::default() };
+            view::inbox::print_list(Output::Json, listed)
+        }
         Output::Table => view::inbox::print_change(Output::Table, &question),
     }
 }

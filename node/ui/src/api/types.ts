@@ -982,6 +982,7 @@ export interface ListQuestionsResponse {
   more: number;
   questions: Question[];
   tasks: WaitingTask[];
+  other_tasks: WaitingTask[];
 }
 
 export interface ListSchedulesRequest {

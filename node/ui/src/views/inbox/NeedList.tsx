@@ -28,7 +28,7 @@ interface Step {
 /** The button for the first action that the node advises. */
 function stepOf(row: Item): Step {
   const tab = (name: string) => `#/sessions/${row.id}/${name}`;
-  if (row.next === "choose") return { label: "Choose", href: tab("attempts") };
+  if (kindOf(row) === "choice") return { label: "Choose", href: tab("attempts") };
   // The review has the buttons for the advised actions.
   if (row.stage !== "needs_you") return { label: "Review", href: tab("changes") };
   if (kindOf(row) === "pull_stuck") return { label: "Reply", href: tab("conversation") };

@@ -1,0 +1,1 @@
+import{Gt as e}from"./index-Bv9fOPzw.js";var t=e({id:``,notes:[]});export{t};
