@@ -1,7 +1,7 @@
 //! The `pr` command, which lists the pulls, or has a session's work published.
 
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_proto::CheckStatus;
@@ -80,12 +80,23 @@ async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
         .pull
         .unwrap_or_default();
     let mut said = String::new();
+    let began = Instant::now();
     while pull.state == "working" && !args.detach {
+        if app.globals.timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+            return Err(Failure::new(Exit::Timeout, format!("timed out: {name} is not published yet"))
+                .cause("--timeout has passed; the cluster goes on publishing")
+                .advise(format!("stratavore sessions show {name}")));
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
         let now = Box::pin(session::get(app, &session.id)).await?;
         pull = now.pull.clone().unwrap_or_default();
         let is_in_turn = session.live && now.state == "working" && pull.detail.is_empty();
+        let hold_up = now.status_reason.as_ref().filter(|_| now.live && now.stage == "needs_you");
+        let hold_up = hold_up.map(|reason| {
+            format!("{}; after `stratavore kill {name}`, this command publishes the work so far", reason.text)
+        });
         let reason = match view::change::check_status(&now) {
+            _ if let Some(hold_up) = &hold_up => hold_up,
             CheckStatus::Running => "its checks are running",
             CheckStatus::Fixing => "a check has failed, and the agent is trying to fix it",
             _ if is_in_turn => "the session's turn has not ended yet",

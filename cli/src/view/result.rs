@@ -139,7 +139,7 @@ pub(super) fn rows(session: &Session, omitted: &[&str]) -> Vec<(&'static str, St
         rows.extend(evidence_rows(session, result));
         rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
     }
-    if !rows.is_empty() {
+    if !rows.is_empty() || session.stage == "needs_you" {
         rows.extend(change::next_commands(session, omitted).into_iter().map(|command| ("next", command)));
     }
     rows

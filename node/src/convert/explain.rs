@@ -61,6 +61,9 @@ fn explain(record: &RunnerRecord, state: &State, now: Millis) -> Explanation {
         Some(Reason::Waits(wait @ Wait::Drain { .. })) => {
             explanation.summary = format!("{}; {}", explanation.summary, subject.describe_wait(wait));
         }
+        Some(reason @ (Reason::Question | Reason::TerminalDialog | Reason::NoProgress)) => {
+            explanation.summary = format!("{}; {}", explanation.summary, subject.describe(reason));
+        }
         _ => {}
     }
     if let Some(text) = session.and_then(|session| status::wait_text(session, state)) {

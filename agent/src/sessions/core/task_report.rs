@@ -122,7 +122,7 @@ impl Expectations {
             let unfinished = journal.earlier_failure.as_ref().filter(|_| !self.is_for_publishing);
             let unfinished =
                 unfinished.map(|reason| format!("its last request is still unfinished: {reason}"));
-            journal.task.problem.clone().filter(|_| self.has_request).or(unfinished)
+            unfinished.or_else(|| journal.task.problem.clone().filter(|_| self.has_request))
         };
         TaskReport {
             cause: cause.map(|cause| cause.as_str().into()),

@@ -10,6 +10,7 @@ pub(super) mod uncommitted;
 pub(super) mod uploads;
 pub(super) mod workflow;
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -215,6 +216,10 @@ fn note_sandbox(runners: &[v1::Runner]) {
     let launched = runners.iter().filter_map(|runner| Some((runner.name.as_str(), runner.spec.as_ref()?)));
     if let Some(note) = task::sandbox_note(launched) {
         view::print_message(&note);
+    }
+    let specs = runners.iter().filter_map(|runner| runner.spec.as_ref());
+    for note in BTreeSet::from_iter(specs.filter_map(task::confinement_note)) {
+        view::print_message(note);
     }
 }
 

@@ -70,8 +70,12 @@ async fn find_resting(app: &App, name: &str) -> Result<Session> {
     preflight::offer_local_cluster(app).await?;
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
     if session.live {
+        let mut cause = "its files could change at any moment".to_owned();
+        if let Some(reason) = &session.status_reason {
+            cause += &format!("; {}", crate::filter::one_line(&reason.text));
+        }
         return Err(Failure::new(Exit::Conflict, format!("{} is still running", session.name))
-            .cause("its files could change at any moment")
+            .cause(cause)
             .advise(format!(
                 "wait for it with `stratavore wait {0}`, or stop it with `stratavore kill {0}`",
                 session.name

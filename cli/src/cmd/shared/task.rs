@@ -225,6 +225,21 @@ pub(crate) fn sandbox_note<'a>(
     }
 }
 
+/// Says how a coding agent's task differs from one that `run` starts.
+pub(crate) fn confinement_note(spec: &RunnerSpec) -> Option<&'static str> {
+    if stratavore_launch::kind_of(spec) == Kind::Command || stratavore_launch::mode_of(spec) != Mode::Task {
+        None
+    } else if isolation::is_sandboxed(spec.isolation()) {
+        (!spec.unattended)
+            .then_some("it asks for permissions in the inbox, unless you launch it with --unattended")
+    } else {
+        let session = spec.session.as_ref()?;
+        let is_in_place = session.repository.is_none()
+            && matches!(session.workspace(), v1::Workspace::Unspecified | v1::Workspace::Path);
+        is_in_place.then_some("it works without a sandbox, directly in its working directory")
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
