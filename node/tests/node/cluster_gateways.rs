@@ -47,13 +47,15 @@ impl Fixture {
         // Periodic sends would hide a message that should have been sent immediately.
         let rare_resync =
             |config: &mut stratavore_node::config::Config| config.daemon.reconcile_interval_seconds = 3600;
-        let cluster = Box::pin(Cluster::start_with(3, rare_resync)).await;
+        let cluster = Cluster::start_with(3, rare_resync).await;
         let gateway = cluster.follower().await;
-        let host = Host::join(&cluster.nodes[0], "h1").await;
+        let host = Box::pin(Host::join(&cluster.nodes[0], "h1")).await;
         // A real agent tries again if the node has not learned its key yet.
-        let knows_host = || cluster.nodes[gateway].raft().read(|state| state.hosts().next().map(drop));
-        eventually("the gateway to learn of the host", || async { knows_host() }).await;
-        let mut agent = host.connect(&cluster.nodes[gateway]).await;
+        eventually("the gateway to learn of the host", || {
+            std::future::ready(cluster.nodes[gateway].raft().read(|state| state.hosts().next().map(drop)))
+        })
+        .await;
+        let mut agent = Box::pin(host.connect(&cluster.nodes[gateway])).await;
         let leader = cluster.leader().await;
         let mut client = cluster.client(leader).await;
         client.project("demo").await;

@@ -9,7 +9,7 @@ use crate::roles::words;
 fn take_away_the_model(farm: &ForgeFarm) -> usize {
     farm.line("secrets remove ANTHROPIC_API_KEY");
     farm.line("secrets remove OPENAI_API_KEY");
-    farm.line("budget set --scope project:web total 0 --action stop");
+    farm.line("budget set --scope project:web daily 0 --action stop");
     farm.stub.requests().len()
 }
 

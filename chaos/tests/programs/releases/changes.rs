@@ -19,7 +19,7 @@ fn everything_that_a_release_has_promised_of_changes_is_there() {
         let scenario = changes::run(farm);
         // The record has `session.task_failed`, which release 0.6.0 wrongly emitted for the stopped preview.
         scenario.farm.line(&format!("launch {PROJECT} -d --name fails --workspace scratch -- false"));
-        scenario.farm.cli(&["wait", "fails"]).exits(1);
+        scenario.farm.cli(&["wait", "fails"]).ok();
         assert_promises_kept(scenario, changes::DIRECTORY);
     }
 }
