@@ -38,7 +38,7 @@ use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::preview::prepare_preview_tree;
-use super::target::import_commits;
+use super::target::{has_ref, import_commits};
 use super::task_files::{end_base_trial, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::worker::{Confinement, Outcome, Workers};
@@ -106,6 +106,7 @@ jobs! {
     SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>) -> Terms;
     LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
     LONG_TIMEOUT import_commits(tree: PathBuf, pack: PathBuf, commit: String) -> ();
+    SHORT_TIMEOUT has_ref(tree: PathBuf, name: String) -> bool;
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
     SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
     SHORT_TIMEOUT place_worktrees(tree: PathBuf, seen_at: PathBuf) -> ();

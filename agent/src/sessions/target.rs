@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use stratavore_checkpoint::Refs;
 use stratavore_journal::change::Target;
+use stratavore_journal::publishing::MergedPull;
 use stratavore_journal::{names, remote};
 use stratavore_proto::v1;
 
@@ -16,7 +17,7 @@ use super::owner::Access;
 use super::project_history::{ProjectHistory, QUICK_CHECK};
 use super::start_log::{Phase, Progress};
 use super::work::{Action, Git, Work};
-use super::{Error, RunPlan, SessionDir, run_blocking, terms};
+use super::{Error, RunPlan, SessionDir, forge, run_blocking, terms};
 
 /// Keeps an uploaded commit in the session's checkpoints.
 const UPLOADED_REF: &str = "refs/stratavore/uploaded";
@@ -115,6 +116,48 @@ impl Receiver<'_> {
         .await
     }
 
+    /// Returns `merged`, unless the session's work is on top of it already.
+    pub(super) async fn if_not_followed(
+        self,
+        merged: Option<MergedPull>,
+    ) -> Result<Option<MergedPull>, Error> {
+        let Some(merged) = merged else { return Ok(None) };
+        let owner = self.dir.owner.clone();
+        let tree = self.plan.start.tree.clone();
+        run_blocking(move || Ok((!owner.has_ref(tree, merged.ref_name())?).then_some(merged))).await
+    }
+
+    /// For a session without an open pull request. Sets the target of `work`, and returns true, if its work has yet to move on top
+    /// of a merged one. Any other commit may lack the merged work, and would then be a wrong base.
+    pub(super) async fn target_merged_pull(self, work: &mut Work) -> Result<bool, Error> {
+        let rules = forge::commit_rules(self.progress.gateway).await?;
+        let Some(merged) = self.if_not_followed(rules.and_then(|rules| rules.merged)).await? else {
+            return Ok(false);
+        };
+        let MergedPull { url, base, .. } = &merged;
+        match self.fetch_target(url, Some(base)).await {
+            Ok(target) => {
+                if let Some(Action::Upload { branch, .. } | Action::Fetch { branch: Some(branch), .. }) =
+                    &work.action
+                {
+                    self.progress.warn(format!(
+                        "the task's pull request was merged, so this update takes {base} from the forge; next: update it again if it needs more of {branch}"
+                    ));
+                }
+                work.target = Some(target);
+                work.merged = Some(merged);
+            }
+            Err(error) if work.is_update() || matches!(error, Error::RunnerEnded) => return Err(error),
+            Err(error) => {
+                self.progress.warn(format!(
+                    "the task's pull request was merged, but its diff still includes that work, since {base} could not be fetched: {error}"
+                ));
+                work.target = work.target.take().map(|target| Target { is_published: false, ..target });
+            }
+        }
+        Ok(true)
+    }
+
     /// The target of a session without a pull request. `usual_branch` is the one that an update takes by default.
     pub(super) async fn of_unpublished(
         self,
@@ -152,6 +195,12 @@ impl Receiver<'_> {
             _ => Ok(known),
         }
     }
+}
+
+/// A job.
+#[expect(clippy::unnecessary_wraps, reason = "every job returns a result")]
+pub(super) fn has_ref(tree: PathBuf, name: String) -> Result<bool, Error> {
+    Ok(Git(&tree).commit_of(&name).is_some())
 }
 
 /// A job: adds the objects in `pack` to the repository, and removes that file.

@@ -21,7 +21,7 @@ use super::journal::redact;
 use super::owner::Access;
 use super::start_log::{Phase, Progress};
 use super::target::Receiver;
-use super::work::{CommitOrder, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
+use super::work::{Action, CommitOrder, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
 use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
 use crate::isolation::sandbox::{AGENT_HOME, workspace};
 
@@ -95,7 +95,9 @@ async fn settle_publishing(
         }
     }
     let lacks_base = published_target(publishing, work.target.clone()).is_none();
-    if !publishing.pushed.is_empty() || publishing.merges_base || is_guarded || lacks_base {
+    let merged = receiver.if_not_followed(publishing.rules.merged.clone()).await?;
+    if !publishing.pushed.is_empty() || publishing.merges_base || is_guarded || lacks_base || merged.is_some()
+    {
         let fetched = progress.time(Phase::Repository, fetch(receiver, publishing));
         match progress.gateway.cancellation.run_until_cancelled(fetched).await.ok_or(Error::RunnerEnded)? {
             Ok(tip) => trusted = tip.into_iter().chain(trusted).collect(),
@@ -105,6 +107,7 @@ async fn settle_publishing(
     }
     publishing.omissions.iter().for_each(|text| progress.warn(text.clone()));
     work.target = published_target(publishing, work.target.take());
+    work.merged = merged.filter(|_| publishing.fetched_base.is_some() && !work.is_planning);
     if trusted.is_empty() {
         let known = work.target.as_ref().filter(|target| target.branch == publishing.settings_branch);
         // Only the host has written the refs of a tree in which no program has run.
@@ -148,7 +151,14 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     work.owns_tree = dir.owns_tree(&plan.start.tree);
     work.target = work.target.or_else(|| history.change.target.clone());
     let mut trusted = Box::pin(settle_publishing(receiver, &mut work, history)).await?;
-    if work.publishing.is_none() {
+    let may_follow_merge = work.publishing.is_none()
+        && work.owns_tree
+        && history.previous_run.is_some()
+        && !work.is_planning
+        && work.action != Some(Action::Check)
+        && plan.preview.is_none();
+    let has_target = may_follow_merge && Box::pin(receiver.target_merged_pull(&mut work)).await?;
+    if work.publishing.is_none() && !has_target {
         if work.is_update() {
             check_owns_tree(dir, plan)?;
         }
@@ -175,7 +185,8 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     };
     let base = history.base().or_else(|| work.terms.first_commit.clone().map(Base::at_start));
     work.base_rule = work.target.as_ref().zip(base).map(|(target, base)| target.rule(base));
-    if let Some(rule) = work.base_rule.clone().filter(|_| work.is_update() && !is_guarded) {
+    let moves_base = work.is_update() || work.merged.is_some();
+    if let Some(rule) = work.base_rule.clone().filter(|_| moves_base && !is_guarded) {
         follow_checks(receiver, &mut work.terms, &rule).await?;
     }
     if plan.preview.is_some() || plan.recipe.is_repair() {
@@ -360,12 +371,13 @@ impl SessionRun {
             (sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await, None);
         publishing.rules = forge::commit_rules(gateway).await?.unwrap_or_default();
         let known = self.with_journal(|_, journal| Ok(journal.change.target.clone())).await?;
+        let receiver = Receiver { progress: &Progress::unseen(sessions, gateway), dir: session_dir, plan };
+        let merged = receiver.if_not_followed(publishing.rules.merged.clone()).await?;
         if !publishing.pushed.is_empty()
             || publishing.merges_base
+            || merged.is_some()
             || published_target(&publishing, known.clone()).is_none()
         {
-            let receiver =
-                Receiver { progress: &Progress::unseen(sessions, gateway), dir: session_dir, plan };
             let fetched = Box::pin(fetch(receiver, &mut publishing)).await;
             note = fetched.err().map(|error| format!("new commits were not fetched, because {error}\n"));
         }
@@ -375,17 +387,19 @@ impl SessionRun {
         if self.core.lock().is_within_turn() || (self.is_running() && plan.work.follows(&plan.start)) {
             return Err(Error::Transient("the session is working".into()));
         }
-        let target =
-            published_target(&publishing, known.clone()).filter(|target| known.as_ref() != Some(target));
+        let merged = merged.filter(|_| publishing.fetched_base.is_some());
+        let target = published_target(&publishing, known.clone());
+        let new_target = target.clone().filter(|target| known.as_ref() != Some(target));
+        let events = [merged.as_ref().map(|pull| Event::Merged(pull.number)), new_target.map(Event::Target)];
         let record = move |_: &Self, journal: &mut super::journal::Journal| {
-            journal.queue(target.map(|target| Event::Target(target).into()));
+            journal.queue(events.into_iter().flatten().map(Into::into));
             journal.sync().map(|()| journal.base_rule())
         };
         let base_rule = self.with_journal(record).await?;
         // One argument holds at most 128 KiB.
         let start = self.start_beside_program();
         let terms = Terms { checks: CheckSettings::default(), ..plan.work.terms.clone() };
-        let work = Work { terms, base_rule, publishing: Some(publishing), ..Work::default() };
+        let work = Work { terms, target, base_rule, merged, publishing: Some(publishing), ..Work::default() };
         let order =
             serde_json::to_string(&CommitOrder { work, start, carry: plan.recipe.settings.carry.clone() })?;
         let command_line = crate::isolation::commit_command_line(plan.sandbox.is_some(), order);

@@ -1,5 +1,7 @@
 //! Merges, commits and masks with the real git. `person` is the remote, and `tree` the session's clone.
 
+mod merged;
+
 use std::fs;
 use std::process::Command;
 use std::time::Duration;

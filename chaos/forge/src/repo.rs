@@ -281,6 +281,11 @@ impl Repo {
         self.merge_by("squash", user, pull);
     }
 
+    /// Only on Gitea.
+    pub fn rebase(&self, user: &str, pull: u64) {
+        self.merge_by("rebase", user, pull);
+    }
+
     fn merge_by(&self, style: &str, user: &str, pull: u64) {
         let (method, body) =
             self.forge.either(("POST", json!({"Do": style})), ("PUT", json!({"merge_method": style})));

@@ -99,6 +99,9 @@ pub struct Notes {
     pub(crate) sources: BTreeMap<String, String>,
     /// The session's own id of what was published last elsewhere: on an author's branch, or by the contribution that this follows.
     pub(crate) published_elsewhere: Option<String>,
+    /// The head that the forge has merged. A push can have come too late for that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) merged_head: Option<String>,
     /// The head that the last push has set out to replace.
     pub(crate) replaced: Option<String>,
     /// Why the session must undo its rewrite of the branch.
@@ -350,7 +353,22 @@ impl Contribution {
             pushed_from: self.pushed_from().cloned(),
             follows_base: !has_branch && self.origin().is_some(),
             target: self.notes.target.clone(),
+            merged: None,
         }
+    }
+
+    /// See [`stratavore_journal::publishing::MergedPull::commits`].
+    #[must_use]
+    pub fn merged_commits(&self) -> Vec<String> {
+        let pushed = &self.status.pushed;
+        let head = self.notes.merged_head.as_ref().unwrap_or(pushed);
+        let mut commits = vec![head];
+        // Otherwise the last push is that head, or has come after the merge.
+        if !self.notes.own_commits.contains(head) {
+            commits.push(pushed);
+        }
+        let sources = commits.iter().filter_map(|commit| self.notes.sources.get(*commit));
+        commits.iter().copied().chain(sources).filter(|commit| !commit.is_empty()).cloned().collect()
     }
 
     /// Whether so many others are being made or wait for a review that this one must not begin. Those that were asked for earlier go first.

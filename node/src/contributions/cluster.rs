@@ -19,7 +19,7 @@ use stratavore_model::spending::{Action, Period, Unit, Window};
 use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord};
 
 use super::secrets::Secrets;
-use super::{facts, launch};
+use super::{facts, launch, merged_pull};
 use crate::convert::{credentials, id};
 use crate::error::ApiError;
 use crate::sessions::Sessions;
@@ -293,7 +293,13 @@ impl Cluster for ProjectCluster {
 
     async fn examine(&self, contribution: &Contribution, target: Target) -> Result<Examination> {
         let session = self.session(contribution)?;
-        let target = Target { remote: self.remote(false).await?, signer: self.signer().await?, ..target };
+        let required_ref = self.term.raft.read(|state| Some(merged_pull(state, &session)?.ref_name()));
+        let target = Target {
+            remote: self.remote(false).await?,
+            signer: self.signer().await?,
+            required_ref,
+            ..target
+        };
         let Secrets(secrets) = self.secrets(&session);
         Ok(Box::pin(self.sessions.examine(&self.project, session.id, target, secrets)).await?)
     }

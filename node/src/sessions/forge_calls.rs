@@ -6,7 +6,7 @@ use std::time::Duration;
 use stratavore_contributions::materials::{self, Sink};
 use stratavore_contributions::{Contribution, Setting};
 use stratavore_forge::{Account, Error};
-use stratavore_journal::publishing::Author;
+use stratavore_journal::publishing::{Author, CommitRules};
 use stratavore_model::State;
 use stratavore_proto::frame;
 use stratavore_proto::v1::{ForgePiece, HostAnswer};
@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::Sessions;
 use super::calls::SessionRun;
+use crate::contributions::merged_pull;
 use crate::error::ApiError;
 
 const PIECE_BYTES: usize = frame::FRAME_BYTES_MAX / 2;
@@ -57,9 +58,7 @@ fn unavailable(error: Error) -> ApiError {
 }
 
 impl Sessions {
-    async fn contribution_of(&self, run: SessionRun) -> Result<(Setting, Box<Contribution>), ApiError> {
-        // The leader may just have refused a rewrite.
-        self.raft.linearize().await?;
+    fn contribution_of(&self, run: SessionRun) -> Result<(Setting, Box<Contribution>), ApiError> {
         let (session, _) = self.current_run(run)?;
         let read = |state: &State| {
             Some((
@@ -72,13 +71,25 @@ impl Sessions {
 
     /// As JSON.
     pub(super) async fn commit_rules(&self, run: SessionRun) -> Result<Vec<u8>, ApiError> {
-        let (setting, contribution) = self.contribution_of(run).await?;
+        // The leader may just have refused a rewrite, or given a live session its pull request.
+        self.raft.linearize().await?;
+        let (session, _) = self.current_run(run)?;
+        let mut rules = match session.spec.publishing() {
+            Some(_) => self.rules_of_contribution(run).await?,
+            None => CommitRules::default(),
+        };
+        rules.merged = self.raft.read(|state| merged_pull(state, &session));
+        serde_json::to_vec(&rules).map_err(|error| ApiError::Internal(error.to_string()))
+    }
+
+    async fn rules_of_contribution(&self, run: SessionRun) -> Result<CommitRules, ApiError> {
+        let (setting, contribution) = self.contribution_of(run)?;
         let mut rules = contribution.commit_rules(&setting);
         let account =
             timeout(ACCOUNT_TIMEOUT, async { self.forges.client(&setting.forge)?.account().await }).await;
         rules.author =
             account.ok().and_then(Result::ok).map(|Account { name, email }| Author { name, email });
-        serde_json::to_vec(&rules).map_err(|error| ApiError::Internal(error.to_string()))
+        Ok(rules)
     }
 
     pub(super) async fn send_forge_files(
@@ -86,7 +97,8 @@ impl Sessions {
         run: SessionRun,
         stream: &mut quinn::SendStream,
     ) -> Result<(), ApiError> {
-        let (setting, contribution) = self.contribution_of(run).await?;
+        self.raft.linearize().await?;
+        let (setting, contribution) = self.contribution_of(run)?;
         if !self.current_run(run)?.0.spec.is_guarded() {
             return Err(ApiError::Denied("only a guarded session reads text from a forge".into()));
         }

@@ -21,7 +21,9 @@ const OUTPUT_BYTES_MAX: usize = 8 << 10;
 impl Sessions {
     /// The host is given the login only if it will send that to the forge, and not to a repository that the project had earlier.
     pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
-        let (SessionRecord { project, spec, .. }, _) = self.current_run(run)?;
+        let (session, _) = self.current_run(run)?;
+        let merged = self.raft.read(|state| crate::contributions::merged_pull(state, &session));
+        let SessionRecord { project, spec, .. } = session;
         let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
         let fetched = match spec.session.as_ref().and_then(|session| session.run.action.as_deref()) {
             Some(ChangeAction::Fetch { url, .. }) => Some(url),
@@ -31,7 +33,8 @@ impl Sessions {
             .publishing()
             .map(|publishing| &publishing.url)
             .or(fetched)
-            .or_else(|| Some(&spec.session.as_ref()?.repository.as_ref()?.url));
+            .or_else(|| Some(&spec.session.as_ref()?.repository.as_ref()?.url))
+            .or_else(|| Some(&merged.as_ref()?.url));
         Ok(if url == present.as_ref() { self.forges.fetch_login(&self.raft, &project).await } else { None })
     }
 

@@ -1,7 +1,8 @@
 //! Reads from a session's journals what it has said about its last turn.
 
-use stratavore_adapter::answer::Answer;
+use stratavore_adapter::answer::{Answer, is_generated};
 use stratavore_contributions::Turn;
+use stratavore_journal::change::Event;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::publishing::{Image, Statement, TurnKind, TurnReport};
 use stratavore_journal::{CheckpointReason, Record};
@@ -29,6 +30,10 @@ pub(crate) struct TurnLog {
     requested_tree: String,
     /// From the commit message that the model has stated for unpublished work.
     subject: Option<String>,
+    /// The number of the newest merged pull request.
+    merged: Option<u64>,
+    /// The first line of the first request since that. The session's own title is that of the merged work.
+    later_request: Option<String>,
     has_checks: bool,
     answer: Answer,
     /// Since the last message.
@@ -46,6 +51,10 @@ impl TurnLog {
                 self.answer.see(&role, &text);
                 if let Some(earlier) = earlier.filter(|_| self.answer.text().is_none()) {
                     self.begin_request(&earlier);
+                    if self.merged.is_some() && self.later_request.is_none() {
+                        let mut openings = text.split("\n\n").filter_map(|part| part.trim().lines().next());
+                        self.later_request = openings.find(|line| !is_generated(line)).map(String::from);
+                    }
                 }
             }
             Record::Checkpoint(record) => {
@@ -64,14 +73,24 @@ impl TurnLog {
                 self.lasting.update(Statement { title, description, ..Statement::default() });
             }
             // What came before belongs to an earlier pull request.
-            Record::Report(_) => {
-                self.lasting = Statement::default();
-                self.subject = None;
-                self.earlier_answers.clear();
-                self.requested_tree.clone_from(&self.tree);
+            Record::Report(_) => self.forget_earlier_work(),
+            Record::Change(event) => {
+                if let Event::Merged(number) = *event
+                    && self.merged.replace(number) != Some(number)
+                {
+                    self.forget_earlier_work();
+                    self.later_request = None;
+                }
             }
             _ => {}
         }
+    }
+
+    fn forget_earlier_work(&mut self) {
+        self.lasting = Statement::default();
+        self.subject = None;
+        self.earlier_answers.clear();
+        self.requested_tree.clone_from(&self.tree);
     }
 
     fn begin_request(&mut self, earlier: &Answer) {
@@ -122,7 +141,7 @@ impl TurnLog {
         // It is cut for the forge later, when its secrets have been hidden.
         let said = self.answer.text().map(String::from);
         let parts = Vec::from_iter(review.into_iter().chain(said));
-        statement.title = self.subject;
+        statement.title = self.subject.or(self.later_request);
         statement.update(self.lasting);
         Turn {
             answer: (!parts.is_empty()).then(|| parts.join("\n\n")),

@@ -42,6 +42,8 @@ pub enum Event {
     },
     /// Replaces the earlier one.
     ChainChanges(Box<ChainChanges>),
+    /// The pull request with this number was merged, and a new change begins. It is repeated until the work has moved.
+    Merged(u64),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

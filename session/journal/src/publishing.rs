@@ -136,4 +136,28 @@ pub struct CommitRules {
     pub follows_base: bool,
     /// If the base is somebody's pull request, the branch into which that goes.
     pub target: Option<String>,
+    /// Set until the session's next pull request has a branch. A session without a pull request gets only this.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub merged: Option<MergedPull>,
+}
+
+/// The session's newest merged pull request, on which all of its later work builds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MergedPull {
+    /// Of the repository.
+    pub url: String,
+    /// The branch that it was merged into.
+    pub base: String,
+    pub number: u64,
+    /// Commits whose changes were all merged, the most complete first. The session need not have each.
+    pub commits: Vec<String>,
+}
+
+impl MergedPull {
+    /// The ref that a session has once its work is on top of this pull request. It has no say in the base (rule G9).
+    #[must_use]
+    pub fn ref_name(&self) -> String {
+        format!("refs/stratavore/merged/{}", self.number)
+    }
 }

@@ -32,6 +32,8 @@ pub struct ChangeLog {
     has_gap: bool,
     title: Option<String>,
     pub(super) description: Option<String>,
+    /// The number of the newest merged pull request.
+    merged: Option<u64>,
     /// The newest last.
     results: VecDeque<CheckedTree>,
     /// How often work was lost, and the newest description of it.
@@ -115,6 +117,12 @@ impl ChangeLog {
             }
             Event::Unfinished(reason) => self.unfinished = reason,
             Event::Rewound(turn) => self.rewound_to = Some(turn),
+            Event::Merged(number) => {
+                if self.merged.replace(number) != Some(number) {
+                    self.title = None;
+                    self.description = None;
+                }
+            }
             Event::Summary(summary) => {
                 self.has_gap |= summary.has_gap && !summary.is_for_older_hosts;
                 self.summary = Some(*summary);

@@ -248,11 +248,11 @@ impl History {
                 self.assessment = Some(*assessment);
             }
             Record::TestChanges(changes) => self.test_changes = *changes,
-            Record::Change(event) => {
-                if let Event::Lost(what) = *event {
-                    self.lost_work = Some(what);
-                }
-            }
+            Record::Change(event) => match *event {
+                Event::Lost(what) => self.lost_work = Some(what),
+                Event::Merged(_) => self.unpublished_title = None,
+                _ => {}
+            },
             Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
         }
     }

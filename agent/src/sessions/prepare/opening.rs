@@ -52,7 +52,7 @@ impl Preparation<'_> {
         self.plan.work.strays = journal.strays.clone();
         self.plan.work.test_history = journal.change.tests.clone();
         self.plan.work.commit_message.clone_from(&journal.commit_message);
-        self.plan.work.title.clone_from(&journal.unpublished_title);
+        self.plan.work.title = journal.unpublished_title.clone().filter(|_| self.plan.work.merged.is_none());
         for record in opening.records {
             match record {
                 Record::Said { text, .. } => self.show_and_record_note(text),

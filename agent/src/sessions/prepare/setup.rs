@@ -32,6 +32,7 @@ impl Preparation<'_> {
             self.records.push(Record::Terms(self.plan.work.terms.clone().into()));
         }
         self.records.push(Event::Run(self.plan.work.describe_run(&self.plan.start)).into());
+        self.records.extend(self.plan.work.merged.as_ref().map(|pull| Event::Merged(pull.number).into()));
         let target =
             self.plan.work.target.clone().filter(|target| journal.change.target.as_ref() != Some(target));
         self.records.extend(target.map(|target| Event::Target(target).into()));

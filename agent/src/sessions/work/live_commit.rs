@@ -29,9 +29,10 @@ pub fn commit_main() -> ExitCode {
             serde_json::from_str(&std::env::args().nth(2).unwrap_or_default())?;
         let mut steward = Steward::new(&work, &start)?;
         steward.take_statement();
+        steward.any_branch().keep_private(&carry)?;
+        steward.follow_merged_pull(true)?;
         let branch =
             Branch { is_beside_program: true, ..steward.branch().ok_or(io::ErrorKind::InvalidInput)? };
-        branch.keep_private(&carry)?;
         branch.merge(&|| steward.commit_message(), &mut Vec::new())?;
         let conflicts = branch.conflicts()?;
         if conflicts.is_empty() {

@@ -19,6 +19,7 @@ mod leftovers;
 mod lfs;
 mod live_checks;
 mod live_commit;
+mod merged;
 mod plan;
 pub(super) mod planning;
 mod rewrite;
@@ -206,7 +207,10 @@ impl<'a> Steward<'a> {
 
     /// Makes the tree ready for the program, and returns what the model should know. After an error the program must not start.
     pub fn begin(&mut self, carry: &[String]) -> io::Result<Vec<String>> {
-        let merges = self.work.publishing.is_some() || self.work.is_update() || self.is_updating();
+        let merges = self.work.publishing.is_some()
+            || self.work.is_update()
+            || self.work.merged.is_some()
+            || self.is_updating();
         if self.guard.is_some() || merges {
             base_trial::recover(Git(&self.start.tree))?;
             branch::recover(Git(&self.start.tree))?;
@@ -230,12 +234,17 @@ impl<'a> Steward<'a> {
         Ok(notes)
     }
 
+    fn merge(&mut self, notes: &mut Vec<String>) -> io::Result<()> {
+        notes.extend(self.follow_merged_pull(false)?);
+        match self.branch() {
+            Some(branch) => branch.merge(&|| self.commit_message(), notes),
+            None => self.advance_update().map(|note| notes.extend(note)),
+        }
+    }
+
     fn merge_and_mask(&mut self) -> io::Result<Vec<String>> {
         let mut notes = Vec::new();
-        self.merge_problem = match self.branch() {
-            Some(branch) => branch.merge(&|| self.commit_message(), &mut notes).err(),
-            None => self.advance_update().map(|note| notes.extend(note)).err(),
-        };
+        self.merge_problem = self.merge(&mut notes).err();
         notes.extend(self.merge_problem.iter().map(|error| format!("new commits cannot be merged: {error}")));
         let masked = self.guard.as_ref().map(Guard::mask).transpose()?.unwrap_or_default();
         let conflicts = self.conflicts();

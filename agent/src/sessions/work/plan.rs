@@ -8,7 +8,7 @@ use stratavore_adapter::{Kind, Mode, Start};
 use stratavore_checkpoint::{BaseRule, CheckSettings};
 use stratavore_journal::assessment::Opinion;
 use stratavore_journal::change::{Run, Target};
-use stratavore_journal::publishing::CommitRules;
+use stratavore_journal::publishing::{CommitRules, MergedPull};
 use stratavore_journal::{Strays, Terms, names};
 use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1::{self, change_action};
@@ -51,6 +51,8 @@ pub struct Work {
     /// Set once the tree is in place, like the next.
     pub target: Option<Target>,
     pub base_rule: Option<BaseRule>,
+    /// The run begins by moving the work on top of this. `target` was then fetched after the merge.
+    pub merged: Option<MergedPull>,
     /// From the session's earlier runs.
     pub test_history: TestHistory,
     /// The model APIs that its coding agent can use. Checks get neither their logins nor their URLs.

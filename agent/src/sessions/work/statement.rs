@@ -247,7 +247,8 @@ impl Steward<'_> {
         let Start { name, is_guarded, .. } = self.start;
         let (reader, answer) = self.read_transcripts();
         // The title of a person's own session says what they have asked for.
-        let answer = answer.text().filter(|_| !is_first || *is_guarded);
+        let is_later_work = !is_first || branch.publishing.rules.merged.is_some();
+        let answer = answer.text().filter(|_| is_later_work || *is_guarded);
         let sentence = answer.and_then(|text| text.trim().lines().next()?.split(". ").next());
         let subject =
             sentence.map_or_else(|| reader.summary().title, |text| text.trim_end_matches(['.', ':']).into());

@@ -74,6 +74,9 @@ impl Branch<'_> {
         } else if is_temporary {
             // The merge has failed, or the model has aborted it.
             git.run("reset -q --soft HEAD^", &[])?;
+        } else if !git.run("ls-files -u", &[])?.is_empty() {
+            // The work was moved on top of a merged pull request, and the model has only removed the markers.
+            self.stage()?;
         }
         [TEMPORARY, INCOMING, UPDATING]
             .iter()

@@ -35,12 +35,12 @@ fn change(farm: &ForgeFarm, name: &str) -> Value {
     farm.session(name)["change"].clone()
 }
 
-fn changed_paths(farm: &ForgeFarm, name: &str) -> Vec<String> {
+pub(super) fn changed_paths(farm: &ForgeFarm, name: &str) -> Vec<String> {
     let diff = farm.line(&format!("sessions diff {name} -o json")).json();
     diff["files"].as_array().unwrap().iter().map(|file| text(file, "path")).collect()
 }
 
-fn states(title: &str, description: &str) -> String {
+pub(super) fn states(title: &str, description: &str) -> String {
     format!(r#"echo '{{"title": "{title}", "description": "{description}"}}' >{STATEMENT}"#)
 }
 

@@ -28,6 +28,7 @@ mod check_runs;
 mod evidence;
 mod gitlab;
 mod habits;
+mod merged;
 mod once;
 mod outcomes;
 mod plans;

@@ -132,6 +132,7 @@ impl EventReader<'_> {
         if request.is_merged {
             contribution.status.state = ContributionState::Merged;
             contribution.status.detail = messages::MERGED.into();
+            contribution.notes.merged_head.get_or_insert_with(|| request.head.clone());
             contribution.notes.obstacle = None;
         } else if !thread.is_open() {
             contribution.end(ContributionState::Closed, messages::PULL_CLOSED);

@@ -66,12 +66,23 @@ impl Gitea {
         // Unlike `ref`, the label outlasts the branch.
         let mut request = answer.read(|end| &end.label);
         request.is_draft |= without_draft_prefix(&answer.title) != answer.title;
+        if request.is_merged {
+            request.head = self.merged_head(number).await?.unwrap_or(request.head);
+        }
         let mut branches = self.branches.lock();
         if branches.len() >= KNOWN_BRANCHES {
             branches.pop_first();
         }
         branches.insert(number, (!request.is_from_fork).then(|| request.branch.clone()));
         Ok(request)
+    }
+
+    /// Gitea's `head` follows the branch even after the merge, but this ref does not.
+    async fn merged_head(&self, number: u64) -> Result<Option<String>> {
+        let found = self.api.get::<serde_json::Value>(&format!("/git/refs/pull/{number}/head")).await;
+        let found = if_allowed(found)?.unwrap_or_default();
+        // Some versions answer with a list.
+        Ok(found.get(0).unwrap_or(&found)["object"]["sha"].as_str().map(Into::into))
     }
 
     async fn title(&self, number: u64) -> Result<String> {

@@ -33,6 +33,8 @@ pub struct Target {
     pub ownership: Ownership,
     /// The session keeps to the tip of the base, which may be rewritten under it.
     pub follows_base: bool,
+    /// The ref that the session has once its work is on top of its merged pull request.
+    pub required_ref: Option<String>,
     pub signer: Option<Arc<dyn Signer>>,
     /// The files that define CI, besides those at the usual paths. Each may have one `*`, which matches anything.
     pub ci_files: Vec<String>,
@@ -85,7 +87,7 @@ pub enum Examination {
     UpToDate {
         commit: String,
     },
-    /// A push would undo what a person has done to the branch.
+    /// A push would undo what a person has done to the branch, or the session lacks [`Target::required_ref`].
     Behind,
     /// Nothing has been pushed, and an unrelated branch has the name.
     Taken,
@@ -140,6 +142,12 @@ impl Workbench {
         }
         if head == target.pushed {
             return Ok(Examination::UpToDate { commit: head.into() });
+        }
+        // Compared with the old base, taking merged work out again is no change.
+        if let Some(required) = &target.required_ref
+            && !state.refs.keys().any(|name| name.0 == required.as_bytes())
+        {
+            return Ok(Examination::Behind);
         }
         let is_empty = differences(&store, &[&fork, head])?.is_empty();
         if (target.pushed.is_empty() || over.is_none()) && is_empty {

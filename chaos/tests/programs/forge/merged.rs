@@ -1,0 +1,59 @@
+//! A task goes on after its pull request was merged (rule G9).
+
+use stratavore_chaos::farm::text;
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_test_forge::Pull;
+
+use super::changes::{changed_paths, checked_farm, states};
+
+/// Publishes the task, and returns its new pull request with the number of its commits.
+fn publish(farm: &ForgeFarm) -> (Pull, usize) {
+    farm.line("pr note");
+    let pull = farm.await_ready("note");
+    let commits = farm.repo.log(&format!("main..{}", pull.branch)).len();
+    (pull, commits)
+}
+
+fn await_merge(farm: &ForgeFarm, pull: &Pull) {
+    farm.await_pull("note", "merged", &pull.url);
+}
+
+#[test]
+fn g9_work_after_a_merge_builds_on_the_merged_work() {
+    let farm = checked_farm();
+    let first = format!("run: echo note >src/note; echo line >>src/shared; {}", states("Add", "Adds it."));
+    farm.cli(&["run", "--name", "note", &first]).ok();
+    let (added, _) = publish(&farm);
+    farm.repo.squash("writer", added.number);
+    await_merge(&farm, &added);
+
+    farm.stub.teach("Take it out again", "run: rm src/note; echo first >src/shared ;; say: It is gone.");
+    farm.cli(&["run", "-c", "note", "Take it out again"]).ok();
+    assert_eq!(changed_paths(&farm, "note"), ["src/note", "src/shared"]);
+    assert_eq!(Some(text(&farm.session("note")["change"], "base")), farm.repo.head("main"));
+    let (removed, commits) = publish(&farm);
+    assert_eq!((removed.title.as_str(), commits), ("Take it out again", 1));
+    assert!(!removed.body.contains("Adds it."), "{}", removed.body);
+    farm.repo.merge("writer", removed.number);
+    await_merge(&farm, &removed);
+    assert_eq!(farm.repo.file("main", "src/note"), None);
+    assert_eq!(farm.repo.file("main", "src/shared").unwrap(), "first\n");
+
+    let third = format!("run: echo a >src/a; echo b >src/b; {}", states("Letters", "Adds two."));
+    farm.cli(&["run", "-c", "note", &third]).ok();
+    assert_eq!(changed_paths(&farm, "note"), ["src/a", "src/b"]);
+    let (letters, _) = publish(&farm);
+    assert_eq!(letters.title, "Letters");
+
+    // The cluster pushes a commit before it hears of the merge.
+    farm.connect("--poll 1h --ci-wait 1ms", &farm.forge.token()).ok();
+    farm.repo.rebase("writer", letters.number);
+    farm.cli(&["run", "-c", "note", "run: rm src/a"]).ok();
+    farm.connect("--poll 1s --ci-wait 1ms", &farm.forge.token()).ok();
+    await_merge(&farm, &letters);
+    let (late, commits) = publish(&farm);
+    assert_eq!((changed_paths(&farm, "note"), commits), (vec!["src/a".to_owned()], 1));
+    farm.repo.squash("writer", late.number);
+    assert_eq!(farm.repo.file("main", "src/a"), None);
+    assert_eq!(farm.repo.file("main", "src/b").unwrap(), "b\n");
+}
