@@ -110,10 +110,6 @@ fn drive_with_team(script: &str) {
     let files = [("README", "first\n"), (".stratavore.yaml", "workspace:\n  setup: mkdir -p deps\n")];
     let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::github(), &files);
     let colleague = crate::roles::person(&farm, "colleague", "--as developer");
-    // A budget holds back only the requests that go through the model proxy.
-    for (name, value) in farm.login() {
-        farm.cli_with_input(&["secrets", "set", &name, "--project", "web"], &value).ok();
-    }
     let viewer = crate::roles::person(&farm, "guest", "--as viewer");
     drive(&farm, &farm.endpoints(), script, &[&colleague.to_string_lossy(), &viewer.to_string_lossy()]);
 }

@@ -121,22 +121,33 @@ impl ProjectCluster {
 
     /// The check run that spares the session `run`, if there can be one.
     async fn check_run_for(&self, contribution: &Contribution, run: &Run) -> Result<Option<PullLaunch>> {
-        if !run.only_checks || !run.is_committed {
+        let declined = |why: &str| {
+            tracing::info!(pull = contribution.id, why, "the session checks its files itself");
+            Ok(None)
+        };
+        if !run.only_checks {
             return Ok(None);
+        }
+        if !run.is_committed {
+            return declined("they need a commit or a merge");
         }
         let task = self.session(contribution)?;
         let person = Actor::User(id::parse("person", &run.person).map_err(refused)?);
-        let is_possible = self.term.raft.read(|state| {
-            let credentials = credentials::Run::of(&person, &task.project, &task.spec).credentials(state);
-            task.can_use_check_run(state) && !credentials.has_model_key_for_checks()
-        });
-        if !is_possible {
-            return Ok(None);
+        if !self.term.raft.read(|state| task.can_use_check_run(state)) {
+            return declined("a check run cannot stand in for it");
+        }
+        let needs_key = |state: &stratavore_model::State| {
+            credentials::Run::of(&person, &task.project, &task.spec)
+                .credentials(state)
+                .has_model_key_for_checks()
+        };
+        if self.term.raft.read(needs_key) {
+            return declined("its checks get a model key");
         }
         let files = Files::Checkpoint(&task.summary.checkpoint);
         match self.sessions.plan_check_run(&task, &person, files, run.is_committed).await {
             Ok(launch) => Ok(Some(PullLaunch { person, launch })),
-            Err(ApiError::Rejected(_)) => Ok(None),
+            Err(ApiError::Rejected(refusal)) => declined(&refusal.message),
             Err(error) => Err(transient(error)),
         }
     }

@@ -57,3 +57,35 @@ fn g9_work_after_a_merge_builds_on_the_merged_work() {
     assert_eq!(farm.repo.file("main", "src/a"), None);
     assert_eq!(farm.repo.file("main", "src/b").unwrap(), "b\n");
 }
+
+#[test]
+fn g9_a_fork_or_a_successor_of_merged_work_can_take_it_out_again() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "note", "run: echo a >src/forked; echo b >src/following"]).ok();
+    let (added, _) = publish(&farm);
+    farm.repo.squash("writer", added.number);
+    await_merge(&farm, &added);
+
+    farm.cli(&["fork", "note", "-d", "--name", "forked", "-m", "run: rm src/forked"]).ok();
+    let task = "run: rm src/following";
+    farm.cli(&[
+        "launch",
+        "web",
+        "-d",
+        "--name",
+        "following",
+        "--after",
+        "note",
+        "--unattended",
+        "--task",
+        task,
+    ])
+    .ok();
+    for name in ["forked", "following"] {
+        farm.line(&format!("wait {name}"));
+        farm.line(&format!("pr {name}"));
+        let pull = farm.await_ready(name);
+        farm.repo.squash("writer", pull.number);
+        assert_eq!(farm.repo.file("main", &format!("src/{name}")), None, "{name}");
+    }
+}
