@@ -56,7 +56,7 @@ async function fill() {
   await cli("kill stopped");
   await task("unplaced --label nowhere=yes", "say: Never.");
   // It is not used up, but too small for any request.
-  await cli("budget set --scope user:colleague monthly 100");
+  await cli("budget set --scope user:colleague monthly 10");
   await task("held", "say: Never.", colleague);
   await reaches("held", "parked");
 }

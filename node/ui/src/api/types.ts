@@ -980,9 +980,9 @@ export interface ListQuestionsRequest {
 
 export interface ListQuestionsResponse {
   more: number;
+  other_tasks: WaitingTask[];
   questions: Question[];
   tasks: WaitingTask[];
-  other_tasks: WaitingTask[];
 }
 
 export interface ListSchedulesRequest {
