@@ -19,11 +19,12 @@ use stratavore_model::spending::{Action, Period, Unit, Window};
 use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord};
 
 use super::secrets::Secrets;
-use super::{facts, launch, merged_pull};
+use super::{facts, launch};
 use crate::convert::{credentials, id};
 use crate::error::ApiError;
 use crate::sessions::Sessions;
 use crate::sessions::check_runs::Files;
+use crate::sessions::merged::merged_pull;
 use crate::sessions::repositories::GitFailure;
 use crate::term::Term;
 

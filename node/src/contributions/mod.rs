@@ -3,7 +3,6 @@
 mod cluster;
 mod facts;
 mod launch;
-mod merged;
 mod secrets;
 
 use std::collections::BTreeSet;
@@ -21,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::cluster::ProjectCluster;
-pub(crate) use self::merged::merged_pull;
 use crate::sessions::Sessions;
 use crate::term::Term;
 

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::Sessions;
 use super::calls::SessionRun;
-use crate::contributions::merged_pull;
+use super::merged::merged_pull;
 use crate::error::ApiError;
 
 const PIECE_BYTES: usize = frame::FRAME_BYTES_MAX / 2;

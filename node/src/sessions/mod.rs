@@ -15,6 +15,7 @@ mod handover;
 pub(crate) mod images;
 pub(crate) mod mail;
 mod members;
+pub(crate) mod merged;
 mod needs;
 mod open_run;
 pub(crate) mod overlaps;

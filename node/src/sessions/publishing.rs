@@ -22,7 +22,7 @@ impl Sessions {
     /// The host is given the login only if it will send that to the forge, and not to a repository that the project had earlier.
     pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
         let (session, _) = self.current_run(run)?;
-        let merged = self.raft.read(|state| crate::contributions::merged_pull(state, &session));
+        let merged = self.raft.read(|state| super::merged::merged_pull(state, &session));
         let SessionRecord { project, spec, .. } = session;
         let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
         let fetched = match spec.session.as_ref().and_then(|session| session.run.action.as_deref()) {
