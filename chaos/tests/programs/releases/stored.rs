@@ -62,6 +62,21 @@ pub(super) fn is_kept(then: &Value, now: &Value, what: &str) {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// Replaces the two statuses that releases up to 0.6.0 showed wrongly by those that are expected today. Other items stay as they are.
+pub(super) fn correct_statuses(recorded: &mut [Value]) {
+    for session in recorded {
+        // A task that asked a question has not failed.
+        if session["state"] == "failed" && session["result"]["outcome"] == "needs_answer" {
+            session["state"] = "resting".into();
+        }
+        // The recorded task that is parked waits at its cost limit, and so needs a person.
+        if session["state"] == "parked" && session["stage"] == "working" {
+            session["stage"] = "needs_you".into();
+            session["next"] = serde_json::json!([{"kind": "inbox", "command": "stratavore inbox"}]);
+        }
+    }
+}
+
 /// Each of `then` is among `now`, by its id.
 #[track_caller]
 pub(super) fn are_kept<'a>(then: impl IntoIterator<Item = &'a Value>, now: &[Value], what: &str) {

@@ -65,7 +65,9 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
     for (file, command) in SHOWN.into_iter().filter(|(file, _)| *file != "users.json") {
         let now = items(&farm.line(&format!("{command} -o json")).stdout);
         assert!(!now.is_empty(), "{file}");
-        is_kept(&shown(&farm, file).into(), &now.into(), file);
+        let mut then = shown(&farm, file);
+        super::stored::correct_statuses(&mut then);
+        is_kept(&then.into(), &now.into(), file);
     }
     let screen = farm.cli(&["run", "--continue", FIXED]).ok().stdout;
     for part in [ANSWER, "tests notice it? yes", "Why two?"] {

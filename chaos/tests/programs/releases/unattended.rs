@@ -65,6 +65,9 @@ fn stored_tasks_are_shown_as_recorded_and_continue_before_finalize(record: &Path
             );
             then = serde_json::json!({"micro_usd_per_million_tokens": models});
         }
+        if file == "sessions.json" {
+            super::stored::correct_statuses(then["items"].as_array_mut().unwrap());
+        }
         is_kept(&then, &now.json(), file);
     }
     assert_tasks_continue(farm);
