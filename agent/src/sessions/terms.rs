@@ -313,6 +313,7 @@ pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict
     let lists =
         [&mut verdict.left_running, &mut verdict.rewritten, &mut verdict.setup_failure, &mut verdict.skipped]
             .into_iter()
+            .chain([&mut verdict.named_failures])
             .chain(strays)
             .flat_map(|list| {
                 list.truncate(RESULTS_MAX);

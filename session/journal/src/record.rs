@@ -183,6 +183,9 @@ pub struct Verdict {
     pub gaps: Gaps,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_lines: Option<String>,
+    /// The tests that the request names, and that still fail as they do on the base.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub named_failures: Vec<String>,
 }
 
 impl Verdict {

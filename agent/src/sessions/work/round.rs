@@ -246,6 +246,11 @@ impl Steward<'_> {
         Ok(findings)
     }
 
+    /// The commit on which a failure excuses the same one here.
+    fn excusing_base(&self) -> Option<String> {
+        self.work.excuses_base().then(|| self.any_branch().fork_point())?
+    }
+
     fn repeat(&self, round: &Round<'_>, found: &Finding) -> Option<Finding> {
         self.run_check(round.top, found.check?.index, Scope::Whole, &round.order)
     }
