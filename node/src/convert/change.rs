@@ -29,7 +29,7 @@ pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionCha
     let unrecorded =
         Change { has_gap: session.summary.turns > 0 || session.summary.closed, ..Change::default() };
     let change = session.summary.change.as_deref().unwrap_or(&unrecorded);
-    let (status, report) = session.checks(state);
+    let (status, report) = session.shown_checks(state);
     let warning = |Warning { id, kind, text }| v1::Warning { id, kind, text };
     let wording =
         state.contribution_of(session).and_then(|pull| pull.wording.as_deref()).cloned().unwrap_or_default();
@@ -52,7 +52,7 @@ pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionCha
 
 /// For a list, where a session without any result of its checks has no word.
 pub(crate) fn checks_word(session: &SessionRecord, state: &State) -> &'static str {
-    match session.checks(state).0 {
+    match session.shown_checks(state).0 {
         CheckStatus::NotNeeded | CheckStatus::Unknown | CheckStatus::Missing => "",
         status => status.as_str(),
     }

@@ -254,7 +254,10 @@ impl Run {
     pub fn summary(&self, now_ms: u64) -> SessionSummary {
         let SessionSummary { tree, port, task, apart, closed, start, .. } = &self.settings.summary;
         let (has_ended, verdict) = (*closed || self.has_ended(), &self.journal.verdict);
-        let checks = verdict::report(verdict, has_ended);
+        // A message that has waited for the checks begins its turn while their verdict is still `running`.
+        let is_stale = verdict.state == stratavore_proto::CheckStatus::Running
+            && matches!(self.look.state, SessionState::Working | SessionState::Waiting);
+        let checks = verdict::report(verdict, has_ended).filter(|_| !is_stale);
         // Only the summary says `working` during the checks: a stop then interrupts no turn.
         let (state, detail) = match self.look.state {
             SessionState::Failed if has_ended && !verdict.problem.is_empty() => {

@@ -3,7 +3,9 @@
 use serde_json::json;
 use stratavore_adapter::mail::{Asking, Message};
 use stratavore_adapter::{Kind, Mode};
-use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals};
+use stratavore_journal::{
+    Begin, CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals, Verdict,
+};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::Exit;
 
@@ -191,6 +193,26 @@ fn looked(run: &mut Run, process: Process) {
         })),
         0,
     );
+}
+
+#[test]
+fn the_checks_are_not_reported_as_running_during_a_turn() {
+    use stratavore_proto::CheckStatus::{Fixing, Running};
+    for (verdict, activity, expected) in [
+        (Running, SessionState::Idle, Some(Running)),
+        (Running, SessionState::Running, Some(Running)),
+        (Running, SessionState::Working, None),
+        (Running, SessionState::Waiting, None),
+        (Fixing, SessionState::Working, Some(Fixing)),
+    ] {
+        let mut history = after_one_turn();
+        history.apply(Record::Verdict(Verdict { state: verdict, ..Verdict::default() }.into()));
+        let mut run = Run::new(Settings::default(), 0);
+        run.observe(Event::Journal(history.facts(100).into()), 0);
+        let look = Look { process: Process::Running, state: activity, ..Look::default() };
+        run.observe(Event::Looked(look.into()), 0);
+        assert_eq!(run.summary(0).checks.map(|checks| checks.state()), expected, "{verdict:?} {activity:?}");
+    }
 }
 
 #[test]

@@ -275,6 +275,8 @@ fn status_of(session: &Session) -> Option<String> {
         (SessionState::Parked, _) => Some(format!("parked: {}", report.detail)),
         (SessionState::Pending, _) => None,
         _ if start.is_some() => start,
+        // Its question is shown instead.
+        (SessionState::Waiting, _) => None,
         (_, CheckStatus::Running) => Some("running the checks".into()),
         (_, CheckStatus::Fixing) => {
             let failed =

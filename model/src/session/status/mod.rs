@@ -12,6 +12,7 @@ pub use self::action::Action;
 pub use self::reason::Reason;
 pub use self::wait::{AfterLoss, DrainStep, Outlook, Wait};
 use super::change::{CheckStatus, DETACHED_BASE};
+use super::checks::CheckReport;
 use super::result::{Outcome, TaskResult};
 use super::run::Purpose;
 use super::{SessionRecord, SessionState};
@@ -138,6 +139,24 @@ impl SessionRecord {
             status.actions.push(Action::Dismiss);
         }
         status
+    }
+
+    /// [`Self::checks`] for people. Checks do not count as running while the session waits for something else.
+    #[must_use]
+    pub fn shown_checks(&self, state: &State) -> (CheckStatus, Option<&CheckReport>) {
+        let waits = matches!(
+            self.shown_state(state),
+            SessionState::Pending
+                | SessionState::Waiting
+                | SessionState::Parked
+                | SessionState::Throttled
+                | SessionState::Paused
+                | SessionState::Lost
+        );
+        match self.checks(state) {
+            (CheckStatus::Running, _) if waits => (CheckStatus::Missing, None),
+            checks => checks,
+        }
     }
 
     fn is_at_work(&self, state: &State) -> bool {

@@ -37,6 +37,10 @@ fn agent(name: &str) -> Task {
     agent
 }
 
+fn check_report(status: CheckStatus) -> Box<CheckReport> {
+    Box::new(CheckReport { state: status.as_str().into(), ..CheckReport::default() })
+}
+
 /// The stage, the kind of the reason, and the kind of the first action.
 fn words(status: &Status<'_>) -> String {
     let reason = status.reason.as_ref().map_or("-", Reason::kind);
@@ -231,6 +235,24 @@ fn a_task_that_has_not_ended_says_what_it_waits_for() {
             farm.kill("job", true);
         }),
     ]);
+}
+
+#[test]
+fn checks_are_not_shown_as_running_while_the_task_waits() {
+    for (activity, is_host_lost, expected) in [
+        ("working", false, CheckStatus::Running),
+        ("waiting", false, CheckStatus::Missing),
+        ("parked", false, CheckStatus::Missing),
+        ("throttled", false, CheckStatus::Missing),
+        ("working", true, CheckStatus::Missing),
+    ] {
+        let mut farm = Farm::new(vec![agent("job")]);
+        farm.start_as(activity, |summary| summary.checks = Some(check_report(CheckStatus::Running)));
+        if is_host_lost {
+            farm.lab.mark_unreachable(farm.host).unwrap();
+        }
+        assert_eq!(farm.lab.session_named("job").shown_checks(&farm.lab.state).0, expected, "{activity}");
+    }
 }
 
 #[test]
