@@ -404,7 +404,7 @@ impl SessionRecord {
             }
             let last_runner = self.runner.and_then(|id| state.runner(id));
             let failed = last_runner.is_some_and(|runner| runner.state == RunnerState::Failed);
-            let failed = failed || self.summary.state() == SessionState::Failed;
+            let failed = (failed || self.summary.state() == SessionState::Failed) && !self.stays_stopped();
             return if (failed && !self.is_accepted()) || self.shown_failure().is_some() {
                 SessionState::Failed
             } else {

@@ -129,6 +129,10 @@ pub(crate) enum OldRule {
     OnlyNewestPull,
     /// A check or an update needs its coding agent and a budget from the start, and no task has check runs.
     ChecksNeedModel,
+    /// A task that was stopped is judged anew by a later check or update.
+    ChecksForgetStops,
+    /// A forge's default branch stays as it was when the project was connected.
+    FixedDefaultBranch,
 }
 
 impl OldRule {
@@ -195,6 +199,8 @@ impl OldRule {
             Self::SessionsNeedFeatures
             | Self::GuessedTasks
             | Self::OnlyNewestPull
+            | Self::ChecksForgetStops
+            | Self::FixedDefaultBranch
             | Self::ChecksNeedModel => 11,
         };
         version < replaced_in

@@ -223,11 +223,13 @@ impl SessionRecord {
     #[must_use]
     pub fn has_chat_ended_between_turns(&self) -> bool {
         let is_chat = self.spec.session.as_ref().is_some_and(|spec| spec.chat);
+        is_chat && self.summary.turns > 0 && self.has_finished_requests()
+    }
+
+    /// Whether its host has stored its last run, and has reported no unfinished request.
+    pub(super) fn has_finished_requests(&self) -> bool {
         let is_finished = |change: &Change| change.warnings.iter().all(|warning| warning.kind != UNFINISHED);
-        is_chat
-            && self.summary.closed
-            && self.summary.turns > 0
-            && self.current_change().is_some_and(is_finished)
+        self.summary.closed && self.current_change().is_some_and(is_finished)
     }
 
     pub(crate) fn dismiss_warnings(&mut self, ids: &[String]) -> Result<(), Rejected> {
@@ -272,6 +274,10 @@ impl SessionRecord {
         let covers = |kept: &&KeptAcceptance| match result.outcome {
             Outcome::ChecksFailed => kept.covers_checks,
             Outcome::Failed => kept.failure == result.reason,
+            Outcome::Stopped if self.task.kept_stop.is_some() => {
+                kept.failure == result.reason
+                    && (kept.covers_checks || self.summary.check_state() != CheckStatus::Failed)
+            }
             _ => false,
         };
         let Some((kept, checkpoint)) = self.valid_acceptance().filter(covers).zip(result.checkpoint.clone())

@@ -194,13 +194,11 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .unwrap_or_default();
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let step = previous.as_ref().and_then(|previous| previous.step.clone());
-    let mut task = TaskRecord::for_run(
-        tx.state(),
-        &runner.spec,
-        previous.as_ref().map(|previous| previous.task.clone()),
-    );
+    let earlier_task = previous.as_ref().map(|previous| previous.task.clone());
+    let mut task = TaskRecord::for_run(tx.state(), &runner.spec, earlier_task);
     if let Some(previous) = &previous {
         task.keep_pull(tx.state(), &previous.spec, &runner.spec);
+        task.kept_stop = previous.stop_to_keep(tx.state(), &runner.spec);
     }
     let (created_by, created_at, resume_point, mut summary) = match previous {
         Some(previous) => (previous.created_by, previous.created_at, previous.resume_point, previous.summary),

@@ -4,18 +4,20 @@
 use serde::Serialize;
 
 use super::report::is_question;
-use super::{Mode, SessionRecord, SessionState, Workspace, checks};
+use super::run::Purpose;
+use super::{Mode, SessionRecord, SessionState, Workspace, checks, mailbox};
 use crate::apply::tx::Tx;
 use crate::event::EventKind;
-use crate::id::Epoch;
+use crate::id::{Epoch, RunnerId};
 use crate::identity::Actor;
 use crate::migration::OldRule;
-use crate::runner::{Exit, RunnerRecord, RunnerState, Want};
+use crate::runner::{Exit, RunnerRecord, RunnerSpec, RunnerState, Want};
 use crate::state::State;
 use crate::time::Millis;
 
 /// See docs/concepts/checks.md.
 const CHECKS_FAILED_EXIT_CODE: i32 = 10;
+const STOPPED_EARLY: &str = "it was stopped before it had finished";
 
 /// docs/concepts/results.md explains each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -50,6 +52,15 @@ pub struct Acceptance {
     pub reason: Option<String>,
     /// The files at that moment. The person may have mended them.
     pub checkpoint: String,
+}
+
+/// The stop of a task's last request. It outlasts checks and updates, since those do not finish that request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct KeptStop {
+    /// The one that was stopped.
+    pub runner: RunnerId,
+    /// As in [`TaskResult`].
+    pub reason: String,
 }
 
 impl Outcome {
@@ -180,6 +191,36 @@ impl SessionRecord {
         remarks
     }
 
+    /// The stop that still holds once a run with the spec `next` has ended.
+    pub(super) fn stop_to_keep(&self, state: &State, next: &RunnerSpec) -> Option<Box<KeptStop>> {
+        let is_for_publishing = next.publishing().is_some_and(|publishing| publishing.woken);
+        let leaves_request = match next.session.as_ref()?.purpose() {
+            Purpose::Check => true,
+            // It would take the messages, and work on them.
+            Purpose::Update => mailbox::waiting_count(state, self.id) == 0,
+            _ => false,
+        };
+        if !leaves_request || is_for_publishing || state.has_old_rule(OldRule::ChecksForgetStops) {
+            return None;
+        }
+        if matches!(self.spec.session.as_ref()?.purpose(), Purpose::Check | Purpose::Update) {
+            return self.task.kept_stop.clone();
+        }
+        // Only its checks were stopped, so they are all that it lacks.
+        if self.has_finished_requests() {
+            return None;
+        }
+        // An accepted result has the reason too.
+        let reason = self.result(state)?.reason.filter(|reason| reason.starts_with(STOPPED_EARLY))?;
+        Some(Box::new(KeptStop { runner: self.runner?, reason }))
+    }
+
+    /// Whether its result is the stop of an earlier run.
+    pub(super) fn stays_stopped(&self) -> bool {
+        let (Some(stop), Some(result)) = (&self.task.kept_stop, &self.task.result) else { return false };
+        result.reason.as_ref() == Some(&stop.reason)
+    }
+
     /// The reason of a result for which lists show the session as `failed`.
     pub(super) fn shown_failure(&self) -> Option<&String> {
         let result = self.task.result.as_ref().filter(|_| self.is_task() && self.has_succeeded)?;
@@ -225,7 +266,7 @@ pub(crate) fn is_good_exit(state: RunnerState, exit: Option<&Exit>) -> bool {
 fn decide(state: &State, session: &SessionRecord, runner: Option<&RunnerRecord>) -> Option<TaskResult> {
     let has_exited_well =
         runner.map_or(session.has_succeeded, |runner| is_good_exit(runner.state, runner.exit.as_deref()));
-    let failure = if let Some(cause) = session.skipped_because() {
+    let mut failure = if let Some(cause) = session.skipped_because() {
         Some((Outcome::Skipped, cause.clone()))
     } else if !has_exited_well {
         Some(failure_of_exit(session, runner))
@@ -238,6 +279,17 @@ fn decide(state: &State, session: &SessionRecord, runner: Option<&RunnerRecord>)
     } else {
         return None;
     };
+    if let Some(stop) = &session.task.kept_stop {
+        // A check or an update that has itself gone wrong says so.
+        let is_carried_out = match &failure {
+            Some((Outcome::ChecksFailed, _)) => true,
+            Some((Outcome::Unstored, _)) => false,
+            _ => has_exited_well,
+        };
+        if is_carried_out {
+            failure = Some((Outcome::Stopped, stop.reason.clone()));
+        }
+    }
     Some(TaskResult {
         outcome: failure.as_ref().map_or(Outcome::Succeeded, |(outcome, _)| *outcome),
         reason: failure.map(|(_, reason)| reason),
@@ -264,7 +316,7 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
         let what = if session.has_chat_ended_between_turns() {
             "its chat was stopped between turns"
         } else {
-            "it was stopped before it had finished"
+            STOPPED_EARLY
         };
         return (Outcome::Stopped, format!("{what} ({cause})"));
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use super::change::KeptAcceptance;
 use super::check_run::CheckRun;
-use super::result::TaskResult;
+use super::result::{KeptStop, TaskResult};
 use super::run::Purpose;
 use super::{Mode, SessionRecord, Summary};
 use crate::forge::ContributionRecord;
@@ -25,6 +25,8 @@ pub struct TaskRecord {
     pub result: Option<Box<TaskResult>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_acceptance: Option<Box<KeptAcceptance>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept_stop: Option<Box<KeptStop>>,
     /// The ids of the warnings that a person has dismissed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub dismissed_warnings: Vec<String>,

@@ -6,7 +6,7 @@ use stratavore_model::session::change::{Change, ChangeAction, KeptAcceptance, Wa
 use stratavore_model::session::check_run::{CheckRun, CheckRunSpec, Revision, Verdict};
 use stratavore_model::session::plan::Plan;
 use stratavore_model::session::report::TaskReport;
-use stratavore_model::session::result::{Acceptance, Outcome, TaskResult};
+use stratavore_model::session::result::{Acceptance, KeptStop, Outcome, TaskResult};
 use stratavore_model::session::run::{AgentNeed, BusyHost, Conversation, LimitOrder};
 use stratavore_model::session::task::Kind;
 use stratavore_model::session::{Hold, LimitSource, Mode};
@@ -87,6 +87,7 @@ message!(Opinion as Opinion { profile, findings, problem, rounds });
 message!(TaskResult as TaskResult { outcome, reason, epoch, checkpoint, acceptance });
 message!(Acceptance as Acceptance { by, at: at_ms, reason, checkpoint });
 message!(KeptAcceptance as KeptAcceptance { acceptance, tree, base, failure, covers_checks });
+message!(KeptStop as KeptStop { runner, reason });
 message!(Change as SessionChange {
     tree, base, branch, title, description, description_is_cut, checks, report, warnings, has_gap, commands
 });

@@ -121,6 +121,20 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
 }
 
 #[test]
+fn a_check_leaves_a_stopped_task_stopped() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    farm.cli(&["run", "-d", "run: touch half; sleep 600"]).ok();
+    farm.await_session("web-1", "working", |session| session["state"] == "working");
+    eventually_true("the turn", TIMEOUT, || farm.beside("web-1", "ls").contains("half"));
+    farm.rest("web-1");
+    assert_screen(farm.cli(&words("sessions check web-1")), 1, &["web-1: stopped", "passed: test ! -e bad"]);
+    farm.beside("web-1", "touch bad");
+    assert_screen(farm.cli(&words("sessions check web-1")), 10, &["web-1: stopped", "test ! -e bad"]);
+    let session = farm.session("web-1");
+    assert!(session["state"] == "resting" && session["status_reason"]["kind"] == "stopped", "{session}");
+}
+
+#[test]
 fn a_message_to_a_colleagues_live_chat_says_who_pays() {
     let Some(farm) = with_check(SessionFarm::start) else { return };
     farm.cli(&words("launch web --from . --chat -d --name talk -- claude")).ok();

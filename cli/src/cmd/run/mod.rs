@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use stratavore_adapter::AgentChoice;
+use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{Checks, CostLimit, ListAttemptsRequest, Session, StartTaskRequest};
 
 use self::changes::Changes;
@@ -335,6 +336,9 @@ fn exit_code(session: &Session) -> Option<u8> {
         _ if result.succeeded && is_unpublished => NOT_PUBLISHED,
         _ if result.succeeded => Exit::Ok.code(),
         "checks_failed" => CHECKS_FAILED,
+        "stopped" if result.checks.as_ref().is_some_and(|checks| checks.state() == CheckStatus::Failed) => {
+            CHECKS_FAILED
+        }
         "needs_answer" => NEEDS_ANSWER,
         _ => Exit::Generic.code(),
     })

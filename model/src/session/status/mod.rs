@@ -314,7 +314,7 @@ impl SessionRecord {
 
     /// `None` unless its last run was stopped on purpose.
     fn cause_of_stop<'a>(&self, state: &'a State) -> Option<Reason<'a>> {
-        let runner = self.runner.and_then(|id| state.runner(id));
+        let runner = self.judged_runner(state);
         let is_overdue = runner.is_some_and(|runner| runner.run_details.overdue);
         if is_overdue || self.has_ended_for(state, MAX_RUNTIME) {
             Some(Reason::TimeLimit)
@@ -326,9 +326,17 @@ impl SessionRecord {
         }
     }
 
-    /// Whether its last runner has ended with this reason. Once that row is trimmed, only the stored result has the word.
+    /// Its last runner, unless the result is still the stop of an earlier one.
+    fn judged_runner<'a>(&self, state: &'a State) -> Option<&'a RunnerRecord> {
+        match &self.task.kept_stop {
+            Some(stop) if self.stays_stopped() => state.runner(stop.runner),
+            _ => state.runner(self.runner?),
+        }
+    }
+
+    /// Whether the judged runner has ended with this reason. Once that row is trimmed, only the stored result has the word.
     fn has_ended_for(&self, state: &State, reason: &str) -> bool {
-        if let Some(runner) = self.runner.and_then(|id| state.runner(id)) {
+        if let Some(runner) = self.judged_runner(state) {
             return !runner.is_live() && runner.reason == reason;
         }
         let stored = self.task.result.as_ref().and_then(|result| result.reason.as_ref());

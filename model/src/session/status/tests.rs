@@ -5,8 +5,10 @@ use crate::command::{
     ArchiveSession, AskAboutTask, ChargeUsage, ChooseAttempt, DrainHost, JoinSession, SetBudget, StopOverdue,
 };
 use crate::forge::{ContributionStatus, Publishing};
-use crate::lab::Lab;
 use crate::lab::tasks::{FEATURES, contest, task};
+use crate::lab::{Lab, lab_at_cluster_version};
+use crate::session::change::{Change, ChangeAction};
+use crate::session::check_run::CHECK_RUNS_FEATURE;
 use crate::session::outage::{Outage, Service};
 use crate::session::plan::Plan;
 use crate::session::report::TaskReport;
@@ -49,7 +51,10 @@ fn words(status: &Status<'_>) -> String {
 
 impl Farm {
     fn new(tasks: Vec<Task>) -> Self {
-        let mut lab = Lab::new();
+        Self::in_lab(Lab::new(), tasks)
+    }
+
+    fn in_lab(mut lab: Lab, tasks: Vec<Task>) -> Self {
         lab.create_project("tasks", 5).unwrap();
         let host = lab.add_connected_host("a", 9);
         lab.connect_with_features(host, &FEATURES);
@@ -129,6 +134,45 @@ impl Farm {
         self.lab.store_task_with("job", |summary| {
             (summary.files_changed, summary.report) = (files_changed, Some(report.into()));
         });
+    }
+
+    fn stop(&mut self) {
+        self.start();
+        self.kill("job", false);
+        self.confirm_stop("killed");
+    }
+
+    /// Resumes it. The run ends with `code`, and only the code 10 means that its checks fail.
+    fn resume(&mut self, action: Option<ChangeAction>, code: i32) {
+        self.lab.connect_with_features(self.host, &[&FEATURES[..], &[CHECK_RUNS_FEATURE]].concat());
+        let mut launch = self.lab.launch_command("tasks", 1);
+        launch.name = "job".parse().ok();
+        launch.spec = (*self.lab.session_named("job").spec).clone();
+        let own = launch.spec.session.as_mut().unwrap();
+        own.resumes = true;
+        own.run.action = action.map(Box::new);
+        self.lab.apply_as_admin(Command::Launch(launch)).unwrap();
+        self.lab.run_task(self.host, "job", code);
+        self.lab.store_task_with("job", |summary| {
+            summary.files_changed = 1;
+            summary.activity = if code == 0 { "idle" } else { "failed" }.into();
+            summary.checks =
+                Some(check_report(if code == 10 { CheckStatus::Failed } else { CheckStatus::Passed }));
+        });
+    }
+
+    fn check(&mut self, code: i32) {
+        self.resume(Some(ChangeAction::Check), code);
+    }
+
+    fn update(&mut self, code: i32) {
+        self.resume(Some(ChangeAction::Fetch { url: "u".into(), branch: None }), code);
+    }
+
+    /// Its host reports that no request is unfinished.
+    fn store_change(&mut self) {
+        let change = Change { tree: Some("t".into()), ..Change::default() };
+        self.lab.store_task_with("job", |summary| summary.change = Some(change.into()));
     }
 
     fn overrun(&mut self) {
@@ -301,6 +345,50 @@ fn a_task_that_has_ended_needs_a_person_unless_one_has_ended_it() {
             farm.end(1, 1, TaskReport::default());
             let archive = ArchiveSession { session: farm.lab.session_named("job").id, is_archived: true };
             farm.lab.apply_as_admin(Command::ArchiveSession(archive)).unwrap();
+        }),
+    ]);
+}
+
+#[test]
+fn a_stopped_task_stays_stopped_until_it_works_again() {
+    check(&[
+        ("done stopped continue", |farm| {
+            farm.stop();
+            farm.check(0);
+            farm.update(0);
+        }),
+        ("done stopped continue", |farm| {
+            farm.stop();
+            let stopped = farm.lab.runner_of("job").id;
+            farm.check(10);
+            farm.lab.state.remove(&RowKey::Runner(stopped));
+            let (session, state) = (farm.lab.session_named("job"), &farm.lab.state);
+            assert_eq!(session.shown_state(state), SessionState::Resting);
+            assert_eq!(session.shown_checks(state).0, CheckStatus::Failed);
+        }),
+        ("needs_you time_limit continue", |farm| {
+            farm.overrun();
+            farm.check(0);
+        }),
+        ("needs_you update_failed update", |farm| {
+            farm.stop();
+            farm.update(11);
+        }),
+        ("review changes diff", |farm| {
+            farm.stop();
+            farm.check(0);
+            farm.resume(None, 0);
+        }),
+        // It was stopped during its checks.
+        ("review changes diff", |farm| {
+            farm.stop();
+            farm.store_change();
+            farm.check(0);
+        }),
+        ("review changes diff", |farm| {
+            *farm = Farm::in_lab(lab_at_cluster_version(10), vec![agent("job")]);
+            farm.stop();
+            farm.check(0);
         }),
     ]);
 }

@@ -178,6 +178,10 @@ fn session_record() -> SessionRecord {
             kind: model::session::task::Kind::Task,
             earlier_pulls: vec!["p".into()],
             kept_acceptance: Some(kept_acceptance()),
+            kept_stop: Some(Box::new(model::session::result::KeptStop {
+                runner: runner_id(),
+                reason: "r".into(),
+            })),
             dismissed_warnings: vec!["1".into()],
             is_archived: true,
             check_runs: vec![check_run()],
