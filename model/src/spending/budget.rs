@@ -363,33 +363,50 @@ pub(crate) fn check_launch(
     spec: &RunnerSpec,
     no_queue: bool,
 ) -> Result<(), Rejected> {
+    let mut spent = spent_budgets(tx.state(), person, project, spec).into_iter();
+    match spent.find(|budget| budget.action == Action::Stop || no_queue) {
+        Some(budget) => {
+            let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
+            Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The budgets that would refuse or delay the first request of a run with this `spec`.
+pub(crate) fn spent_budgets<'a>(
+    state: &'a State,
+    person: &Actor,
+    project: &ProjectName,
+    spec: &RunnerSpec,
+) -> Vec<&'a Budget> {
     // A plain command, whose `agent` is "command", might never send a request.
     let Some(session) =
         spec.session.as_ref().filter(|session| session.agent != "command" && spec.exemption.is_empty())
     else {
-        return Ok(());
+        return Vec::new();
     };
-    if session.starts_without_model(tx.state()) {
-        return Ok(());
+    if session.starts_without_model(state) {
+        return Vec::new();
     }
     // The secret `CLAUDE_CODE_OAUTH_TOKEN` is the login of a Claude subscription. With a subscription, requests cost no dollars,
     // so only a token budget can refuse the launch.
     let might_have_subscription = || {
-        let secrets = secret::variables_for_runner(tx.state(), person, project);
+        let secrets = secret::variables_for_runner(state, person, project);
         let is_token = |name: &str| name.starts_with("CLAUDE_CODE_OAUTH_TOKEN");
-        if tx.state().has_old_rule(OldRule::SubscriptionByTokenOnly) {
+        if state.has_old_rule(OldRule::SubscriptionByTokenOnly) {
             return secrets.keys().any(|name| is_token(name));
         }
         // Without any key, the login is the one that the program has stored on its host.
         let names = || secrets.keys().map(|name| &name[..]).chain(spec.env.iter().map(|(name, _)| &name[..]));
         let has_key = names().any(|name| name.contains("_API_KEY") || name.contains("_AUTH_TOKEN"))
-            || secret::stored_for(tx.state(), person, project).any(|row| row.provider.is_some());
+            || secret::stored_for(state, person, project).any(|row| row.provider.is_some());
         names().any(is_token) || !has_key
     };
-    let refuses = |budget: &&Budget| {
-        (budget.action == Action::Stop || (no_queue && budget.action == Action::Park))
+    let applies = |budget: &&Budget| {
+        matches!(budget.action, Action::Stop | Action::Park)
             && budget.is_exhausted()
-            && budget.window.contains(tx.now())
+            && budget.window.contains(state.now())
             && (budget.unit == Unit::Tokens || !might_have_subscription())
     };
     let scopes = session_scopes(project.as_str(), person, session.id);
@@ -397,14 +414,10 @@ pub(crate) fn check_launch(
     // budget dates from an earlier launch. It is ignored if the file now sets no limit. It is also ignored if the file sets a
     // higher limit, because this launch then raises the budget.
     let file_limit = spec.file.as_ref().map_or(0, |file| file.tokens_per_day);
-    let file_budgets = budgets(tx.state(), Some(&project_file_scope(project.as_str())));
+    let file_budgets = budgets(state, Some(&project_file_scope(project.as_str())));
     let scopes = scopes.into_iter().chain(spec.inherited_scopes());
-    let all = scopes.flat_map(|scope| budgets(tx.state(), Some(&scope)));
-    all.chain(file_budgets.filter(|budget| (1..=budget.amount).contains(&file_limit))).find(refuses).map_or(
-        Ok(()),
-        |budget| {
-            let next = "`stratavore budget status` shows when it renews, `stratavore budget set` raises it";
-            Err(Rejected::new(Code::BudgetExhausted, format!("{budget} is spent"), next))
-        },
-    )
+    let all = scopes.flat_map(|scope| budgets(state, Some(&scope)));
+    all.chain(file_budgets.filter(|budget| (1..=budget.amount).contains(&file_limit)))
+        .filter(applies)
+        .collect()
 }

@@ -20,7 +20,9 @@ use serde::Serialize;
 use uuid::Uuid;
 
 pub use self::bill::{Bill, BillCopy, oldest_daily_charge};
-pub(crate) use self::budget::{AMOUNT_MAX, blocking_budget, check_launch, update_budget_time_zones};
+pub(crate) use self::budget::{
+    AMOUNT_MAX, blocking_budget, check_launch, spent_budgets, update_budget_time_zones,
+};
 pub use self::budget::{
     Action, Allowance, Budget, GLOBAL, Period, Unit, Window, format_dollars, is_spent, project_of_scope,
     session_scopes, time_zone_of,

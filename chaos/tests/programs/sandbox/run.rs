@@ -121,6 +121,18 @@ fn ctrl_c_leaves_the_task_running_and_a_message_reaches_it_or_a_chat() {
 }
 
 #[test]
+fn detaching_says_what_holds_the_task() {
+    let Some(farm) = with_check(SessionFarm::start) else { return };
+    farm.cli(&["run", "-d", "say: Done"]).ok().says(&["web-1 is queued or running"]);
+    farm.cli(&words("wait web-1")).ok();
+    farm.cli(&words("run -d -c web-1")).ok().says(&["web-1 has ended"]);
+    farm.cli(&words("hosts cordon host-0")).ok();
+    farm.cli(&["run", "-d", "say: Done"]).ok().says(&["web-2: it waits for a host"]);
+    farm.cli(&words("budget set daily 0")).ok();
+    farm.cli(&["run", "-d", "say: Done"]).ok().says(&["web-3: ", "does not cover", "next: "]);
+}
+
+#[test]
 fn a_check_leaves_a_stopped_task_stopped() {
     let Some(farm) = with_check(SessionFarm::start) else { return };
     farm.cli(&["run", "-d", "run: touch half; sleep 600"]).ok();

@@ -3,6 +3,7 @@
 mod changes;
 mod checks;
 mod continuation;
+mod detach;
 mod plan;
 mod prompt;
 
@@ -142,16 +143,13 @@ async fn follow_to_end(
         one => String::from_iter(one.iter().map(|only| only.session.name.as_str())),
     };
     let names = Vec::from_iter(all.iter().map(|one| one.session.name.as_str())).join(" ");
-    // A task that was just submitted may still wait for a host.
-    let state = if detach { "is queued or running" } else { "keeps running" };
-    let goes_on = format!(
-        "{name} {state}; `stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it"
-    );
+    let commands =
+        format!("`stratavore run --continue {name}` follows it, and `stratavore kill {names}` stops it");
     if detach {
         if let Some(first) = all.iter().find(|one| one.session.live) {
             view::print_message(&format!("{name}: {}", setting_of(&first.session, all.len())));
         }
-        view::print_message(&goes_on);
+        Box::pin(detach::report(app, &name, &all, &commands)).await;
         match app.output() {
             Output::Table => view::print(&format!("{name}\n"))?,
             Output::Json => {
@@ -166,7 +164,7 @@ async fn follow_to_end(
             setting_of(&first.session, all.len())
         ));
     }
-    let interrupt = OnInterrupt::say(goes_on);
+    let interrupt = OnInterrupt::say(format!("{name} keeps running; {commands}"));
     let ended = Box::pin(async {
         let mut questions = Questions::default();
         follow(app, &mut all, &mut questions).await?;

@@ -171,6 +171,7 @@ impl SessionRecord {
 
     fn while_working<'a>(&'a self, state: &'a State) -> Status<'a> {
         let wait = self.wait(state);
+        let wait = self.budget_ahead(state, wait.as_ref()).map(Wait::Budget).or(wait);
         let Some(owner) = self.owning_runner(state) else { return Status::of_wait(wait) };
         let asks = |reason| Status::new(Stage::NeedsYou, reason, vec![Action::Inbox]);
         // No answer would reach it.

@@ -103,11 +103,15 @@ impl Farm {
     }
 
     fn set_budget(&mut self, amount: u64) {
+        self.set_budget_in(Unit::MicroUsd, amount);
+    }
+
+    fn set_budget_in(&mut self, unit: Unit, amount: u64) {
         let since = self.lab.state.now();
         let budget = SetBudget {
             scope: "global".into(),
             period: Period::Hourly,
-            unit: Unit::MicroUsd,
+            unit,
             amount,
             action: None,
             time_zone: "UTC".into(),
@@ -248,6 +252,15 @@ fn a_task_that_has_not_ended_says_what_it_waits_for() {
         ("needs_you budget budgets", |farm| {
             farm.set_budget(450_000);
             farm.request(500_000);
+        }),
+        ("needs_you budget budgets", |farm| farm.set_budget_in(Unit::Tokens, 0)),
+        ("needs_you budget budgets", |farm| {
+            farm.set_budget_in(Unit::Tokens, 0);
+            farm.start_as("starting", |_| {});
+        }),
+        ("working waiting_for_host follow", |farm| {
+            farm.set_budget_in(Unit::Tokens, 0);
+            farm.set_budget_in(Unit::Tokens, 1000);
         }),
         ("working resuming follow", |farm| {
             farm.set_budget(450_000);

@@ -6,8 +6,9 @@ use crate::inbox::concern::Concern;
 use crate::quota::{Excess, Usage};
 use crate::session::outage::Outage;
 use crate::session::parking::{self, Parked};
+use crate::session::run::Purpose;
 use crate::session::{SessionRecord, SessionState};
-use crate::spending::{Budget, Cost, blocking_budget, find_meter};
+use crate::spending::{Budget, Cost, blocking_budget, find_meter, spent_budgets};
 use crate::{
     HostRecord, LostReason, Millis, OnDisconnect, RunnerRecord, RunnerState, State, Want, might_run_on_clone,
 };
@@ -265,6 +266,22 @@ impl SessionRecord {
             SessionState::Throttled => Some(self.wait_for_provider(state)),
             _ => None,
         }
+    }
+
+    /// The spent budget that awaits a task which has yet to begin. Neither a host nor a quota would then help it.
+    pub(super) fn budget_ahead<'a>(&self, state: &'a State, wait: Option<&Wait<'_>>) -> Option<&'a Budget> {
+        let owner = self.owning_runner(state)?;
+        let is_about_to_begin =
+            matches!(self.shown_state(state), SessionState::Pending | SessionState::Starting)
+                && matches!(wait, None | Some(Wait::Host | Wait::RunnerQuota | Wait::Quota(_)));
+        if !is_about_to_begin
+            || !matches!(owner.spec.session.as_ref()?.purpose(), Purpose::Work | Purpose::Plan)
+        {
+            return None;
+        }
+        // A cost limit asks its question once the request is held back.
+        let spent = spent_budgets(state, &owner.created_by, &owner.project, &owner.spec);
+        spent.into_iter().find(|budget| budget.increment.is_none())
     }
 
     /// Whether it waits for other tasks, a host, a quota or a budget. A budget can also hold it on its host.
