@@ -7,6 +7,7 @@
 mod advance;
 mod ci;
 mod contribution;
+pub mod default_branch;
 mod events;
 mod facts;
 #[cfg(test)]

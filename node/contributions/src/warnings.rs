@@ -1,6 +1,6 @@
 //! Says when a project is connected what would otherwise fail at its first pull request.
 
-use stratavore_forge::{BranchRules, Forge, JobKey, Limitation, Result, SigningKey, text};
+use stratavore_forge::{BranchRules, Error, Forge, JobKey, Limitation, Result, SigningKey, text};
 use stratavore_model::forge::ForgeRules;
 
 use crate::ci::is_named;
@@ -20,6 +20,8 @@ pub struct Survey {
     lacks_key: bool,
     /// The named reviewers who may not write.
     strangers: Vec<String>,
+    /// An existing branch whose name is a folder of the cluster's branches, which git cannot have both of.
+    blocking_branch: Option<String>,
 }
 
 impl Survey {
@@ -37,6 +39,14 @@ impl Survey {
         if let Some(key) = &rules.signing_key {
             let key = SigningKey::parse(key.reveal())?;
             survey.lacks_key = !forge.signing_keys().await?.iter().any(|public| key.matches(public));
+        }
+        let prefix = rules.branch_prefix();
+        for (end, _) in prefix.match_indices('/') {
+            match forge.branch_head(&prefix[..end]).await {
+                Ok(_) => survey.blocking_branch = Some(prefix[..end].into()),
+                Err(Error::Gone(_)) => {}
+                Err(error) => return Err(error),
+            }
         }
         for login in &rules.reviewers {
             if !login.contains('/') && !forge.may_write(login).await? {
@@ -146,6 +156,9 @@ impl Survey {
         let branches = format!("{}*", rules.branch_prefix());
         let all = [self.of_pushes(&set, rules), self.of_merges(&set, rules)].concat();
         let mut warnings = Vec::from_iter(all.into_iter().filter_map(|(holds, text)| holds.then_some(text)));
+        warnings.extend(self.blocking_branch.iter().map(|name| {
+            format!("the repository has a branch {name}, so git refuses every branch {branches}; {set} --branch-prefix PREFIX")
+        }));
         warnings.extend(self.ci_error.iter().map(|error| {
             format!(
                 "the CI definition of {base} is invalid for the bot, so its pipelines will fail: {:.300}; next: \

@@ -154,6 +154,14 @@ impl Api {
             self.confirm_state_is_current().await?;
             notes = self.raft.read(|state| persons::inherit(state, caller.actor(), &request.project, spec));
         }
+        if request
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.session.as_ref())
+            .is_some_and(|session| session.id.is_empty() && session.publishing.is_some())
+        {
+            Box::pin(self.follow_default_branch(&request.project)).await;
+        }
         self.choose_isolation(request)?;
         if let Some((spec, project)) = request.spec.as_ref().zip(request.project.parse().ok()) {
             notes

@@ -7,13 +7,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use stratavore_checkpoint::{Examination, Push, Remote, Signer, Target};
 use stratavore_contributions::loops::{Cluster, Failure, Result};
-use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Run, Turn};
+use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Run, Setting, Turn};
 use stratavore_forge::{Account, SigningKey};
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::{
     AdoptSession, AdvancePull, AnswerQuestion, PullLaunch, RecordPoll, ResetBudget, SetBudget,
 };
-use stratavore_model::forge::{ContributionRecord, ForgeRules, Publishing};
+use stratavore_model::forge::{ContributionRecord, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
 use stratavore_model::spending::{Action, Period, Unit, Window};
 use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord};
@@ -209,8 +209,8 @@ impl Cluster for ProjectCluster {
         self.term.now().0
     }
 
-    fn rules(&self) -> Option<ForgeRules> {
-        self.term.raft.read(|state| Some(state.forge(&self.project)?.with_current_links(state).rules))
+    fn setting(&self) -> Option<Setting> {
+        self.term.raft.read(|state| crate::forges::setting(state, &self.project))
     }
 
     fn contributions(&self) -> Vec<Arc<Contribution>> {

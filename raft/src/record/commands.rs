@@ -126,7 +126,7 @@ commands! {
     RecordAction { action, details }
     ConnectForge { project, login, rules, secret_key, since }
     DisconnectForge { project }
-    RecordPoll { project, cursor, problem, is_alarm, is_poke }
+    RecordPoll { project, cursor, problem, is_alarm, is_poke, default_branch, removed_branch }
     PublishSession { session, wording }
     AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks, measures }
     RecordOverlaps { session, overlaps }

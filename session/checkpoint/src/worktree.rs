@@ -280,7 +280,14 @@ pub fn switch_to_new_branch(tree: &Path, name: &str) -> Result<()> {
             .with_config("user.name", "Stratavore")
             .with_config("user.email", "stratavore@localhost")
     };
-    if let Some(head) = repository.resolve("HEAD")? {
+    let head = repository.resolve("HEAD")?;
+    // Git cannot have both the branches `a` and `a/b`. The person's own clone still has the one that is dropped here.
+    if let Some((folder, _)) = branch_ref.rsplit_once('/')
+        && repository.resolve(folder)?.is_some()
+    {
+        git("update-ref --no-deref -d").args([folder]).run()?;
+    }
+    if let Some(head) = head {
         git("update-ref --create-reflog").args([&branch_ref, &head]).run()?;
     }
     git("symbolic-ref HEAD").args([&branch_ref]).run().map(drop)

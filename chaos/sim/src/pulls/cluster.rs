@@ -12,7 +12,6 @@ use stratavore_contributions::{
 };
 use stratavore_journal::publishing::{Image, Statement, ThreadReply, TurnReport};
 use stratavore_model::command::RecordPoll;
-use stratavore_model::forge::ForgeRules;
 use stratavore_model::{Millis, RunnerId};
 use uuid::Uuid;
 
@@ -177,8 +176,8 @@ impl Cluster for Leader {
         self.world.now_ms()
     }
 
-    fn rules(&self) -> Option<ForgeRules> {
-        Some(self.world.state().cluster.forge.rules.clone())
+    fn setting(&self) -> Option<Setting> {
+        Some(self.project().setting)
     }
 
     fn contributions(&self) -> Vec<Arc<Contribution>> {

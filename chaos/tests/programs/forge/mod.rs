@@ -23,6 +23,7 @@ macro_rules! on_each_forge {
 }
 
 mod bad_input;
+mod branches;
 mod changes;
 mod check_runs;
 mod evidence;

@@ -100,6 +100,10 @@ async fn publish(
     contribution: &Contribution,
     mut session: Session,
 ) -> Result<()> {
+    // The default branch may have been renamed while the session worked. The next round reads the row again.
+    if contribution.status.number == 0 && project.follow_default_branch().await? {
+        return Ok(());
+    }
     let mut turn = Turn::default();
     let outcome = match Box::pin(attempt(project, contribution, &mut session, &mut turn)).await {
         Err(Failure::Refused(reason)) => Outcome::Refused(reason),

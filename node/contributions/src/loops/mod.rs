@@ -16,7 +16,6 @@ use stratavore_checkpoint::{Examination, Push, Target};
 use stratavore_forge::Forge;
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
-use stratavore_model::forge::ForgeRules;
 use stratavore_settings::backoff::doubled;
 
 pub use self::git::GitLoop;
@@ -24,7 +23,7 @@ pub use self::poll::PollLoop;
 pub use self::write::WriteLoop;
 use crate::contribution::Contribution;
 use crate::facts::{Act, Facts, Orders, Setting, Turn};
-use crate::messages;
+use crate::{default_branch, messages};
 
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 const RETRY_PAUSE_MAX: Duration = Duration::from_mins(1);
@@ -50,7 +49,7 @@ pub type Result<T> = std::result::Result<T, Failure>;
 pub trait Cluster: Sync {
     fn now_ms(&self) -> u64;
     /// `None` once the project is disconnected.
-    fn rules(&self) -> Option<ForgeRules>;
+    fn setting(&self) -> Option<Setting>;
     fn contributions(&self) -> Vec<Arc<Contribution>>;
     fn contribution(&self, id: &str) -> Option<Arc<Contribution>>;
     fn facts(&self, contribution: &Contribution) -> Facts;
@@ -113,6 +112,15 @@ impl<C> std::fmt::Debug for Project<'_, C> {
 }
 
 impl<C: Cluster> Project<'_, C> {
+    fn with_newest_setting(&self) -> Result<Self> {
+        let newest = self.cluster.setting().ok_or(Failure::Outdated)?;
+        let mut setting = self.setting.clone();
+        setting.forge.rules = newest.forge.rules;
+        setting.forge.login.default_branch = newest.forge.login.default_branch;
+        setting.base_branch = newest.base_branch;
+        Ok(Self { setting, ..*self })
+    }
+
     fn facts(&self, contribution: &Contribution) -> Facts {
         Facts {
             is_at_cap: contribution.is_at_cap(&self.setting, || self.cluster.contributions()),
@@ -149,6 +157,16 @@ impl<C: Cluster> Project<'_, C> {
                 result => return result,
             }
         }
+    }
+
+    /// Records a new default branch. Returns whether there is one, which outdates the setting and the rows that were read.
+    async fn follow_default_branch(&self) -> Result<bool> {
+        let Some(change) = default_branch::find_change(self.forge, &self.setting.forge).await? else {
+            return Ok(false);
+        };
+        self.cluster.record(change).await?;
+        // A cluster of the previous version keeps the old name.
+        Ok(self.cluster.setting().is_none_or(|now| now.forge.login != self.setting.forge.login))
     }
 
     /// Shows why the contribution waits. If even that fails, the next attempt shows it.

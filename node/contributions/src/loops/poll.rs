@@ -64,11 +64,10 @@ impl PollLoop {
             (!problem.is_empty() && (is_login || is_overdue || forge.is_alarm), cursor.cast_unsigned());
         if (cursor, &problem, is_alarm) != (forge.cursor, &forge.problem, forge.is_alarm) {
             let poll = RecordPoll {
-                project: forge.project.clone(),
                 cursor,
                 problem: Some(problem),
                 is_alarm,
-                is_poke: false,
+                ..RecordPoll::new(forge.project.clone())
             };
             // The next round finds the same difference.
             project.cluster.record(poll).await.ok();
@@ -116,16 +115,16 @@ impl PollLoop {
             thread => thread?,
         };
         // A comment may be newer than the round, and rely on a link or a rule that was set just before it.
-        let mut setting = project.setting.clone();
-        setting.forge.rules = project.cluster.rules().ok_or(Failure::Outdated)?;
-        let project = &Project { setting, ..*project };
+        let mut project = project.with_newest_setting()?;
         // What follows the end of one contribution begins another.
         for _ in 0..if thread.is_open() { 1 } else { 2 } {
-            let mut reader = EventReader::new(&thread, &project.setting, &project.cluster.contributions());
-            reader.trust.rights.clone_from(rights);
-            // A reader's request costs one question, and no more.
-            let requesters = reader.requesters();
-            reader.trust.ask_about(project.forge, requesters.iter().collect()).await?;
+            if begin_reading(&project, &thread, rights).await?.begins_work()
+                && project.follow_default_branch().await?
+            {
+                project = project.with_newest_setting()?;
+            }
+            let project = &project;
+            let mut reader = begin_reading(project, &thread, rights).await?;
             if let Some(id) = reader.contribution_id() {
                 reader.trust.ask_about(project.forge, trust::speakers(&thread)).await?;
                 Box::pin(look_up(project, &thread, &mut reader)).await?;
@@ -207,6 +206,21 @@ impl PollLoop {
         }
         result
     }
+}
+
+/// Finds out who of the thread's requesters may steer. `rights` has the answers so far, by login.
+async fn begin_reading<'a>(
+    project: &'a Project<'_, impl Cluster>,
+    thread: &'a Thread,
+    rights: &mut BTreeMap<String, bool>,
+) -> Result<EventReader<'a>> {
+    let mut reader = EventReader::new(thread, &project.setting, &project.cluster.contributions());
+    reader.trust.rights.clone_from(rights);
+    // A reader's request costs one question, and no more.
+    let requesters = reader.requesters();
+    reader.trust.ask_about(project.forge, requesters.iter().collect()).await?;
+    rights.clone_from(&reader.trust.rights);
+    Ok(reader)
 }
 
 async fn look_up(
