@@ -7,7 +7,7 @@ use clap::Args;
 use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{ListPullsRequest, PublishSessionRequest};
 
-use super::launch::uncommitted;
+use super::launch::uncommitted::{self, OnUncommitted};
 use crate::app::App;
 use crate::errors::{Exit, Failure, OK, Result};
 use crate::filter::one_line;
@@ -26,6 +26,9 @@ pub(crate) struct PrArgs {
     /// The same for the description, in Markdown.
     #[arg(long, value_name = "TEXT", requires = "session", allow_hyphen_values = true)]
     description: Option<String>,
+    /// Also publish what was uncommitted when the session began, without asking.
+    #[arg(long, requires = "session")]
+    include_uncommitted: bool,
     /// Do not wait for the pull request.
     #[arg(short = 'd', long, requires = "session")]
     detach: bool,
@@ -62,8 +65,10 @@ pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
 
 async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
     let session = Box::pin(session::get_or_adopt(app, name)).await?;
+    let mut include_uncommitted = args.include_uncommitted;
     if session.pull.is_none() {
-        Box::pin(uncommitted::warn_for_session(app, &session)).await;
+        let on_uncommitted = OnUncommitted::from_option(args.include_uncommitted);
+        include_uncommitted |= Box::pin(uncommitted::confirm_session(app, &session, on_uncommitted)).await?;
     }
     let call = async |channel, request_id| {
         client::forges(channel)
@@ -72,6 +77,7 @@ async fn publish(app: &App, name: &str, args: &PrArgs) -> Result<ExitCode> {
                 session_id: session.id.clone(),
                 title: args.title.clone(),
                 description: args.description.clone(),
+                include_uncommitted,
             })
             .await
     };

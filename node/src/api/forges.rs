@@ -5,21 +5,19 @@ use std::collections::BTreeMap;
 use stratavore_contributions::warnings::Survey;
 use stratavore_contributions::webhook_secret;
 use stratavore_forge::{Access, Address, Error, Kind, SigningKey, WebhookProof};
-use stratavore_model::command::{ConnectForge, DisconnectForge, PublishSession, RecordPoll};
-use stratavore_model::forge::Wording;
+use stratavore_model::command::{ConnectForge, DisconnectForge, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
 use stratavore_model::state::query::require_project;
 use stratavore_model::{Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State};
 use stratavore_proto::v1::{
     ConnectForgeRequest, ConnectForgeResponse, DisconnectForgeRequest, DisconnectForgeResponse,
     GetOutcomesRequest, GetOutcomesResponse, ListForgesRequest, ListForgesResponse, ListPullsRequest,
-    ListPullsResponse, PublishSessionRequest, PublishSessionResponse,
+    ListPullsResponse,
 };
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate};
 use crate::convert::credentials::Run;
-use crate::convert::session::parse_session_id;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
 use crate::gate::Permit;
@@ -348,28 +346,6 @@ impl Api {
         Ok(ListForgesResponse { forges: self.raft.read(list) })
     }
 
-    pub(crate) async fn publish_session(
-        &self,
-        caller: Authorized<Operate>,
-        request: PublishSessionRequest,
-    ) -> Result<PublishSessionResponse, ApiError> {
-        let session = parse_session_id(&request.session_id)?;
-        let wording = Some(Wording { title: request.title, description: request.description });
-        let wording = wording.filter(|wording| *wording != Wording::default());
-        let respond = |state: &State, _: &_| {
-            Some(PublishSessionResponse {
-                pull: Some(forge::pull_to_proto(state.contribution_of(state.session(session)?)?, state)),
-            })
-        };
-        self.propose_and_respond(
-            &caller,
-            &request.request_id,
-            Ok(Command::PublishSession(PublishSession { session, wording })),
-            respond,
-        )
-        .await
-    }
-
     pub(crate) async fn list_pulls(
         &self,
         caller: Authorized<Operate>,
@@ -427,19 +403,17 @@ impl Api {
         let denied = || {
             ApiError::Denied("the signature is not that of this project's webhook; `stratavore forge set PROJECT` shows its secret".into())
         };
-        let poke = RecordPoll {
-            project: row.ok_or_else(denied)?.project,
-            cursor: 0,
-            problem: None,
-            is_alarm: false,
-            is_poke: true,
-        };
+        self.record_poll(RecordPoll { is_poke: true, ..RecordPoll::new(row.ok_or_else(denied)?.project) })
+            .await
+    }
+
+    pub(super) async fn record_poll(&self, poll: RecordPoll) -> Result<(), ApiError> {
         let entry = Entry {
             actor: Actor::Node(self.node),
             request_id: None,
             at: id::now(),
             term: None,
-            command: Command::RecordPoll(poke),
+            command: Command::RecordPoll(poll),
         };
         Ok(Box::pin(self.raft.propose(entry)).await.map(drop)?)
     }

@@ -38,6 +38,7 @@ mod previews;
 mod profiles;
 mod projects;
 mod providers;
+mod publishing;
 mod quotas;
 mod resolve;
 pub(crate) mod runner_calls;

@@ -11,7 +11,7 @@ use stratavore_proto::v1::{self, LaunchChoices, RunnerSpec, SessionOrigin};
 use stratavore_settings::project::ProjectFile;
 
 use super::LaunchArgs;
-use super::uncommitted::{OnUncommitted, confirm_publishing};
+use super::uncommitted::{self, OnUncommitted};
 use super::uploads::{Uploaded, Uploads, local_project, project_to_upload};
 use crate::app::App;
 use crate::args::value;
@@ -71,6 +71,9 @@ pub(crate) struct SessionArgs {
     /// Publish the work as a pull request on the project's forge.
     #[arg(long)]
     pub(crate) pr: bool,
+    /// Let the pull request have your uncommitted work too, without asking.
+    #[arg(long, help_heading = heading::SESSION)]
+    pub(crate) include_uncommitted: bool,
     /// Use the options and instructions of this profile; `stratavore profiles` lists them.
     #[arg(long, value_name = "NAME", add = crate::complete::profiles(), help_heading = heading::SESSION)]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -161,6 +164,35 @@ pub(super) async fn expected_specs(
     attempts(spec, choices)?.into_iter().map(expected).collect()
 }
 
+/// Asks about the uncommitted work in the files that a launch with a pull request starts from.
+async fn confirm_publishing(
+    app: &App,
+    launch: &LaunchArgs,
+    from: Option<&Path>,
+    project: &v1::Project,
+) -> Result<()> {
+    let on_uncommitted = OnUncommitted::from_option(launch.session.include_uncommitted);
+    for name in &launch.workflow.after {
+        // The node reports a task that is missing. A published one was asked about already.
+        if let Ok(predecessor) = Box::pin(crate::session::get(app, name)).await
+            && predecessor.pull.is_none()
+        {
+            Box::pin(uncommitted::confirm_session(app, &predecessor, on_uncommitted)).await?;
+        }
+    }
+    if !launch.workflow.after.is_empty() {
+        return Ok(());
+    }
+    match from {
+        Some(dir) => {
+            let local = Project { dir: dir.into(), uploaded: None };
+            let uploaded = if launch.session.whole_repository { local.root() } else { dir };
+            uncommitted::confirm_directory(app, uploaded, on_uncommitted)
+        }
+        None => Ok(()),
+    }
+}
+
 /// Uploads the person's settings for the coding agent and the `--from` directory, and returns the spec and the choices of the
 /// request.
 pub(super) async fn prepare_session(
@@ -187,10 +219,8 @@ pub(super) async fn prepare_session(
     let specs = Box::pin(expected_specs(app, &spec, &choices, &project)).await?;
     // A profile can ask for the pull request too.
     let publishes = specs.iter().filter_map(|spec| spec.session.as_ref()).any(|own| own.publishing.is_some());
-    if let Some(dir) = from.as_ref().filter(|_| publishes && choices.after.is_empty()) {
-        let local = Project { dir: dir.clone(), uploaded: None };
-        let uploaded = if launch.session.whole_repository { local.root() } else { dir };
-        confirm_publishing(app, uploaded, OnUncommitted::Warn)?;
+    if publishes {
+        Box::pin(confirm_publishing(app, launch, from.as_deref(), &project)).await?;
     }
     for (number, of_attempt) in specs.iter().enumerate().filter(|(_, spec)| spec.session.is_some()) {
         let local = match from.clone() {

@@ -1,8 +1,7 @@
-//! Names the uncommitted work that a launch or `pr` would publish. Nobody looks at the branch before it is pushed, and a file such as
-//! `.env` is easily forgotten.
+//! Gets a person's consent before their uncommitted work is published. Nobody looks at the branch before it is pushed, and a file such
+//! as `.env` is easily forgotten.
 
 use std::path::Path;
-use std::time::Duration;
 
 use stratavore_proto::v1::Session;
 
@@ -14,56 +13,84 @@ use crate::term::prompt::{Usually, can_ask, offer};
 use crate::{filter, view};
 
 const NAMES_MAX: usize = 8;
-const TIME_TO_INTERRUPT: Duration = Duration::from_secs(15);
 
-/// What a launch does about such work.
+/// What a command does about such work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OnUncommitted {
-    Warn,
-    /// At a terminal, the person must also agree.
+    /// The person has agreed beforehand.
+    Include,
+    /// Without a terminal, it refuses.
     Ask,
+    /// The terminal is in use, or is not the person's.
+    Refuse,
 }
 
-pub(crate) fn confirm_publishing(app: &App, uploaded: &Path, on_uncommitted: OnUncommitted) -> Result<()> {
+impl OnUncommitted {
+    /// For the option `--include-uncommitted`.
+    pub(crate) const fn from_option(is_given: bool) -> Self {
+        if is_given { Self::Include } else { Self::Ask }
+    }
+
+    fn confirm(self, app: &App, work: &str, other_way: &str) -> Result<()> {
+        let consequence = filter::one_line(&format!("the pull request will also have {work}"));
+        if self == Self::Include {
+            view::print_message(&consequence);
+            return Ok(());
+        }
+        if self == Self::Ask && can_ask(app) {
+            view::print_message(&consequence);
+            if offer(app, "Publish that too?", Usually::No)? {
+                return Ok(());
+            }
+        }
+        Err(Failure::new(Exit::Conflict, "nothing was started or published")
+            .cause(filter::one_line(&format!("the pull request would also have {work}")))
+            .advise(match self {
+                Self::Refuse => other_way.into(),
+                Self::Include | Self::Ask => {
+                    format!("{other_way}; to publish that too, pass --include-uncommitted")
+                }
+            }))
+    }
+}
+
+/// For a task that starts from the files in `dir`.
+pub(crate) fn confirm_directory(app: &App, dir: &Path, on_uncommitted: OnUncommitted) -> Result<()> {
     // Outside a repository nothing is uncommitted.
-    let Ok(repository) = Repository::around(uploaded) else { return Ok(()) };
-    let warning = match repository.uncommitted_paths(uploaded) {
+    let Ok(repository) = Repository::around(dir) else { return Ok(()) };
+    let work = match repository.uncommitted_paths(dir) {
         Ok(paths) if paths.is_empty() => return Ok(()),
         Ok(paths) => format!("your uncommitted work: {}", view::name_first(&paths, NAMES_MAX)),
-        // Git refuses another user's repository, for example, which need not stop the launch.
+        // Git refuses another user's repository, for example.
         Err(_) => "any uncommitted work, which `git status` could not list".into(),
     };
-    warn(&warning);
-    if on_uncommitted == OnUncommitted::Ask && can_ask(app) && !offer(app, "Publish that too?", Usually::No)?
-    {
-        return Err(Failure::new(Exit::Conflict, "no task was started")
-            .cause("your uncommitted work would be published")
-            .advise("run `git stash --include-untracked`, or start the task without a pull request"));
-    }
-    Ok(())
+    on_uncommitted.confirm(
+        app,
+        &work,
+        "run `git stash --include-untracked`, or start the task without a pull request",
+    )
 }
 
-/// For a session that was launched without a pull request. Scripts rely on `pr` asking nothing.
-/// So a person at a terminal gets time to interrupt it instead.
-pub(crate) async fn warn_for_session(app: &App, session: &Session) {
-    let began = format!("was uncommitted when {} began", session.name);
-    match report::uncommitted_at_start(app, session).await {
-        Ok(Some(work)) if work.files == 0 => return,
+/// For the work of a session that has no pull request. Returns false if the session has stored no files yet.
+pub(crate) async fn confirm_session(
+    app: &App,
+    session: &Session,
+    on_uncommitted: OnUncommitted,
+) -> Result<bool> {
+    let name = &session.name;
+    let work = match report::uncommitted_at_start(app, session).await {
+        Ok(None) => return Ok(false),
+        Ok(Some(work)) if work.files == 0 => return Ok(true),
         Ok(Some(work)) => {
             let names = view::name_first_of(&work.paths, NAMES_MAX, work.files as usize);
-            warn(&format!("what {began}, unless it has undone that: {names}"));
+            format!("what was uncommitted when {name} began, unless it has undone that: {names}")
         }
-        Ok(None) | Err(_) => warn(&format!("anything that {began}, which cannot be listed now")),
-    }
-    if can_ask(app) {
-        view::print_message(&format!(
-            "publishing in {} seconds; press Ctrl-C to cancel",
-            TIME_TO_INTERRUPT.as_secs()
-        ));
-        tokio::time::sleep(TIME_TO_INTERRUPT).await;
-    }
-}
-
-fn warn(work: &str) {
-    view::print_message(&filter::one_line(&format!("warning: the pull request will also have {work}")));
+        Err(_) => format!("anything that was uncommitted when {name} began, which cannot be listed now"),
+    };
+    on_uncommitted.confirm(
+        app,
+        &work,
+        &format!("run `stratavore pull {name}`, and push only what you want"),
+    )?;
+    Ok(true)
 }

@@ -16,6 +16,7 @@ use stratavore_proto::v1::{Checks, CostLimit, ListSessionsRequest, Session, Star
 
 use super::catalog::{WAIT_SECONDS, WAIT_SECONDS_MAX};
 use crate::app::App;
+use crate::cmd::launch::uncommitted::OnUncommitted;
 use crate::cmd::shared::chat::{self, FIRST_MESSAGE_BYTES_MAX, Turn};
 use crate::cmd::shared::task;
 use crate::errors::{Exit, Failure, Result};
@@ -235,7 +236,7 @@ impl<'a> Tools<'a> {
     async fn start(&self, arguments: StartArguments) -> Result<TurnJson> {
         let wait_seconds = arguments.wait_seconds.unwrap_or(0);
         let files = match arguments.files {
-            Some(Files::Here) => task::Files::CurrentDirectory,
+            Some(Files::Here) => task::Files::CurrentDirectory(OnUncommitted::Refuse),
             _ => task::Files::NotFromHere,
         };
         let mut request = arguments.into_request(self.default_project.as_deref())?;

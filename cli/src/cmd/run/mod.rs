@@ -18,6 +18,7 @@ use stratavore_proto::v1::{Checks, CostLimit, ListAttemptsRequest, Session, Star
 
 use self::changes::Changes;
 use self::prompt::Prompt;
+use super::launch::uncommitted::OnUncommitted;
 use super::launch::workflow::{Attempts, parse_attempts};
 use super::shared::follow::{Followed, OnInterrupt, follow};
 use super::shared::questions::Questions;
@@ -57,6 +58,9 @@ pub(crate) struct RunArgs {
     /// Publish the work as a pull request.
     #[arg(long)]
     pr: bool,
+    /// Let the pull request have your uncommitted work too, without asking.
+    #[arg(long, conflicts_with = "session")]
+    include_uncommitted: bool,
     /// Have the agent propose a plan first, and wait for your approval.
     #[arg(long, conflicts_with_all = ["attempts", "approve"])]
     plan: bool,
@@ -228,7 +232,9 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         (None, Some(repository)) => repository.project(app).await?,
         (named, _) => named.clone().unwrap_or_default(),
     };
-    let files = if repository.is_some() { Files::CurrentRepository } else { Files::NotFromHere };
+    let on_uncommitted = OnUncommitted::from_option(args.include_uncommitted);
+    let files =
+        if repository.is_some() { Files::CurrentRepository(on_uncommitted) } else { Files::NotFromHere };
     let mut request = to_request(args, project);
     preflight::check_task(app, &request).await?;
     request.prompt = prompt.upload(app).await?;

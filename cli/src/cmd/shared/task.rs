@@ -14,7 +14,7 @@ use uuid::Uuid;
 use super::preflight;
 use crate::app::App;
 use crate::args::isolation;
-use crate::cmd::launch::uncommitted::{OnUncommitted, confirm_publishing};
+use crate::cmd::launch::uncommitted::{self, OnUncommitted};
 use crate::cmd::launch::uploads::{self, Uploaded, Uploads};
 use crate::cmd::launch::{god_reason, tuning};
 use crate::cmd::new;
@@ -28,16 +28,16 @@ use crate::{client, cluster_reads, view};
 pub(crate) enum Files {
     /// Nothing is uploaded: the request's workspace says what the task gets.
     NotFromHere,
-    CurrentDirectory,
+    CurrentDirectory(OnUncommitted),
     /// The whole repository around the current directory.
-    CurrentRepository,
+    CurrentRepository(OnUncommitted),
 }
 
 /// Uploads the person's settings and the `files`, and names them in `request`. A project that is missing is created for the files.
 pub(crate) async fn add_uploads(app: &App, request: &mut StartTaskRequest, files: Files) -> Result<()> {
     request.god = god_reason(app)?;
-    if files != Files::NotFromHere {
-        return Box::pin(add_current_directory(app, request, files)).await;
+    if let Files::CurrentDirectory(on_uncommitted) | Files::CurrentRepository(on_uncommitted) = files {
+        return Box::pin(add_current_directory(app, request, files, on_uncommitted)).await;
     }
     // The node reports a project that is missing.
     let Some(project) = cluster_reads::fetch_project_for_launch(app, &request.project).await? else {
@@ -51,8 +51,13 @@ pub(crate) async fn add_uploads(app: &App, request: &mut StartTaskRequest, files
     Box::pin(upload_for_each_attempt(app, request, agent, local.as_ref())).await.map(drop)
 }
 
-async fn add_current_directory(app: &App, request: &mut StartTaskRequest, files: Files) -> Result<()> {
-    let is_whole_repository = files == Files::CurrentRepository;
+async fn add_current_directory(
+    app: &App,
+    request: &mut StartTaskRequest,
+    files: Files,
+    on_uncommitted: OnUncommitted,
+) -> Result<()> {
+    let is_whole_repository = matches!(files, Files::CurrentRepository(_));
     let dir = tree::check_uploadable_directory(Path::new("."))?;
     let file = uploads::project_file(&dir, is_whole_repository, &request.god)?;
     let local = uploads::project_to_upload(dir, is_whole_repository)?;
@@ -63,8 +68,7 @@ async fn add_current_directory(app: &App, request: &mut StartTaskRequest, files:
     let min_runners = 1;
     new::create_project_if_missing(app, &request.project, &local.dir, min_runners, agent).await?;
     if will_publish(app, request).await? {
-        let on_uncommitted = if is_whole_repository { OnUncommitted::Ask } else { OnUncommitted::Warn };
-        confirm_publishing(app, uploaded_dir, on_uncommitted)?;
+        uncommitted::confirm_directory(app, uploaded_dir, on_uncommitted)?;
     }
 
     let Uploaded { origin, inputs, .. } =

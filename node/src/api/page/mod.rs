@@ -26,7 +26,7 @@ pub(crate) use overview::OverviewCache;
 impl Api {
     /// Looks a session up by name or id, and checks that the caller is allowed to read it. Sessions have private content, so
     /// reading one needs the `Operate` permission.
-    async fn get_session_checked(
+    pub(super) async fn get_session_checked(
         &self,
         caller: &Authorized<Operate>,
         name_or_id: String,

@@ -38,6 +38,8 @@ export function Publish({ row, session, repository, label, close }: Props) {
       session_id: row.id,
       title: title || undefined,
       description: description || undefined,
+      // The dialog names that work.
+      include_uncommitted: true,
     });
     edits.change(() => ({}));
     close();
