@@ -124,6 +124,10 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     assert_eq!(editor.diffs(), changed);
     assert!(editor.updates("tool_call")[1].to_string().contains("added binary"));
 
+    assert_eq!(result["status"], "completed");
+    editor.turn("run: echo broken; false ;; say: tried");
+    assert_eq!(editor.updates("tool_call_update").last().unwrap()["status"], "failed");
+
     let uri = format!("file://{}/a%20b.md", work.display());
     let blocks = json!([{"type": "text", "text": HOSTILE}, {"type": "resource", "resource": {"uri": uri, "text": "unsaved"}}]);
     editor.peer.heard.clear();

@@ -11,6 +11,7 @@ use agent_client_protocol_schema::v1::{
     ContentChunk, Diff, SessionNotification, SessionUpdate, ToolCall, ToolCallContent, ToolCallLocation,
     ToolCallStatus, ToolCallUpdate, ToolCallUpdateFields, ToolKind,
 };
+use stratavore_adapter::Kind;
 use stratavore_checkpoint::{ChangedText, Checkpoint};
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Point, Record};
@@ -37,6 +38,9 @@ pub(super) struct View {
     position: Point,
     /// The ids of the tool calls that have no result yet, oldest first.
     pending_calls: VecDeque<String>,
+    agent: Kind,
+    /// The texts of the failed results in the transcript's newest line.
+    failed_results: Vec<String>,
     /// Whether the next user message in the journal came from this editor. If so, it is not sent back to the editor.
     pub(super) expects_echo: bool,
     /// The session's first checkpoint.
@@ -74,6 +78,8 @@ impl View {
             cwd,
             position,
             pending_calls,
+            agent: Kind::Command,
+            failed_results: Vec::new(),
             expects_echo: false,
             first_checkpoint: None,
             shown_checkpoint: None,
@@ -122,13 +128,30 @@ impl View {
     fn show_record(&mut self, record: Record) {
         match record {
             Record::Said { role, text } => self.show_message(&role, text),
-            // The coding agent has finished working on a message, or the session has started or ended. No tool call is running.
-            Record::Turn(_) | Record::Begin(_) | Record::End { .. } => self.complete_pending_calls(),
+            Record::Line { text, .. } => self.note_failed_results(&text),
+            Record::Begin(begin) => {
+                self.agent = Kind::parse(&begin.agent).unwrap_or(Kind::Command);
+                self.complete_pending_calls();
+            }
+            // The coding agent has finished working on a message, or the session has ended. No tool call is running.
+            Record::Turn(_) | Record::End { .. } => self.complete_pending_calls(),
             Record::Checkpoint(record) => {
                 self.first_checkpoint.get_or_insert_with(|| record.checkpoint.clone());
                 self.newest_checkpoint = Some(record.checkpoint);
             }
             _ => {}
+        }
+    }
+
+    fn note_failed_results(&mut self, line: &str) {
+        self.failed_results.clear();
+        for result in self.agent.tool_details(line).into_iter().filter(|details| details.has_failed) {
+            if !result.entry.text.is_empty() {
+                self.failed_results.push(result.entry.text);
+            } else if let Some(id) = self.pending_calls.pop_front() {
+                // No message follows for a result without text.
+                self.update_tool_call(id, ToolCallUpdateFields::new().status(ToolCallStatus::Failed));
+            }
         }
     }
 
@@ -148,10 +171,9 @@ impl View {
             "result" => match self.pending_calls.pop_front() {
                 Some(id) => {
                     let result = vec![ToolCallContent::from(text::code_block(&content))];
-                    self.update_tool_call(
-                        id,
-                        ToolCallUpdateFields::new().status(ToolCallStatus::Completed).content(result),
-                    );
+                    let has_failed = self.failed_results.contains(&content);
+                    let status = if has_failed { ToolCallStatus::Failed } else { ToolCallStatus::Completed };
+                    self.update_tool_call(id, ToolCallUpdateFields::new().status(status).content(result));
                 }
                 None => self.send(SessionUpdate::AgentMessageChunk(paragraph(&text::code_block(&content)))),
             },

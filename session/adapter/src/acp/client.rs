@@ -226,7 +226,11 @@ impl Client {
             }
         }
         if matches!(status, "completed" | "failed") {
-            effects.extend(record_call("result", &update["content"].content_text(), json!({"id": id})));
+            let mut line = json!({"id": id});
+            if status == "failed" {
+                line["failed"] = true.into();
+            }
+            effects.extend(record_call("result", &update["content"].content_text(), line));
         }
         effects
     }

@@ -12,7 +12,7 @@ use crate::adapter::{Adapter, Host, Launch, Properties};
 use crate::reader::Thread;
 use crate::steps::CallEvent;
 use crate::transcript_text::{LenientJson, TranscriptEntry};
-use crate::{Mode, Result, Start, command, files};
+use crate::{Mode, Result, Start, ToolDetails, command, files};
 use client::Client;
 
 /// The transcript's path, relative to the directory that a session provides for its coding agent (`Start::dir`). docs/internals/formats.md
@@ -30,6 +30,12 @@ impl Adapter for Acp {
             checkpointed: &[gemini::CHATS_FOLDER],
             ..Properties::default()
         }
+    }
+
+    fn tool_details(&self, line: &Value) -> Vec<ToolDetails> {
+        let role @ ("tool" | "result") = line["type"].text() else { return Vec::new() };
+        let details = ToolDetails::new(role, line["id"].text(), line["text"].text());
+        vec![ToolDetails { has_failed: line["failed"] == true, ..details }]
     }
 
     fn recognises(&self, command: &[String]) -> bool {
