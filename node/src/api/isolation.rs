@@ -70,7 +70,14 @@ pub(super) fn is_new_task(spec: &v1::RunnerSpec) -> bool {
 
 /// Gives a sandbox to each task that comes after a sandboxed one, because what that wrote must not run outside. `order` has every
 /// task after its predecessors. A task that `names_level` keeps it, and apply refuses that if it is too low.
-pub(super) fn inherit_sandboxes(state: &State, tasks: &mut [Task], order: &[usize], names_level: &[bool]) {
+/// Returns a note for each task that would otherwise have had no sandbox.
+pub(super) fn inherit_sandboxes(
+    state: &State,
+    tasks: &mut [Task],
+    order: &[usize],
+    names_level: &[bool],
+) -> Vec<String> {
+    let mut notes = Vec::new();
     for &at in order.iter().filter(|at| !names_level[**at]) {
         let project = &tasks[at].project;
         let is_sandboxed = |name: &String| {
@@ -85,11 +92,18 @@ pub(super) fn inherit_sandboxes(state: &State, tasks: &mut [Task], order: &[usiz
         };
         if tasks[at].after.iter().any(is_sandboxed) {
             let task = &mut tasks[at];
+            if !task.spec.isolation.is_sandboxed() {
+                let name = task.name.as_ref().map_or("it", |name| name.as_str());
+                notes.push(format!(
+                    "{name} runs in a sandbox, like a task that it follows: it gets that task's files, but not the host's files or network"
+                ));
+            }
             for spec in task.rivals.iter_mut().chain([&mut task.spec]) {
                 spec.isolation = spec.isolation.max(Isolation::Sandbox);
             }
         }
     }
+    notes
 }
 
 /// The spec of the session that a launch resumes or forks.

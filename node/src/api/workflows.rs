@@ -155,7 +155,10 @@ impl Api {
             tasks.push(Box::pin(self.prepare_task(caller, launch, creates, &mut notes)).await?);
         }
         let order = LaunchTasks::check(&tasks)?;
-        self.raft.read(|state| super::isolation::inherit_sandboxes(state, &mut tasks, &order, &names_level));
+        notes.extend(
+            self.raft
+                .read(|state| super::isolation::inherit_sandboxes(state, &mut tasks, &order, &names_level)),
+        );
         drop_repeated_prompts(&mut tasks);
         notes.sort();
         notes.dedup();

@@ -49,7 +49,8 @@ fn only_a_task_gets_a_sandbox_and_the_launch_or_the_project_can_decide_otherwise
     }
 
     farm.cli(&words("launch usual -d --name first --task hello")).ok();
-    assert_eq!(isolation(farm.cli(&words("launch usual -d -o json --after first -- true"))), "sandbox");
+    let follower = farm.cli(&words("launch usual -d -o json --name next --after first -- true"));
+    assert_eq!(isolation(follower.says(&["next runs in a sandbox", "not the host's files"])), "sandbox");
     farm.cli(&words("launch usual -d --workspace path --task hello")).refused(2, &["--isolation process"]);
 }
 
