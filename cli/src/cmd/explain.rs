@@ -10,8 +10,9 @@ use super::describe::RunnerArg;
 use crate::app::App;
 use crate::args::Output;
 use crate::client;
-use crate::errors::{OK, Result};
+use crate::errors::{Exit, OK, Result};
 use crate::filter;
+use crate::session;
 use crate::view;
 use crate::view::json::{self, Object};
 use crate::view::runner::RunnerJson;
@@ -43,7 +44,14 @@ pub(super) struct VerdictJson {
 /// # Errors
 /// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let answer = fetch_explanation(app, &args.runner).await?;
+    let answer = match fetch_explanation(app, &args.runner).await {
+        Err(failure) if failure.exit_status() == Exit::NotFound => {
+            let attempt = Box::pin(session::leading_attempt(app, &args.runner)).await?;
+            let runner = attempt.map(|attempt| attempt.runner).filter(|runner| !runner.is_empty());
+            fetch_explanation(app, &runner.ok_or(failure)?).await?
+        }
+        found => found?,
+    };
     match app.output() {
         Output::Json => json::print(&Object::new("Explanation", to_json(&answer)))?,
         Output::Table => view::print(&format_explanation(&answer))?,

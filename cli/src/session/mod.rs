@@ -17,8 +17,8 @@ use stratavore_proto::v1::{
 };
 
 use crate::app::App;
-use crate::client;
 use crate::errors::{Exit, Failure, Result};
+use crate::{client, view};
 
 /// Looks up a session by name, id or unique id prefix.
 pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
@@ -26,6 +26,35 @@ pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
         client::sessions(channel).get_session(GetSessionRequest { session: name.into() }).await
     };
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
+}
+
+/// The attempt whose status stands for the task `name`: the chosen one, or else one that still works or needs a person. It is for
+/// commands that only read, and the person is told which it is. `None` unless `name` is a task with attempts.
+pub(crate) async fn leading_attempt(app: &App, name: &str) -> Result<Option<Session>> {
+    let request = ListAttemptsRequest { session: name.into(), count_lines: false };
+    let task = match attempts(app, request).await {
+        Ok(task) if task.name.eq_ignore_ascii_case(name) => task,
+        Err(failure) if matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout) => {
+            return Err(failure);
+        }
+        _ => return Ok(None),
+    };
+    let mut all = Vec::new();
+    for attempt in &task.attempts {
+        all.push(get(app, &attempt.session).await?);
+    }
+    let leading = all
+        .into_iter()
+        .min_by_key(|session| (!session.chosen, view::change::reason_kind(session) == "other_attempts"));
+    if let Some(session) = &leading {
+        view::print_message(&format!(
+            "this is {}, one of {} attempts; `stratavore sessions attempts {}` compares them",
+            session.name,
+            task.attempts.len(),
+            task.name
+        ));
+    }
+    Ok(leading)
 }
 
 /// Like [`get`], but if the session is `found`, also *adopts* it: the cluster adds it to the replicated state.

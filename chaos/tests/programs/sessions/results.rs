@@ -75,6 +75,12 @@ fn w5_the_attempt_that_empties_the_test_loses_and_the_name_of_the_task_means_the
     launch(&farm, "--name lost --attempts 2 --check-rounds 0", "say: No");
     farm.cli(&words("wait lost --propagate-exit")).exits(10).says(&["no attempt"]);
     farm.cli(&words("pull lost")).refused(3, &["none of the attempts"]);
+    let shown = farm.cli(&words("sessions show lost")).ok().says(&["one of 2 attempts"]);
+    assert!(shown.stdout.contains("needs_you (attempts_failed)"), "{shown}");
+    for (task, attempt) in [("part", "part-3"), ("lost", "lost-")] {
+        let explained = farm.cli(&["explain", task]).ok();
+        assert!(explained.stdout.starts_with(attempt), "{explained}");
+    }
 }
 
 #[test]
