@@ -30,7 +30,7 @@ pub(super) fn build(
         ..Default::default()
     })?;
     if let Some(session) = super::facts::session_of(state, project, contribution) {
-        launch.spec = woken(session, is_guarded, *session.person(state) == person)?;
+        launch.spec = woken(state, session, is_guarded, *session.person(state) == person)?;
         if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
             launch.spec.token_limit = token_limit(require_forge(state, project)?);
         }
@@ -99,15 +99,19 @@ fn first(
     })
 }
 
-/// The spec of a run that takes the waiting messages and ends, in the mode that the session has.
-fn woken(session: &SessionRecord, is_guarded: bool, is_same_person: bool) -> Result<RunnerSpec, Rejected> {
-    let mut spec = stratavore_launch::lasting_settings(runner::spec_to_proto(&session.spec));
+/// The spec of the session's next run, without the variables that are personal to somebody.
+fn woken(
+    state: &State,
+    session: &SessionRecord,
+    is_guarded: bool,
+    is_same_person: bool,
+) -> Result<RunnerSpec, Rejected> {
+    let mut spec = stratavore_launch::woken_run(&crate::convert::session::to_proto(session, state));
     let may_stay = |name: &str, value: &str| {
         !is_guarded
             || !persons::is_personal(name, value)
             || (is_same_person && runner::is_for_model_proxy(name))
     };
     spec.env.retain(|var| var.value != persons::HIDDEN && may_stay(&var.name, &var.value));
-    spec.set_restart(v1::RestartPolicy::Never);
     runner::spec_from_proto(spec)
 }

@@ -6,8 +6,8 @@ mod tests;
 use stratavore_adapter::{Kind, Mode, mail};
 use stratavore_proto::v1::continue_task_request::Purpose;
 use stratavore_proto::v1::{
-    ContinueTaskRequest, InteractionStyle, Isolation, LaunchRunnersRequest, ResumeChoices, RunnerSpec,
-    Session, SessionOrigin, SessionSpec, Workspace,
+    ContinueTaskRequest, InteractionStyle, Isolation, LaunchRunnersRequest, RestartPolicy, ResumeChoices,
+    RunnerSpec, Session, SessionOrigin, SessionSpec, Workspace,
 };
 
 use crate::{Refusal, continue_from, kind_of, mode_of, required_program};
@@ -22,6 +22,8 @@ enum Style {
     Chat,
     /// Like its last run, except that a task without a message becomes a chat.
     AsBefore,
+    /// It keeps its mode, and gets no message. It takes those that wait, and ends.
+    Woken,
 }
 
 /// The launch that resumes or forks `session`.
@@ -29,9 +31,21 @@ enum Style {
 /// # Errors
 /// Refuses a message for a plain command, and a run that would have nothing to do.
 pub fn next_run(session: &Session, request: &ContinueTaskRequest) -> Result<LaunchRunnersRequest, Refusal> {
-    let last = session.spec.clone().unwrap_or_default();
     let style = style_of(session, request);
-    check(session, kind_of(&last), style, request)?;
+    check(session, kind_of(&session.spec.clone().unwrap_or_default()), style, request)?;
+    Ok(build(session, request, style))
+}
+
+/// The spec with which the cluster wakes `session` for its pull request.
+#[must_use]
+pub fn woken_run(session: &Session) -> RunnerSpec {
+    let mut spec = build(session, &ContinueTaskRequest::default(), Style::Woken).spec.unwrap_or_default();
+    spec.set_restart(RestartPolicy::Never);
+    spec
+}
+
+fn build(session: &Session, request: &ContinueTaskRequest, style: Style) -> LaunchRunnersRequest {
+    let last = session.spec.clone().unwrap_or_default();
     let mut spec = lasting_settings(last.clone());
     change_settings(&mut spec, request);
     change_isolation(&mut spec, request);
@@ -39,7 +53,10 @@ pub fn next_run(session: &Session, request: &ContinueTaskRequest) -> Result<Laun
     let program = required_program(&spec);
     let own = spec.session.get_or_insert_default();
     own.id.clone_from(&session.id);
-    own.program = program;
+    // A woken run has the command of the last one, and needs the same of a host.
+    if style != Style::Woken {
+        own.program = program;
+    }
     if let Some(place) = &request.fork {
         own.id.clear();
         own.origin = Some(SessionOrigin { scope: session.id.clone(), ..place.clone() });
@@ -59,7 +76,7 @@ pub fn next_run(session: &Session, request: &ContinueTaskRequest) -> Result<Laun
         // A conversation that has not begun is fresh anyway.
         fresh: request.fresh && has_begun(session),
     };
-    Ok(LaunchRunnersRequest {
+    LaunchRunnersRequest {
         request_id: request.request_id.clone(),
         project: session.project.clone(),
         name: request.name.clone(),
@@ -68,12 +85,11 @@ pub fn next_run(session: &Session, request: &ContinueTaskRequest) -> Result<Laun
         action,
         resume: Some(choices).filter(|choices| *choices != ResumeChoices::default()),
         ..Default::default()
-    })
+    }
 }
 
 /// What every further run takes over from the spec of the last one.
-#[must_use]
-pub fn lasting_settings(mut spec: RunnerSpec) -> RunnerSpec {
+fn lasting_settings(mut spec: RunnerSpec) -> RunnerSpec {
     // These need the operator role, which the next person might not have.
     spec.priority = spec.priority.min(0);
     spec.god.clear();
@@ -223,6 +239,9 @@ fn set_mode_and_message(
     style: Style,
     message: &str,
 ) {
+    if style == Style::Woken {
+        return;
+    }
     if style == Style::Task || (style == Style::Action && kind_of(spec) != Kind::Command) {
         spec.session.get_or_insert_default().mode = Mode::Task.name().into();
     }
@@ -243,7 +262,7 @@ fn set_mode_and_message(
         Style::Task | Style::Action => own.chat = false,
         Style::Chat => own.task_if_checked = false,
         Style::AsBefore if is_task => own.chat = lacks_prompt,
-        Style::AsBefore => {}
+        Style::AsBefore | Style::Woken => {}
     }
 }
 

@@ -175,3 +175,21 @@ fn a_run_that_could_not_use_the_request_is_refused() {
         assert_eq!(changed(last, change).err().map(|refusal| refusal.field), expected);
     }
 }
+
+#[test]
+fn a_woken_run_keeps_the_mode_and_drops_the_orders_of_the_last_run() {
+    let chat = session(RunnerSpec::default(), LaunchChoices { chat: true, ..claude() });
+    for mut last in [task("fix it"), chat] {
+        let mut expected = last.spec.clone().unwrap();
+        expected.set_restart(RestartPolicy::Never);
+        let kept = expected.session.as_mut().unwrap();
+        kept.id.clone_from(&last.id);
+        kept.message.clear();
+
+        let spec = last.spec.as_mut().unwrap();
+        spec.god = "urgent".into();
+        spec.set_restart(RestartPolicy::OnFailure);
+        spec.session.as_mut().unwrap().message = "earlier".into();
+        assert_eq!(woken_run(&last), expected);
+    }
+}
