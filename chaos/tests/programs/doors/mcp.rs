@@ -34,10 +34,9 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
     let start = json!({"prompt": "run: cp draft copy ;; say: copied", "name": "helper", "files": "here", "wait_seconds": WAIT});
     let stuck = client.tool("start_session", start);
     assert_eq!((&stuck["done"], &stuck["session"]["state"]), (&json!(false), &json!("waiting")), "{stuck}");
-    client.refused("ask_session", json!({"session": "helper", "message": "yes"}), "only a person answers");
     client.refused("start_session", json!({"prompt": "more"}), "has 1 of 1 runners");
-    // Not even a message that gets through while the question is open answers it.
-    farm.cli(&["send", "helper", "\x10\"yes\"\n"]).ok();
+    // A message is queued, and does not answer the open question.
+    client.tool("ask_session", json!({"session": "helper", "message": "yes", "wait_seconds": 0}));
     let still = client.tool("wait_for_session", json!({"session": "helper", "wait_seconds": 2}));
     assert_eq!(still["session"]["state"], "waiting", "{still}");
     farm.say("helper", "yes");
@@ -65,6 +64,23 @@ fn a_client_starts_asks_reads_and_stops_claude_and_cannot_answer_its_question() 
         "the session must continue its conversation"
     );
     client.close();
+}
+
+#[test]
+fn a_message_for_a_running_task_is_queued() {
+    stratavore_needs::require_programs(&["bwrap"]);
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    let waits = "run: until [ -e /tmp/go ]; do sleep 0.2; done ;; say: First.";
+    farm.cli(&["run", "-d", "--project", "web", "--name", "job", "--check", "true", waits]).ok();
+    farm.await_session("job", "working", |session| session["state"] == "working");
+    let mut client = Peer::mcp_sdk(&farm, "auto", &farm.cli_command(&["mcp", "--project", "web"]));
+    let queued =
+        client.tool("ask_session", json!({"session": "job", "message": "say: Second.", "wait_seconds": 0}));
+    assert_eq!(queued["done"], false, "{queued}");
+    farm.beside("job", "touch /tmp/go");
+    let done = client.tool("wait_for_session", json!({"session": "job", "wait_seconds": WAIT}));
+    assert!(done["answer"] == "Second." && done["session"]["result"]["succeeded"] == true, "{done}");
 }
 
 /// A step of the stub's script that calls one of our MCP tools. Semicolons in the input are escaped, so that the outer

@@ -94,8 +94,8 @@ pub(super) fn tools() -> Vec<Tool> {
         ),
         tool(
             "ask_session",
-            "Send a message to a session that is not in the middle of a turn, and wait for its answer. \
-             A stopped session is resumed first. \
+            "Send a message to a session, and wait for its answer. \
+             If the session is working, the message is queued. A stopped session is resumed first. \
              If `done` is false in the result, call wait_for_session. \
              The message is never taken as the answer to a question that the session has asked.",
             &["session", "message"],

@@ -262,7 +262,8 @@ impl<'a> Tools<'a> {
             tokio::time::sleep(POLL_MIN).await;
             session = session::get(self.app, &session.id).await?;
         }
-        if chat::is_busy(&session) || !self.is_turn_over(&session) {
+        let queues_messages = session.live && session::latest_report(&session).takes_messages;
+        if !queues_messages && (chat::is_busy(&session) || !self.is_turn_over(&session)) {
             let cause = format!("the session's last turn is not over; the session is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
                 .cause(cause)
@@ -328,7 +329,8 @@ impl<'a> Tools<'a> {
         let content = Box::pin(content::read_current(self.app, &session, with_transcript_files)).await?;
         let pending = self.pending.borrow_mut().remove(&session.id).unwrap_or_default();
         // There is no answer if the coding agent never handled the message, for example because it exited first.
-        let answer = pending.turn.was_handled(&session).then(|| last_answer(&content.messages)).flatten();
+        let was_handled = pending.turn.was_handled(&session) && session.waiting_messages == 0;
+        let answer = was_handled.then(|| last_answer(&content.messages)).flatten();
         Ok(TurnJson { session: (&session).into(), done: true, answer })
     }
 

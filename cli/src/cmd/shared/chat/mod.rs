@@ -79,7 +79,7 @@ pub(crate) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Sess
     }
 }
 
-/// Sends a message to a session, which must not be busy. This begins a turn.
+/// Sends a message, which begins a turn. If the session is busy, it must be one that queues messages.
 ///
 /// If `session.live` is false, the session has no runner and is resumed first.
 pub(crate) async fn send_message(
@@ -93,10 +93,14 @@ pub(crate) async fn send_message(
             .cause("it is a plain command")
             .advise("start a session that runs a coding agent"));
     }
-    if session.live {
-        send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
-    } else {
+    if !session.live {
         Box::pin(resume(app, session, message, sender)).await?;
+    } else if !is_chat(session) && session::latest_report(session).takes_messages {
+        let no_queue = sender == Sender::Model;
+        let request = ContinueTaskRequest { message: message.into(), no_queue, ..Default::default() };
+        Box::pin(task::send_to_running(app, session, request)).await?;
+    } else {
+        send_chat_command(app, session, &ChatCommand::Say(message.into())).await?;
     }
     Ok(Turn::started_by(session, message))
 }
@@ -121,10 +125,7 @@ pub(crate) async fn resume(app: &App, session: &Session, message: &str, sender: 
 /// once.
 pub(crate) async fn send_chat_command(app: &App, session: &Session, command: &ChatCommand) -> Result<()> {
     let line = command.encode();
-    // A coding agent that itself speaks ACP always runs as a chat.
-    let is_chat =
-        session::session_launch_settings(session).chat || session::coding_agent_kind(session) == Kind::Acp;
-    if !is_chat {
+    if !is_chat(session) {
         return Err(Failure::new(Exit::Conflict, format!("{} cannot take this message", session.name))
             .cause(
                 "it is not a chat: it runs as a one-off task, or with the coding agent's terminal interface",
@@ -132,6 +133,11 @@ pub(crate) async fn send_chat_command(app: &App, session: &Session, command: &Ch
             .advise("wait until it has ended or stop it, and send the message again"));
     }
     type_text(app, session, &line).await
+}
+
+/// A coding agent that itself speaks ACP always runs as a chat.
+fn is_chat(session: &Session) -> bool {
+    session::session_launch_settings(session).chat || session::coding_agent_kind(session) == Kind::Acp
 }
 
 /// Writes a text of any length to a session's input, once.
