@@ -307,7 +307,7 @@ pub(super) fn clean_verdict(mut verdict: Verdict, secrets: &[String]) -> Verdict
             &mut strays.ignored,
             &mut strays.refs,
             &mut strays.scratch,
-            &mut strays.from_planning,
+            &mut strays.setup_edits,
         ]
     });
     let lists =

@@ -16,10 +16,8 @@ pub(crate) fn clear_unknown_fields(state: &State, summary: &mut Summary) {
     if !state.is_version_at_least(10) {
         clear_fields_of_version_10(summary);
     }
-    if !state.is_version_at_least(11)
-        && let Some(change) = &mut summary.change
-    {
-        change.commands = None;
+    if !state.is_version_at_least(11) {
+        clear_fields_of_version_11(summary);
     }
 }
 
@@ -50,5 +48,14 @@ fn clear_fields_of_version_10(summary: &mut Summary) {
     }
     if let Some(checks) = &mut summary.checks {
         (checks.coverage, checks.last_lines, checks.waived) = Default::default();
+    }
+}
+
+fn clear_fields_of_version_11(summary: &mut Summary) {
+    if let Some(change) = &mut summary.change {
+        change.commands = None;
+    }
+    if let Some(report) = &mut summary.report {
+        (report.setup_edits, report.discarded) = Default::default();
     }
 }

@@ -39,6 +39,10 @@ pub struct TaskReport {
     pub later_replies: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cause: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub setup_edits: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub discarded: Vec<String>,
 }
 
 impl TaskReport {
@@ -61,6 +65,8 @@ impl TaskReport {
             &mut self.elsewhere,
             &mut self.ignored,
             &mut self.setup_failure,
+            &mut self.setup_edits,
+            &mut self.discarded,
         ] {
             if list.len() > ENTRIES_MAX {
                 let rest = list.split_off(ENTRIES_MAX);
@@ -88,6 +94,8 @@ impl TaskReport {
             ("these tool calls were denied", &self.denied),
             ("this was still running, and was stopped", &self.left_running),
             ("these files change whenever the checks run", &self.rewritten),
+            ("the setup's edits to these files are left out", &self.setup_edits),
+            ("these edits were made while it planned, and were discarded", &self.discarded),
         ]
         .into_iter()
         .filter(|(_, list)| !list.is_empty())

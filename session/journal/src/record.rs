@@ -72,6 +72,8 @@ pub enum Record {
     /// Only in journal 0, after the checkpoint with the files of `first`.
     Handover(Box<Handover>),
     Change(Box<crate::change::Event>),
+    /// The edits of a run that planned, which were undone at its end.
+    Discarded(Vec<String>),
 }
 
 /// What a session has from the tasks that it comes after.
@@ -249,7 +251,7 @@ mod as_word {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Strays {
-    /// The files and folders that its setup and its checks have made. They are handed on, but are no work.
+    /// The files and folders that its checks have made. They are handed on, but are no work.
     pub by_products: Vec<String>,
     /// What its program has made where git ignores it. That may be work, and is not handed on.
     pub ignored: Vec<String>,
@@ -258,9 +260,9 @@ pub struct Strays {
     /// The uncommitted files that may be scratch files, and that the model has not removed. They are handed on, and named.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub scratch: Vec<String>,
-    /// The untracked files from before the approval of a plan. They count as new in the first turn after it.
+    /// The files that only its setup has changed or made. They are not handed on.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub from_planning: Vec<String>,
+    pub setup_edits: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

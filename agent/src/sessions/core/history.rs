@@ -29,6 +29,8 @@ pub struct History {
     pub first_checkpoint: Option<Checkpoint>,
     pub test_changes: TestChanges,
     pub strays: Strays,
+    /// As in [`Record::Discarded`], until the model works again.
+    pub discarded: Vec<String>,
     /// The newest, which may be of other files than the newest checkpoint has.
     pub assessment: Option<Assessment>,
     /// The newest that a reviewer has given.
@@ -142,6 +144,7 @@ impl History {
             first_checkpoint: None,
             test_changes: TestChanges::default(),
             strays: Strays::default(),
+            discarded: Vec::new(),
             assessment: None,
             opinion: None,
             is_opinion_sent: false,
@@ -231,6 +234,7 @@ impl History {
                 self.verdict = *verdict;
                 self.has_test_list = false;
             }
+            Record::Discarded(edits) => self.discarded = edits,
             Record::Tests(_) => self.has_test_list = true,
             Record::Report(report) => {
                 let title = report.statement.title.or_else(|| self.unpublished_title.take());
@@ -299,6 +303,7 @@ impl History {
         entries.iter().for_each(|entry| self.answer.see(&entry.role, &entry.text));
         if entries.iter().any(|entry| ["agent", "tool"].contains(&entry.role.as_str())) {
             self.change.see_model();
+            self.discarded.clear();
         }
         for entry in entries.iter().filter(|entry| entry.role == "person") {
             self.messages.see(&entry.text);

@@ -144,10 +144,7 @@ impl Steward<'_> {
             self.drop_used_message(stated_before.as_deref());
         }
         let is_unexplained = is_committed && self.report.statement.commit_message.is_none();
-        let from_planning = std::mem::take(&mut self.strays.from_planning);
-        let mut strays = Vec::from_iter(
-            now.untracked.iter().filter(|path| !before.has(path) || from_planning.contains(path)).cloned(),
-        );
+        let mut strays = Vec::from_iter(now.untracked.iter().filter(|path| !before.has(path)).cloned());
         // Worktrees and proposed settings have their own handling.
         strays.retain(|path| !path.ends_with('/') && !path.ends_with(PROPOSED));
         strays.retain(|path| is_unexplained || has_scratch_name(path));

@@ -2012,6 +2012,7 @@ export interface TaskReport {
   by_products: number;
   cause?: string;
   denied: string[];
+  discarded: string[];
   edited_tests: string[];
   elsewhere: string[];
   ignored: string[];
@@ -2019,6 +2020,7 @@ export interface TaskReport {
   left_running: string[];
   problem?: string;
   rewritten: string[];
+  setup_edits: string[];
   setup_failure: string[];
   was_blocked: boolean;
   withheld_from_start: number;
