@@ -12,7 +12,7 @@ use crate::output::{self, Run, Section};
 use crate::plan::{self, Kind, Runner, Step};
 use crate::pytest_plugin::Plugin;
 use crate::report_files::Snapshot;
-use crate::{Doubt, Ending, Invocation, Listing, Report, text};
+use crate::{Doubt, Ending, Invocation, Listing, Report, ignored_failures, text};
 
 /// How many directories of one level are searched for packages.
 const DIRS_MAX: usize = 2000;
@@ -43,7 +43,7 @@ impl<'a> Capture<'a> {
         &self.variables
     }
 
-    /// Returns `None` if no runner was recognised.
+    /// Returns `None` if no runner was recognised. After exit code 0, the report has only failures that the command has ignored.
     pub fn finish(self, ending: Ending<'_>) -> Option<Report> {
         let output = output::without_colours(ending.output);
         let (output, workspaces) = output::separate(&output, &self.steps);
@@ -57,6 +57,8 @@ impl<'a> Capture<'a> {
         audit.adjust_cargo(&mut runs);
         let failure = ending.code.filter(|&code| code != 0);
         let after = snapshot(self.invocation, &self.steps);
+        let mut are_failures_own = true;
+        let mut is_complete_despite_exit = false;
         let mut report = if self.invocation.junit.is_empty() {
             if after.has_new_files(&self.before) {
                 // Gradle keeps the files of tasks that are up to date, and Maven those of deleted classes.
@@ -64,10 +66,14 @@ impl<'a> Capture<'a> {
                 runs.push(Run { runner: Runner::Java, summaries: vec![report.counts.failed], report });
             }
             let doubt = failure.and_then(|code| audit.of_runs(&runs, code));
+            is_complete_despite_exit = ending.code == Some(0) && self.only_ignores_tests(&audit, &runs);
             let mut runs = self.own_runs(runs, &self.steps, self.invocation.dir);
             for section in workspaces.iter().flat_map(|workspace| &workspace.sections) {
                 runs.extend(self.runs_of_package(section));
             }
+            are_failures_own = runs
+                .iter()
+                .any(|run| ignored_failures::are_own(run, self.invocation.command, &self.steps, &output));
             let mut report = output::merge(runs)?;
             report.add_doubt(doubt);
             if ending.is_cut {
@@ -88,9 +94,26 @@ impl<'a> Capture<'a> {
         report.add_doubt(ending.is_cut.then_some(Doubt::TooLarge));
         report.add_doubt(match ending.code {
             None => Some(Doubt::Killed),
+            Some(_) if is_complete_despite_exit => None,
             Some(code) => ((code == 0) != (report.counts.failed == 0)).then_some(Doubt::ExitCode),
         });
+        let has_failures = report.counts.failed > 0 || report.failures().next().is_some();
+        if ending.code == Some(0) && has_failures {
+            let were_retried = report.failures().next().is_some() && ignored_failures::were_retried(&report);
+            if !are_failures_own || were_retried {
+                ignored_failures::disown(&mut report);
+            }
+        }
         Some(report)
+    }
+
+    /// Whether the command ends with `|| true`, and all that comes before has run to its end.
+    fn only_ignores_tests(&self, audit: &Audit<'_>, runs: &[Run]) -> bool {
+        let Some(command) = ignored_failures::without_ignoring(self.invocation.command) else { return false };
+        let steps = plan::steps(Invocation { command, ..self.invocation });
+        let audit =
+            Audit { tree: audit.tree, steps: &steps, output: audit.output, workspaces: audit.workspaces };
+        matches!(audit.of_runs(runs, 1), None | Some(Doubt::ExitCode))
     }
 
     fn parse(&self, output: &str) -> Vec<Run> {

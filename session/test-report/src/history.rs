@@ -57,6 +57,12 @@ struct CheckHistory {
     inherited_skipped: BTreeSet<String>,
     #[serde(skip_serializing_if = "is_zero")]
     inherited_unnamed_skipped: u32,
+    /// The failed tests that the model has heard of. A task that builds on this one has another conversation, and does not inherit them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    told: BTreeSet<String>,
+    /// The failed tests that the request names, for the runs of checks that do not have the conversation.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    requested: BTreeSet<String>,
 }
 
 const fn is_zero(count: &u32) -> bool {
@@ -271,6 +277,30 @@ impl TestHistory {
             }
             *check != CheckHistory::default()
         });
+    }
+
+    /// Whether the model has heard that the test fails. Of more failures than can be remembered, it has heard enough.
+    #[must_use]
+    pub fn has_told(&self, check: &str, test: &str) -> bool {
+        self.checks.get(check).is_some_and(|check| check.told.contains(test) || check.told.len() >= TESTS_MAX)
+    }
+
+    pub fn mark_told(&mut self, check: &str, test: &str) {
+        if !self.has_told(check, test) {
+            self.checks.entry(check.into()).or_default().told.insert(test.into());
+        }
+    }
+
+    #[must_use]
+    pub fn is_requested(&self, check: &str, test: &str) -> bool {
+        self.checks.get(check).is_some_and(|check| check.requested.contains(test))
+    }
+
+    pub fn mark_requested(&mut self, check: &str, test: &str) {
+        let requested = &mut self.checks.entry(check.into()).or_default().requested;
+        if requested.len() < TESTS_MAX {
+            requested.insert(test.into());
+        }
     }
 
     fn gone(&self, is_failing: bool) -> Vec<&str> {

@@ -134,6 +134,10 @@ pub enum Doubt {
     UnknownCommand,
     #[error("the test results do not explain the exit code")]
     ExitCode,
+    #[error(
+        "the command passed although its output has failed tests, and we cannot tell whether they belong to a retry or a nested run"
+    )]
+    ForeignFailures,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

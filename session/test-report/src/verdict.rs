@@ -1,17 +1,17 @@
 //! Gives each test a verdict, from the reports of one check on a change and on its base.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, Renames, without_crate};
-use crate::{Counts, Listing, Report, Status, Test};
+use crate::{Counts, Listing, Report, Status, Test, reason};
 
 /// What a test says about a change. The order is that in which people and models read them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TestVerdict {
-    /// It fails, and passes on the base or is new.
+    /// It fails, and is new, passes on the base or fails there for another reason.
     Regression,
     /// It fails, and its result on the base is not known.
     Failing,
@@ -57,7 +57,7 @@ pub struct Policy {
     pub withdrawn: BTreeSet<String>,
     /// The entries that the change has added to the list. One counts only in place of a withdrawn entry for the same test.
     pub relisted: BTreeSet<String>,
-    /// Every test that fails on the base is excused, as in a pull request.
+    /// Every test that fails on the base in the same way is excused.
     pub excuses_base: bool,
     /// A flaky test is excused if it is known to be in none of these.
     pub changed_files: Option<BTreeSet<String>>,
@@ -101,6 +101,9 @@ pub struct Judgement {
     /// The base's names for the tests that fail under another name now.
     #[serde(default)]
     pub renamed_failures: BTreeSet<String>,
+    /// The regressions that fail on the base for another reason, with that reason.
+    #[serde(default)]
+    pub old_reasons: BTreeMap<String, String>,
 }
 
 /// What one report says about a name.
@@ -118,6 +121,7 @@ struct Index<'a> {
     report: &'a Report,
     statuses: HashMap<&'a str, Status>,
     duplicates: HashSet<&'a str>,
+    failures: HashMap<&'a str, &'a Test>,
 }
 
 impl<'a> Index<'a> {
@@ -133,7 +137,8 @@ impl<'a> Index<'a> {
             };
             statuses.entry(test.name.as_str()).and_modify(merge).or_insert(test.status);
         }
-        Self { report, statuses, duplicates }
+        let failures = report.failures().map(|test| (test.name.as_str(), test)).collect();
+        Self { report, statuses, duplicates, failures }
     }
 
     fn see(&self, name: &str) -> Seen {
@@ -215,7 +220,12 @@ pub fn judge(runs: &[&Report], base: &[&Report], policy: &Policy) -> Judgement {
         BTreeSet::from_iter(now.report.tests.iter().filter(is_new).map(|test| test.name.clone()));
     let old_name =
         |test: &Test| judge.renames.on_base(&test.name).filter(|old| *old != test.name).map(String::from);
+    let regressions = tests.iter().filter(|judged| judged.verdict == TestVerdict::Regression);
+    let old_reasons = regressions
+        .filter_map(|judged| Some((judged.test.name.clone(), judge.old_reason(&judged.test.name)?)))
+        .collect();
     Judgement {
+        old_reasons,
         is_compared: now.report.doubt.is_none() && base.iter().any(|base| base.doubt.is_none()),
         new_skipped: new_skipped.into_iter().collect(),
         unnamed_skipped: base.last().map_or(0, |base| unnamed_skipped(base, now.report)),
@@ -273,6 +283,20 @@ impl Judge<'_> {
         None
     }
 
+    /// Why the test fails on the base, if it fails for another reason on the change.
+    fn old_reason(&self, name: &str) -> Option<String> {
+        fn messages<'a>(runs: &[Index<'a>], name: &str) -> Vec<Option<&'a str>> {
+            runs.iter()
+                .filter_map(|run| run.failures.get(name).copied())
+                .map(|test| test.message.as_deref())
+                .collect()
+        }
+        if self.on_base(name) != Seen::As(Status::Failed) {
+            return None;
+        }
+        reason::if_replaced(&messages(&self.base, self.renames.on_base(name)?), &messages(&self.runs, name))
+    }
+
     fn may_flake(&self, test: &Test) -> bool {
         let is_untouched =
             |changed: &BTreeSet<String>| test.file.as_ref().is_none_or(|file| !changed.contains(file));
@@ -293,6 +317,7 @@ impl Judge<'_> {
             _ if self.runs.iter().any(|run| run.passes(name)) => {
                 (TestVerdict::Flaky, is_known || self.may_flake(test))
             }
+            Seen::As(Status::Failed) if self.old_reason(name).is_some() => (TestVerdict::Regression, false),
             Seen::As(Status::Failed) | Seen::Unknown if is_known => (TestVerdict::KnownFailure, true),
             Seen::As(Status::Failed) => (TestVerdict::AlreadyFailing, may_fail && self.policy.excuses_base),
             Seen::Unknown => (TestVerdict::Failing, false),
@@ -379,6 +404,12 @@ impl Judgement {
         self.tests.iter().filter(|judged| judged.counts)
     }
 
+    /// The tests that still fail, and do not count because the base has that failure too or the project lists it.
+    pub fn excused(&self) -> impl Iterator<Item = &JudgedTest> {
+        let is_old = |verdict| matches!(verdict, TestVerdict::AlreadyFailing | TestVerdict::KnownFailure);
+        self.tests.iter().filter(move |judged| !judged.counts && is_old(judged.verdict))
+    }
+
     /// Names the new and the missing tests from full lists of the changed test files, if the whole runs have not.
     pub fn add_listings(&mut self, before: &Report, after: &Report) {
         let known = HashSet::<String>::from_iter(self.tests.iter().map(|judged| judged.test.name.clone()));
@@ -458,10 +489,10 @@ mod tests {
         // `!` marks a verdict that counts.
         for (base, change, words, expected) in [
             ("p", "p", "", ""),
-            ("p", "f", "pr", "regression!"),
-            ("-", "f", "pr", "regression!"),
-            ("s", "f", "pr", "regression!"),
-            ("fp", "ff", "pr", "regression!"),
+            ("p", "f", "excusing", "regression!"),
+            ("-", "f", "excusing", "regression!"),
+            ("s", "f", "excusing", "regression!"),
+            ("fp", "ff", "excusing", "regression!"),
             ("p", "ff", "known", "regression!"),
             ("p", "f?", "", "regression!"),
             ("p", "fs", "", "regression!"),
@@ -470,11 +501,11 @@ mod tests {
             ("-", "fp", "", "flaky!"),
             ("f", "fp", "known withdrawn", "flaky!"),
             ("f", "f", "", "already_failing!"),
-            ("f", "f", "pr", "already_failing"),
+            ("f", "f", "excusing", "already_failing"),
             ("f", "f", "known", "known_failure"),
             ("", "f", "known", "known_failure"),
-            ("f", "f", "pr known withdrawn", "already_failing!"),
-            ("?", "f", "pr", "failing!"),
+            ("f", "f", "excusing known withdrawn", "already_failing!"),
+            ("?", "f", "excusing", "failing!"),
             ("f", "p", "", "fixed"),
             ("f", "p", "known", ""),
             ("", "p", "known", ""),
@@ -492,7 +523,7 @@ mod tests {
                 known_failures: set("known", "t"),
                 withdrawn: set("withdrawn", "t"),
                 relisted: BTreeSet::new(),
-                excuses_base: words.contains("pr"),
+                excuses_base: words.contains("excusing"),
                 changed_files: Some(set("edited", "t.js")),
             };
             let judgement =

@@ -313,15 +313,13 @@ impl Assessor<'_> {
             assessment.gaps = earlier.gaps;
             return Ok(None);
         }
-        let may_be_excused =
-            |command: &&String| plan.work.excuses_base() && !plan.work.checks.contains(command);
         let subject = Subject {
             stage: self.request.stage,
             policy: plan.work.policy(self.request.list_edits.clone(), Some(comparison.changed.clone())),
             scopes: plan.work.scopes(&comparison.changed),
             flaky: self.request.flaky.clone(),
             comparison,
-            excused: self.request.excused.iter().filter(may_be_excused).cloned().collect(),
+            excused: Vec::new(),
             has_setup: plan.recipe.settings.setup.is_some(),
             withheld: last.left_out.iter().take(last.unsaved as usize).cloned().collect(),
         };

@@ -5,9 +5,7 @@ use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 use stratavore_journal::test_list::{ListedTest, TestList};
-use stratavore_test_report::{
-    JudgedTest, Judgement, Policy, Report, Role, Status, Summary, Test, TestVerdict,
-};
+use stratavore_test_report::{JudgedTest, Judgement, Policy, Report, Role, Summary, Test, TestVerdict};
 
 use super::verdict::Finding;
 
@@ -75,6 +73,16 @@ impl Finding {
         self.judgement.iter().flat_map(Judgement::counting).map(|judged| &judged.test)
     }
 
+    pub fn excused_tests(&self) -> impl Iterator<Item = &JudgedTest> {
+        self.judgement.iter().flat_map(Judgement::excused)
+    }
+
+    /// Whether a test counts only for what its message says. That takes a second whole run, since the message may vary.
+    #[must_use]
+    pub fn has_new_reasons(&self) -> bool {
+        self.judgement.as_ref().is_some_and(|all| !all.old_reasons.is_empty())
+    }
+
     /// Whether a test that counts here also fails in `other`.
     #[must_use]
     pub fn is_confirmed_by(&self, other: &Self) -> bool {
@@ -86,12 +94,6 @@ impl Finding {
     #[must_use]
     pub fn may_build(&self) -> bool {
         self.report.is_none() && self.check.is_some_and(|check| check.role != Role::Lint)
-    }
-
-    /// Whether it is excused although new failures cannot be ruled out.
-    #[must_use]
-    pub const fn is_excused_blindly(&self) -> bool {
-        self.result.fails_on_base && !self.result.is_explained
     }
 }
 
@@ -115,16 +117,8 @@ pub fn judge(last: &Finding, earlier: &[&Finding], base: &[&Finding], policy: &P
         if last.check.is_some_and(|check| check.origin == Origin::Project) { policy } else { &strict };
     let runs = [earlier, &[last]].concat();
     let mut found = last.clone();
-    let mut judgement =
+    found.judgement =
         last.report.as_ref().map(|_| stratavore_test_report::judge(&reports(&runs), &reports(base), policy));
-    if !runs.iter().any(|run| run.has_failed()) {
-        // The command ignores these failures, as with `|| true`.
-        judgement
-            .iter_mut()
-            .flat_map(|all| &mut all.tests)
-            .for_each(|judged| judged.counts &= judged.test.status != Status::Failed);
-    }
-    found.judgement = judgement;
     if !last.has_failed() {
         if let Some(failure) = failure_despite_exit(&found, base) {
             found.result.failure = failure;
@@ -148,8 +142,9 @@ pub fn judge(last: &Finding, earlier: &[&Finding], base: &[&Finding], policy: &P
             // Every test has passed in some run.
             Some(_) => found.result.failure.clear(),
             None => {
-                found.result.fails_on_base =
-                    policy.excuses_base && !base.is_empty() && base.iter().all(|base| fails_alike(last, base))
+                found.is_red_on_base = policy.excuses_base
+                    && !base.is_empty()
+                    && base.iter().all(|base| fails_alike(last, base));
             }
         }
     }
@@ -235,7 +230,7 @@ pub fn test_list(findings: &[Finding]) -> TestList {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use stratavore_test_report::{Counts, Doubt};
+    use stratavore_test_report::{Counts, Doubt, Status};
 
     use super::*;
 
@@ -277,10 +272,10 @@ pub(super) mod tests {
             ("Ab!", "AB! Ab!", "explained"),
             ("Ab!", "A?!", "counts"),
             ("Ab!", "-!", "counts"),
-            ("Ab?!", "Ab?!", "blind"),
+            ("Ab?!", "Ab?!", "red"),
             ("Ab?!", "A?!", "counts"),
             ("Ab?!", "AB?!", "counts"),
-            ("-!", "-!", "blind"),
+            ("-!", "-!", "red"),
             ("-", "-!", "counts"),
             ("ab", "ab!", "counts"),
             ("ab", "Ab! ab", "passed"),
@@ -288,14 +283,14 @@ pub(super) mod tests {
             ("ab", "Ab! aB?!", "counts"),
             ("ab", "", "counts"),
             ("ab", "-", "counts"),
-            ("ab", "Ab", "passed"),
+            ("ab", "Ab", "counts"),
         ] {
             let mut runs = Vec::from_iter(change.split(' ').map(run));
             let mut last = runs.pop().unwrap();
             let judged = |last: &Finding| judge(last, &Vec::from_iter(&runs), &[&run(base)], &policy);
             let word = match judged(&last) {
+                found if found.counts() && found.is_red_on_base => "red",
                 found if found.counts() => "counts",
-                found if found.is_excused_blindly() => "blind",
                 found if found.has_failed() => "explained",
                 _ => "passed",
             };

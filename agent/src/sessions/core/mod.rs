@@ -7,6 +7,7 @@
 //! - [`Run`] takes observations, and says when to upload, checkpoint, report, fetch messages, park and close.
 //! - [`check_runs`] judges the runs of one check, test by test.
 //! - [`verdict`] decides what follows from the results of checks.
+//! - `request` finds what people have asked for among the messages to the model.
 //! - `gaps` finds the test files and the lines of a change that its checks have not executed.
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
 
@@ -26,6 +27,7 @@ mod messages;
 pub mod opening;
 pub mod opinion;
 mod progress;
+pub(super) mod request;
 mod run;
 #[cfg(test)]
 mod sequences;

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use stratavore_adapter::answer::{REPLY_ADVICE, ROUND_MARK};
 use stratavore_journal::{CheckResult, Verdict};
 use stratavore_proto::{CheckStatus, v1};
-use stratavore_test_report::{CoverageReports, Execution, Judgement, Report, TestVerdict};
+use stratavore_test_report::{
+    CoverageReports, Execution, JudgedTest, Judgement, Report, TestHistory, TestVerdict,
+};
 
 use super::check_runs::{self, CheckFacts};
 use super::feedback;
@@ -39,6 +41,15 @@ pub struct Finding {
     /// The changed files that declare tests.
     #[serde(default)]
     pub test_files: BTreeMap<String, Execution>,
+    /// It fails on the base too, and counts all the same, because no report rules out new failures.
+    #[serde(default)]
+    pub is_red_on_base: bool,
+    /// The excused tests that the request names. Only the session knows these and the next.
+    #[serde(skip)]
+    pub named: Vec<String>,
+    /// The excused tests that the model is to hear of.
+    #[serde(skip)]
+    pub reminders: Vec<JudgedTest>,
 }
 
 impl Finding {
@@ -67,44 +78,93 @@ impl Finding {
             judgement: None,
             coverage: CoverageReports::new(),
             test_files: BTreeMap::new(),
+            is_red_on_base: false,
+            named: Vec::new(),
+            reminders: Vec::new(),
         }
+    }
+
+    /// The result as people read it.
+    fn reported(&self) -> CheckResult {
+        let mut result = self.result.clone();
+        if self.is_red_on_base {
+            result.failure += ", and fails on the base too, so it proves nothing about the change";
+        }
+        result
     }
 }
 
-/// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one. A failure that is
-/// excused blindly goes back only in the first round.
+/// `round` failures have gone back so far, and `rounds` may. Returns the message for the model too, if there is one.
 pub fn judge(findings: &[Finding], round: u32, rounds: u32) -> (Verdict, Option<String>) {
-    let results = findings.iter().map(|found| found.result.clone()).collect();
-    let verdict = Verdict { round, results, tests: check_runs::summaries(findings), ..Verdict::default() };
-    let mut told = Vec::from_iter(
-        findings.iter().filter(|found| found.counts() || (found.is_excused_blindly() && round == 0)),
-    );
-    told.sort_by_key(|found| {
+    let verdict = Verdict {
+        round,
+        results: findings.iter().map(Finding::reported).collect(),
+        tests: check_runs::summaries(findings),
+        named_failures: findings.iter().flat_map(|found| &found.named).cloned().collect(),
+        ..Verdict::default()
+    };
+    let mut counting = Vec::from_iter(findings.iter().filter(|found| found.counts()));
+    counting.sort_by_key(|found| {
         let worst = found.judgement.iter().flat_map(Judgement::counting).next();
-        (!found.counts(), worst.map_or(TestVerdict::Failing, |judged| judged.verdict))
+        (found.is_red_on_base, worst.map_or(TestVerdict::Failing, |judged| judged.verdict))
     });
-    let quotes = String::from_iter(
-        told.iter().filter_map(|found| feedback::quote(found, OUTPUT_BYTES_MAX / told.len())),
-    );
-    if !quotes.is_empty() && round < rounds {
-        let message = format!(
-            "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. {REPLY_ADVICE} This is round {} of {rounds}.{quotes}",
-            round + 1
-        );
+    if let Some(message) = message(findings, &counting, round, rounds) {
         return (Verdict { state: CheckStatus::Fixing, round: round + 1, ..verdict }, Some(message));
     }
-    let first = told.first().filter(|found| found.counts());
     let state = match findings {
         [] => CheckStatus::Unknown,
-        _ if first.is_some() => CheckStatus::Failed,
+        _ if !counting.is_empty() => CheckStatus::Failed,
         _ if findings.iter().any(|found| found.result.fails_on_base) => CheckStatus::FailsOnBase,
         _ => CheckStatus::Passed,
     };
-    let problem =
-        first.map(|found| format!("a check has failed: `{:.80}` {}", found.label(), found.result.failure));
-    let last_lines = told.iter().find(|found| found.counts() && found.counting_tests().next().is_none());
+    let problem = counting
+        .first()
+        .map(|found| format!("a check has failed: `{:.80}` {}", found.label(), found.reported().failure));
+    let last_lines = counting.iter().find(|found| found.counting_tests().next().is_none());
     let last_lines = last_lines.and_then(|found| end_of(found.output.as_deref()?));
     (Verdict { state, problem: problem.unwrap_or_default(), last_lines, ..verdict }, None)
+}
+
+fn message(findings: &[Finding], counting: &[&Finding], round: u32, rounds: u32) -> Option<String> {
+    let reminders = feedback::reminders(findings, OUTPUT_BYTES_MAX / 4);
+    if counting.is_empty() {
+        // A failure that has first shown in the last round is still heard of.
+        let is_due = !reminders.is_empty() && rounds > 0 && round <= rounds;
+        return is_due.then(|| {
+            format!("{ROUND_MARK} Only the tests below fail. If you change no file, the task ends with this result. {REPLY_ADVICE}{reminders}")
+        });
+    }
+    let room = OUTPUT_BYTES_MAX.saturating_sub(reminders.len()) / counting.len();
+    let quotes = String::from_iter(counting.iter().filter_map(|found| feedback::quote(found, room)));
+    (!quotes.is_empty() && round < rounds).then(|| {
+        format!(
+            "{ROUND_MARK} Fix the cause, and end your turn; the checks then run again. {REPLY_ADVICE} This is round {} of {rounds}.{quotes}{reminders}",
+            round + 1
+        )
+    })
+}
+
+/// Chooses the excused tests that go to the model: each unlisted one once, and those that the request names for as long as
+/// `insists` holds.
+pub fn choose_reminders(findings: &mut [Finding], history: &TestHistory, insists: bool) {
+    for found in findings {
+        let is_due = |judged: &&JudgedTest| {
+            let is_named = found.named.contains(&judged.test.name);
+            let is_new = !history.has_told(found.label(), &judged.test.name);
+            if is_named { is_new || insists } else { is_new && judged.verdict == TestVerdict::AlreadyFailing }
+        };
+        let due = found.excused_tests().filter(is_due).cloned().collect();
+        found.reminders = due;
+    }
+}
+
+/// Records that the model has had a turn on the message for these `findings`.
+pub fn mark_told(findings: &[Finding], history: &mut TestHistory) {
+    for found in findings {
+        for test in found.counting_tests().chain(found.reminders.iter().map(|judged| &judged.test)) {
+            history.mark_told(found.label(), &test.name);
+        }
+    }
 }
 
 /// The last lines that are not empty, without the advice that follows them.
@@ -118,19 +178,20 @@ pub(in crate::sessions) fn end_of(output: &str) -> Option<String> {
     (!lines.is_empty()).then(|| lines.join("\n"))
 }
 
-/// The checks and tests that count against the task, if there are some, and all that counts has a name. A check that only fails because
-/// its known failures cannot be excused has the reason for a name.
+/// Whether another round is pointless after a turn that has changed no file. It is not for a failure without a name, since the model
+/// may be getting somewhere with what git does not see.
 #[must_use]
-pub fn failing_tests(findings: &[Finding]) -> Option<BTreeSet<(String, String)>> {
-    let mut all = BTreeSet::new();
-    for found in findings.iter().filter(|found| found.counts()) {
-        if found.counting_tests().next().is_none() {
-            found.failed_tests().next()?;
-            all.insert((found.label().into(), found.judgement.as_ref()?.doubt.clone()?));
-        }
-        all.extend(found.counting_tests().map(|test| (found.label().into(), test.name.clone())));
+pub fn is_stuck(before: &[Finding], now: &[Finding]) -> bool {
+    fn names(found: &Finding) -> BTreeSet<&str> {
+        found.counting_tests().map(|test| test.name.as_str()).collect()
     }
-    Some(all).filter(|all| !all.is_empty())
+    let fails_again = |found: &Finding| {
+        let Some(earlier) = check_runs::same(before, found).filter(|earlier| earlier.counts()) else {
+            return false;
+        };
+        found.is_red_on_base || (found.failed_tests().next().is_some() && names(found) == names(earlier))
+    };
+    now.iter().any(Finding::counts) && now.iter().filter(|found| found.counts()).all(fails_again)
 }
 
 /// A run that has ended in the middle of its checks has no result.

@@ -30,8 +30,6 @@ const FLAKY_MAX: usize = 50;
 #[serde(default)]
 pub(crate) struct Request {
     pub(crate) id: String,
-    /// See [`crate::sessions::core::evidence::Subject::excused`].
-    pub(crate) excused: Vec<String>,
     pub(crate) stage: Stage,
     #[serde(flatten)]
     pub(crate) list_edits: ListEdits,
@@ -61,10 +59,6 @@ impl Steward<'_> {
             return Ok(None);
         }
         self.save(&Verdict { state: CheckStatus::Running, round, ..Verdict::default() });
-        let excused = findings
-            .iter()
-            .filter(|found| found.result.fails_on_base)
-            .map(|found| found.result.command.clone());
         let flaky = findings.iter().flat_map(|found| {
             let tests = found
                 .judgement
@@ -73,11 +67,8 @@ impl Steward<'_> {
                 .filter(|judged| judged.verdict == TestVerdict::Flaky);
             tests.map(|judged| (found.result.command.clone(), judged.clone()))
         });
-        let response = self.ask_host(Request {
-            excused: excused.collect(),
-            flaky: flaky.take(FLAKY_MAX).collect(),
-            ..Request::default()
-        })?;
+        let response =
+            self.ask_host(Request { flaky: flaky.take(FLAKY_MAX).collect(), ..Request::default() })?;
         // The host has compared the tests with those of the base.
         for found in findings.iter_mut() {
             if let Some(fresh) = same(&response.fresh.findings, found)
@@ -134,6 +125,12 @@ impl Steward<'_> {
         let is_new = !was_merging && files()? != before;
         self.early_commit = git.commit_of("HEAD").filter(|_| is_new);
         Ok(())
+    }
+
+    /// Undoes [`Self::reopen`] after a turn that has changed nothing, so that the evidence is still for the commit that is published.
+    pub(super) fn restore_early_commit(&mut self, commit: String) {
+        let restored = Git(&self.start.tree).run("update-ref HEAD", &[&commit, &format!("{commit}^")]);
+        self.early_commit = restored.is_ok().then_some(commit);
     }
 
     /// Makes the tree ready for another turn. The work and its correction then become one commit.

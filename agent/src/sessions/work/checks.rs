@@ -64,8 +64,8 @@ pub fn run_tests(
         Capture::begin(invocation).inspect_err(|error| say(&format!("no test report can be read: {error}")));
     let (mut found, output) =
         run_with(invocation.command, invocation.dir, capture.ok(), variables.clone(), timeout, secrets);
-    // Some runners leave it to the reader of their XML to fail the build.
-    if !invocation.junit.is_empty() && !found.has_failed() && found.failed_tests().next().is_some() {
+    let has_failures = found.report.as_ref().is_some_and(|report| report.counts.failed > 0);
+    if has_failures && !found.has_failed() {
         found.result.failure = Failure::FailedTests.to_string();
         found.is_conclusive = true;
     }

@@ -26,7 +26,8 @@ pub fn check_main() -> ExitCode {
     let check = || {
         let (work, start): (Work, Start) = serde_json::from_reader(io::stdin().lock())?;
         let mut steward = Steward { is_beside_program: true, ..Steward::new(&work, &start)? };
-        let findings = steward.check_in_session(FreshRun::default())?;
+        let mut findings = steward.check_in_session(FreshRun::default(), 0)?;
+        steward.find_named_failures(&mut findings);
         steward.find_gaps(&findings);
         steward.observe_tests(&findings);
         let verdict = steward.complete(&verdict::judge(&findings, 0, 0).0);

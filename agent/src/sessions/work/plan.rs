@@ -16,6 +16,7 @@ use stratavore_settings::project::{Check, NAME, checks_to_run};
 use stratavore_test_report::{Policy, TestHistory};
 
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
+use crate::sessions::core::verdict::DEFAULT_ROUNDS;
 
 /// The part of a run's plan that concerns checks and publishing.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -78,7 +79,8 @@ pub(crate) struct ListEdits {
 #[serde(default)]
 pub struct CheckRun {
     pub task: String,
-    pub excuses_base: bool,
+    #[serde(alias = "excuses_base")]
+    pub is_base_published: bool,
     pub is_committed: bool,
 }
 
@@ -146,7 +148,7 @@ impl Work {
     pub(in crate::sessions) fn new(request: &v1::RunnerStart, spec: &v1::SessionSpec, start: &Start) -> Self {
         let check_run = request.check_run.clone().map(|order| CheckRun {
             task: order.task,
-            excuses_base: order.excuses_base,
+            is_base_published: order.excuses_base,
             is_committed: order.is_committed,
         });
         let asked = spec.action.as_ref().and_then(|asked| asked.action.clone());
@@ -185,9 +187,14 @@ impl Work {
         self.action != Some(Action::Check) && self.model_refusal.is_none()
     }
 
-    /// Whether what also fails on the base does not count (rule G6).
-    pub(in crate::sessions) fn excuses_base(&self) -> bool {
-        self.publishing.is_some() || self.check_run.as_ref().is_some_and(|run| run.excuses_base)
+    /// How often failures may go back to the model.
+    pub(super) fn rounds_max(&self) -> u32 {
+        self.rounds.or(self.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS)
+    }
+
+    /// Whether the base is a commit of a pull request's target, whose tip the checks may have been read from.
+    pub(super) fn has_published_base(&self) -> bool {
+        self.publishing.is_some() || self.check_run.as_ref().is_some_and(|run| run.is_base_published)
     }
 
     /// Whether the evidence is for a commit that the files are in.
@@ -291,7 +298,7 @@ impl Work {
             known_failures: self.terms.checks.known_failures.clone(),
             withdrawn,
             relisted,
-            excuses_base: self.excuses_base(),
+            excuses_base: true,
             changed_files,
         }
     }

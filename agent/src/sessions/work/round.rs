@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
+use stratavore_adapter::{Kind, Mode};
 use stratavore_checkpoint::CheckSettings;
 use stratavore_journal::Verdict;
 use stratavore_proto::CheckStatus;
@@ -28,6 +29,8 @@ struct Round<'a> {
     policy: Policy,
     /// Empty if the host has not tried these files.
     fresh: FreshRun,
+    /// No failure has gone to the model yet, and one can.
+    is_first_of_several: bool,
 }
 
 impl Steward<'_> {
@@ -35,8 +38,9 @@ impl Steward<'_> {
     pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         let is_due =
             self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes());
-        let (findings, review) = self.check_and_assess(is_due, round)?;
+        let (mut findings, review) = self.check_and_assess(is_due, round)?;
         if is_due {
+            self.find_named_failures(&mut findings);
             self.find_gaps(&findings);
             self.observe_tests(&findings);
             self.save_test_history();
@@ -77,7 +81,7 @@ impl Steward<'_> {
                 }
                 return Ok((fresh.findings, review));
             }
-            findings = self.check_in_session(fresh)?;
+            findings = self.check_in_session(fresh, round)?;
         }
         let review = self.assess(&mut findings, round)?;
         Ok((findings, review))
@@ -97,7 +101,7 @@ impl Steward<'_> {
         RunOrder { scopes, changed, ..RunOrder::default() }
     }
 
-    pub(super) fn check_in_session(&mut self, fresh: FreshRun) -> io::Result<Vec<Finding>> {
+    pub(super) fn check_in_session(&mut self, fresh: FreshRun, round: u32) -> io::Result<Vec<Finding>> {
         // In the project's own directory, the work stays in its worktree.
         let top = stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref())
             .map_err(io::Error::other)?;
@@ -109,7 +113,12 @@ impl Steward<'_> {
         order
             .files_to_list
             .extend(order.changed.iter().flatten().filter(|_| !policy.withdrawn.is_empty()).cloned());
-        let round = Round { top: &top, order, policy, fresh };
+        let is_first_of_several = round == 0
+            && self.work.rounds_max() > 0
+            && self.work.may_call_model()
+            && self.start.kind != Kind::Command
+            && self.start.mode == Mode::Task;
+        let round = Round { top: &top, order, policy, fresh, is_first_of_several };
         let untracked = strays::untracked(&self.start.tree);
         let mut findings = if self.confirms_fresh_failures(&round) {
             round.fresh.findings
@@ -137,7 +146,8 @@ impl Steward<'_> {
     pub(super) fn list_edits(&self, top: &Path) -> ListEdits {
         let listed = |content: &[u8]| CheckSettings::parse(content).unwrap_or_default().known_failures;
         // The base branch may have got more entries since this one left it.
-        let before = match self.excusing_base() {
+        let base = self.work.has_published_base().then(|| self.any_branch().fork_point()).flatten();
+        let before = match base {
             Some(base) => listed(&Git(top).file(&base, NAME).ok().flatten().unwrap_or_default()),
             None => self.work.terms.checks.known_failures.clone(),
         };
@@ -152,6 +162,7 @@ impl Steward<'_> {
         let FreshRun { findings, is_clean, .. } = &round.fresh;
         let Some(last) = findings.iter().rposition(Finding::counts) else { return false };
         *is_clean
+            && !findings.iter().any(Finding::has_new_reasons)
             && !findings[..last].iter().any(Finding::may_build)
             && self.ensure_services().is_ok()
             && self.renew_servers().is_ok()
@@ -204,16 +215,24 @@ impl Steward<'_> {
             )
         };
         let needs_base = |found: &&Finding| {
-            of_host(found).is_empty()
-                && (found.is_conclusive || found.report.as_ref().is_some_and(|report| report.ran() == 0))
+            if !of_host(found).is_empty() {
+                false
+            } else if found.report.as_ref().is_some_and(|report| report.ran() == 0 && !found.has_failed()) {
+                true
+            } else if found.failed_tests().next().is_some() {
+                // Known failures alone cost no run.
+                found.is_conclusive && judge(found, &[], &[], &round.policy).counts()
+            } else {
+                // The base can only explain this failure and not excuse it, so the model first gets a chance to fix it.
+                found.is_conclusive && !round.is_first_of_several
+            }
         };
         let last = runs
             .iter()
             .filter(needs_base)
             .filter_map(|found| found.check)
             .rfind(|check| check.origin == Origin::Project);
-        let in_tree =
-            last.map(|last| self.run_on_base(&round.order, last.index)).transpose()?.unwrap_or_default();
+        let in_tree = last.map(|last| self.run_on_base(round, last.index)).transpose()?.unwrap_or_default();
         let mut findings = Vec::new();
         for (at, first) in runs.iter().enumerate() {
             let base = same(&in_tree, first).map_or_else(|| of_host(first), |base| vec![base]);
@@ -224,21 +243,21 @@ impl Steward<'_> {
                 found = judge(first, &[fresh], &base, &round.policy);
             } else if found.counts()
                 && found.is_conclusive
-                && found.judgement.as_ref().is_some_and(|all| all.may_be_flaky)
+                && (found.has_new_reasons() || found.judgement.as_ref().is_some_and(|all| all.may_be_flaky))
             {
                 // The ignored files may be those that were built from the base.
                 runs[..at]
                     .iter()
                     .filter(|earlier| !in_tree.is_empty() && earlier.may_build())
                     .for_each(|earlier| drop(self.repeat(round, earlier)));
-                if !self.fails_alone(round, &found)
+                if (found.has_new_reasons() || !self.fails_alone(round, &found))
                     && let Some(second) = self.repeat(round, first)
                     && second.report.is_some()
                 {
                     found = judge(&second, &[first], &base, &round.policy);
                 }
             }
-            if found.result.fails_on_base {
+            if found.result.fails_on_base || found.is_red_on_base {
                 say(&format!("this check fails on the base too: {}", found.result.command));
             }
             findings.push(found);
@@ -246,19 +265,26 @@ impl Steward<'_> {
         Ok(findings)
     }
 
-    /// The commit on which a failure excuses the same one here.
-    fn excusing_base(&self) -> Option<String> {
-        self.work.excuses_base().then(|| self.any_branch().fork_point())?
+    /// The commit that the tree can be switched to for a comparison. A person's own directory is never switched.
+    fn base_to_try(&self, top: &Path) -> Option<String> {
+        if !self.work.owns_tree || self.is_beside_program || top != self.start.tree {
+            return None;
+        }
+        // A command that has changed nothing asks how the checks fare on these very files, as for `init`.
+        let only_checks = self.start.kind == Kind::Command
+            && self.branch().is_none()
+            && self.fingerprint() == self.work.terms.baseline;
+        if only_checks { None } else { self.any_branch().fork_point() }
     }
 
     fn repeat(&self, round: &Round<'_>, found: &Finding) -> Option<Finding> {
         self.run_check(round.top, found.check?.index, Scope::Whole, &round.order)
     }
 
-    /// In a pull request, runs the checks up to the `last` without the session's changes (rule G6). An earlier one may build what it tests.
-    fn run_on_base(&mut self, order: &RunOrder, last: usize) -> io::Result<Vec<Finding>> {
-        let Some(base) = self.excusing_base() else { return Ok(Vec::new()) };
-        let mut scopes = order.scopes.clone();
+    /// Runs the checks up to the `last` without the session's changes (rule G6). An earlier one may build what it tests.
+    fn run_on_base(&mut self, round: &Round<'_>, last: usize) -> io::Result<Vec<Finding>> {
+        let Some(base) = self.base_to_try(round.top) else { return Ok(Vec::new()) };
+        let mut scopes = round.order.scopes.clone();
         scopes[last + 1..].fill(Scope::Skip);
         let is_known = |index| {
             self.base_runs

@@ -5,19 +5,33 @@ use std::io;
 use stratavore_adapter::Task;
 use stratavore_adapter::answer::{CONFLICT_MARK, REPLY_ADVICE};
 use stratavore_adapter::mail::NOTICE_MARK;
+use stratavore_checkpoint::Baseline;
 use stratavore_journal::Verdict;
 use stratavore_journal::publishing::TurnKind;
 use stratavore_proto::CheckStatus;
 
 use super::{HOW_TO_RESOLVE, Steward};
 use crate::isolation::say;
-use crate::sessions::core::verdict::{self, DEFAULT_ROUNDS, Finding};
+use crate::sessions::core::verdict::{self, Finding};
+
+/// What has last gone back to the model.
+struct Feedback {
+    findings: Vec<Finding>,
+    /// The files that the model has begun its turn with.
+    files: Option<Baseline>,
+    /// The commit that the findings are for, if it was undone for that turn.
+    early_commit: Option<String>,
+    /// What the model had stated about its work.
+    kind: Option<TurnKind>,
+    /// The message was about these findings, and not the reviewer's or a person's.
+    is_about_checks: bool,
+}
 
 impl Steward<'_> {
     pub(super) fn run_rounds(mut self, mut task: Task) -> io::Result<u8> {
         let mut verdict = Verdict { round: self.work.rounds_used, ..Verdict::default() };
         let may_call_model = self.work.may_call_model();
-        let rounds = self.work.rounds.or(self.work.terms.checks.rounds).unwrap_or(DEFAULT_ROUNDS);
+        let rounds = self.work.rounds_max();
         let mut has_work = may_call_model && task.has_work();
         let mut has_conflicts = !self.conflicts().is_empty();
         // The run is there to resolve them, so that costs no round.
@@ -26,23 +40,11 @@ impl Steward<'_> {
                 .then(|| self.conflict_message());
         let mut is_reviewed = false;
         let mut has_worked = false;
-        // The tests that have last gone back to the model, and the files that it began that turn with.
-        let mut last_failure = None;
+        let mut feedback: Option<Feedback> = None;
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
                 has_worked = true;
-                let (code, strays) = self.run_turn(&mut task, message)?;
-                if code != 0 {
-                    return Ok(code);
-                }
-                if is_reviewed {
-                    // A reply to the reviewer does not make the work an answer.
-                    let kind = &mut self.report.statement.kind;
-                    *kind = kind.filter(|kind| *kind == TurnKind::Question).or(Some(TurnKind::Change));
-                } else if verdict.round == 0 {
-                    self.infer_question();
-                }
-                let code = self.finish_turn(&mut task, &strays)?;
+                let code = self.work_on(&mut task, message, is_reviewed, verdict.round)?;
                 if code != 0 {
                     return Ok(code);
                 }
@@ -51,20 +53,29 @@ impl Steward<'_> {
                     self.merge_and_mask()?.iter().for_each(|note| say(note));
                 }
             }
-            let unfixed = last_failure.take().filter(|(_, files)| self.fingerprint().as_ref() == Some(files));
-            let (findings, review) = self.examine(verdict.round)?;
-            let review = review.filter(|_| task.takes_messages() && may_call_model);
+            let unanswered = feedback.take().and_then(|feedback| self.conclude(feedback));
+            let (mut findings, review) = match &unanswered {
+                Some(feedback) if self.still_holds(feedback) => (self.reuse(feedback), None),
+                _ => self.examine(verdict.round)?,
+            };
+            let may_talk = may_call_model && task.takes_messages();
+            let review = review.filter(|_| may_talk);
             has_conflicts = !self.conflicts().is_empty();
-            let failing = verdict::failing_tests(&findings);
-            let is_stuck = unfixed.is_some_and(|(tests, _)| failing.as_ref() == Some(&tests));
-            // A failure that the base has too is worth a turn only after the model's own work.
-            let is_worth_a_turn = findings.iter().any(Finding::counts) || (has_worked && review.is_none());
-            let may_go_on = may_call_model && task.takes_messages() && is_worth_a_turn && !is_stuck;
+            let is_stuck =
+                unanswered.as_ref().is_some_and(|earlier| verdict::is_stuck(&earlier.findings, &findings));
+            // A run that only checks, updates or publishes does not wake the model for a failure that is excused.
+            if has_worked {
+                let insists = unanswered.is_none() && verdict.round < rounds;
+                verdict::choose_reminders(&mut findings, &self.test_history, insists);
+            }
+            let may_go_on =
+                may_talk && !is_stuck && (review.is_none() || findings.iter().any(Finding::counts));
             (verdict, message) = verdict::judge(&findings, verdict.round, if may_go_on { rounds } else { 0 });
             if is_stuck {
-                verdict.problem += "; the last turn changed no file, and the same tests failed again";
+                verdict.problem += "; the last turn changed no file, and the failures stayed the same";
             }
             is_reviewed = review.is_some();
+            let is_about_checks = message.is_some() && !is_reviewed;
             if is_reviewed {
                 message = review;
                 verdict.state = CheckStatus::Fixing;
@@ -80,9 +91,61 @@ impl Steward<'_> {
             if message.is_none() {
                 return Ok(self.end(verdict, &findings));
             }
+            let early_commit = self.early_commit.clone();
             self.reopen()?;
-            last_failure = failing.and_then(|tests| Some((tests, self.fingerprint()?)));
+            let kind = self.report.statement.kind;
+            feedback =
+                Some(Feedback { findings, files: self.fingerprint(), early_commit, kind, is_about_checks });
         }
+    }
+
+    /// Gives the model a turn, and returns the exit code.
+    fn work_on(
+        &mut self,
+        task: &mut Task,
+        message: Option<String>,
+        is_reviewed: bool,
+        round: u32,
+    ) -> io::Result<u8> {
+        let (code, strays) = self.run_turn(task, message)?;
+        if code != 0 {
+            return Ok(code);
+        }
+        if is_reviewed {
+            // A reply to the reviewer does not make the work an answer.
+            let kind = &mut self.report.statement.kind;
+            *kind = kind.filter(|kind| *kind == TurnKind::Question).or(Some(TurnKind::Change));
+        } else if round == 0 {
+            self.infer_question();
+        }
+        self.finish_turn(task, &strays)
+    }
+
+    /// Call it after the model's turn. Returns the feedback if that turn has changed no file.
+    fn conclude(&mut self, feedback: Feedback) -> Option<Feedback> {
+        if feedback.is_about_checks {
+            verdict::mark_told(&feedback.findings, &mut self.test_history);
+            self.save_test_history();
+        }
+        (feedback.files.is_some() && feedback.files == self.fingerprint()).then_some(feedback)
+    }
+
+    /// Whether the model has only heard of excused failures, and has no question about them.
+    fn still_holds(&self, feedback: &Feedback) -> bool {
+        feedback.is_about_checks
+            && !feedback.findings.iter().any(Finding::counts)
+            && (self.report.statement.kind != Some(TurnKind::Question)
+                || feedback.kind == Some(TurnKind::Question))
+    }
+
+    /// Returns to the state in which the findings were made.
+    fn reuse(&mut self, feedback: &Feedback) -> Vec<Finding> {
+        say("the agent has changed no file, so the results of the checks stand");
+        self.report.statement.kind = feedback.kind;
+        if let Some(commit) = feedback.early_commit.clone() {
+            self.restore_early_commit(commit);
+        }
+        feedback.findings.clone()
     }
 
     /// After an update, the reply is added to the task's report, and does not replace it.

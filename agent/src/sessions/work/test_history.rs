@@ -2,14 +2,17 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 
+use stratavore_adapter::Reader;
 use stratavore_journal::names::with_content_hash;
-use stratavore_test_report::{Observation, Sources};
+use stratavore_test_report::{Observation, Sources, names_test};
 
 use super::Steward;
 use crate::isolation::say;
+use crate::sessions::core::request::own_words;
 use crate::sessions::core::verdict::Finding;
 
 /// In the folder of the private home that each run begins without.
@@ -85,7 +88,7 @@ impl Steward<'_> {
         let mut round = Vec::new();
         for found in findings.iter().filter(|found| found.check.is_some()) {
             // A timeout, a missing program or a failure of the base says nothing about these files.
-            let is_telling = !found.has_failed() || (found.is_conclusive && !found.is_excused_blindly());
+            let is_telling = !found.has_failed() || (found.is_conclusive && !found.is_red_on_base);
             let seen = Observation {
                 check: found.label(),
                 files: digest.as_deref().filter(|_| is_telling),
@@ -102,6 +105,42 @@ impl Steward<'_> {
         if round.len() >= self.work.planned_checks().count() {
             self.test_history.retire_other_checks(&round);
         }
+    }
+
+    /// Sets [`Finding::named`].
+    pub(super) fn find_named_failures(&mut self, findings: &mut [Finding]) {
+        if findings.iter().all(|found| found.excused_tests().next().is_none()) {
+            return;
+        }
+        let request = self.read_request();
+        for found in findings {
+            let mut named = Vec::new();
+            for judged in found.excused_tests() {
+                let name = &judged.test.name;
+                if self.test_history.is_requested(found.label(), name) || names_test(&request, name) {
+                    self.test_history.mark_requested(found.label(), name);
+                    named.push(name.clone());
+                }
+            }
+            found.named = named;
+        }
+    }
+
+    /// All that people have said to the model.
+    fn read_request(&self) -> String {
+        let mut messages = Vec::from_iter(self.start.prompt());
+        let mut reader = Reader::new(self.start.kind);
+        for path in self.start.kind.transcripts(&self.start.dir) {
+            let Ok(file) = File::open(self.start.dir.join(&path)) else { continue };
+            for line in BufReader::new(file).split(b'\n').map_while(Result::ok) {
+                for entry in reader.read(&path, &line) {
+                    if entry.role == "person" {
+                        messages.push(entry.text);
+                    }
+                }
+            }
+        }
+        Vec::from_iter(messages.iter().flat_map(|message| own_words(message))).join("\n\n")
     }
 
     /// The host agent reads it with the next verdict.

@@ -33,7 +33,8 @@ pub(super) async fn find(app: &App, session: &Session) -> Result<BTreeSet<String
                 .iter()
                 .any(|tests| tests.check.starts_with(&test.check.replace(char::is_control, " ")));
             names.extend(
-                (is_usable && matches!(test.verdict(), "failing" | "already_failing")).then_some(test.name),
+                (is_usable && matches!(test.verdict(), "failing" | "already_failing" | "regression"))
+                    .then_some(test.name),
             );
         }
     }

@@ -152,9 +152,12 @@ impl<'a> Prover<'a> {
         let source = self.repository.root.clone();
         let branch = name.clone();
         let cloned = tokio::task::spawn_blocking(move || {
-            stratavore_checkpoint::clone_work_tree(&source, &copy, &branch).map(|()| copy)
+            stratavore_checkpoint::clone_work_tree(&source, &copy, &branch).map(|notice| (copy, notice))
         });
-        let copy = cloned.await.map_err(failed_to(action))?.map_err(failed_to(action))?;
+        let (copy, notice) = cloned.await.map_err(failed_to(action))?.map_err(failed_to(action))?;
+        if let Some(notice) = notice {
+            crate::view::print_message(&crate::filter::one_line(&notice));
+        }
         draft.write_into(&copy).map_err(failed_to(action))?;
         let mut all = Box::pin(launch_to_follow(self.app, &launch)).await?;
         drop(temp);
@@ -342,11 +345,25 @@ pub(super) fn judge(session: &Session, draft: &Draft) -> Proof {
             .max_by_key(|check| check.command.len())
     };
     let commands = &draft.checks.commands;
+    // A task may succeed with a test that fails on its base, but every task would then need a review.
+    let has_unlisted_failure = |label: &String| {
+        let mut summaries = result.checks.iter().flat_map(|checks| &checks.tests);
+        summaries
+            .any(|tests| tests.check.starts_with(label) && tests.verdicts.contains_key("already_failing"))
+    };
+    let has_failed = |command: &&String| {
+        result_of(command).is_some_and(|check| {
+            let label = check.name.as_ref().unwrap_or(&check.command);
+            !check.failure.is_empty() && (!check.fails_on_base || has_unlisted_failure(label))
+        })
+    };
+    let failed_checks: Vec<String> = commands.iter().filter(has_failed).cloned().collect();
     if !result.succeeded {
-        let failed = commands.iter().filter(|command| {
-            result_of(command).is_some_and(|check| !check.failure.is_empty() && !check.fails_on_base)
-        });
-        return Proof { failed_checks: failed.cloned().collect(), ..Proof::failed(&result.reason) };
+        return Proof { failed_checks, ..Proof::failed(&result.reason) };
+    }
+    if let Some(command) = failed_checks.first() {
+        let failure = Proof::failed(format!("a check has failed: `{command:.80}` has failing tests"));
+        return Proof { failed_checks, ..failure };
     }
     let phases = session::latest_report(session).start.unwrap_or_default().phases;
     if (draft.workspace.services.is_some() || !draft.workspace.servers.is_empty())
