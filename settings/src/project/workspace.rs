@@ -25,7 +25,7 @@ const RESERVED_VARIABLES: &str = "PATH HOME PWD USER SHELL IS_SANDBOX GIT_TOKEN 
 #[serde(default)]
 #[schemars(deny_unknown_fields)]
 pub struct Settings {
-    /// Files to include in checkpoints although git ignores them, as paths or globs.
+    /// Files to include in checkpoints although git ignores, encrypts or hides them, as paths or globs.
     #[schemars(with = "Texts", extend("examples" = [[".env"]]))]
     pub carry: Vec<String>,
     /// A shell command that installs the dependencies, or a list of steps that each run in their own shell.
