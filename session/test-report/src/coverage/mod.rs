@@ -5,6 +5,7 @@
 mod changed_lines;
 mod formats;
 mod paths;
+mod statements;
 mod summary;
 mod watch;
 
@@ -24,6 +25,9 @@ pub type LineHits = BTreeMap<u32, bool>;
 #[serde(default)]
 pub struct Measured {
     pub files: BTreeMap<String, LineHits>,
+    /// For each file, the unlisted lines of the statements that have not run, each with the first line of its statement.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub continuations: BTreeMap<String, BTreeMap<u32, u32>>,
     /// A path outside the work tree that has the name of a changed file, such as an installed copy.
     pub outside_copy: Option<String>,
 }

@@ -78,6 +78,15 @@ impl Coverage {
             let known = merged.entry(path).or_default();
             hits.iter().for_each(|(line, has_run)| *known.entry(*line).or_default() |= has_run);
         }
+        for (path, lines) in usable.iter().flat_map(|measured| &measured.continuations) {
+            let Some(hits) = merged.get_mut(path.as_str()) else { continue };
+            for (line, statement) in lines {
+                // The statement may have run in another check.
+                if hits.get(statement) == Some(&false) {
+                    hits.entry(*line).or_insert(false);
+                }
+            }
+        }
         let exclusions = changed.exclusions.iter().filter(|(path, _)| is_source(path));
         let excluding = Vec::from_iter(exclusions.map(|(path, line)| format!("{path}:{line}")));
         let is_missing = |path: &&str| !merged.contains_key(path) && is_source(path);

@@ -1,12 +1,13 @@
 //! Finds the coverage reports that one run of a check writes, and keeps what they say about the changed files.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io::{BufRead, BufReader, Read};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
 use super::formats::{Format, Sink};
 use super::paths::Resolver;
+use super::statements::unrun_continuations;
 use super::{CoverageProblem, CoverageReports, LineHits, Measured};
 use crate::files::{self, Tree};
 use crate::report_files::Snapshot;
@@ -184,6 +185,13 @@ impl<'a> Collector<'a> {
     }
 
     fn finish(self) -> Result<Measured, CoverageProblem> {
+        let mut continuations = BTreeMap::new();
+        // Go's blocks have all lines of their statements.
+        for source in self.sources.iter().filter(|_| self.format != Format::Go) {
+            if let Some(text) = self.tree.read(&self.tree.top.join(&source.path)) {
+                continuations.insert(source.path.clone(), unrun_continuations(&text, &source.hits));
+            }
+        }
         match (self.problem, self.place) {
             (Some(problem), _) => Err(problem),
             (None, Place::Unknown { first: Some(path), .. }) => {
@@ -191,6 +199,7 @@ impl<'a> Collector<'a> {
             }
             (None, _) => Ok(Measured {
                 files: self.sources.into_iter().map(|source| (source.path, source.hits)).collect(),
+                continuations,
                 outside_copy: self.outside_copy,
             }),
         }

@@ -121,6 +121,52 @@ fn a_new_comment_that_excludes_code_is_named() {
 }
 
 #[test]
+fn the_later_lines_of_a_statement_that_never_ran_are_named() {
+    // Before `|`, a line has its hits in each report that lists it. All lines have changed.
+    for (listing, expected) in [
+        (
+            "1|def f():\n0|    return g(\n|        a,\n|        # why\n|        b)\n1|x = 1",
+            "3 of 5 changed lines never ran: `a.x:2-3,5`",
+        ),
+        (
+            "1|def f():\n0|    run('''\n|select 1\n|''', a)\n|# end\n1|x = 1",
+            "3 of 5 changed lines never ran: `a.x:2-4`",
+        ),
+        (
+            "|function f() {\n0|  get(\n|    a,\n|  ).then(b)\n|}\n|function g() {\n1|  h()\n|}",
+            "3 of 4 changed lines never ran: `a.x:2-4`",
+        ),
+        (
+            "1|const f = () => {\n0|  if (a) {\n0|    b()\n|  } else {\n|  }\n|}",
+            "3 of 4 changed lines never ran: `a.x:2-4`",
+        ),
+        ("1|x = g(\n|    a)", "1 of 1 changed line ran"),
+        ("01|x = g(\n|    a)", "1 of 1 changed line ran"),
+    ] {
+        let lines = Vec::from_iter(listing.lines().map(|line| line.split_once('|').unwrap()));
+        let source = String::from_iter(lines.iter().flat_map(|(_, code)| [*code, "\n"]));
+        let project = Project::new(&[("a.x", &source)]);
+        let top = project.top.path();
+        let mut reports = CoverageReports::new();
+        for index in 0..lines.iter().map(|(hits, _)| hits.len()).max().unwrap() {
+            let mut lcov = "SF:a.x\n".to_owned();
+            for (number, (hits, _)) in (1..).zip(&lines) {
+                lcov.extend(hits.get(index..=index).map(|count| format!("DA:{number},{count}\n")));
+            }
+            lcov += "end_of_record\n";
+            let report =
+                read_coverage(lcov.as_bytes(), top, top, &top.join("lcov.info"), &["a.x".into()].into());
+            reports.insert(index.to_string(), report);
+        }
+        let patch = format!("+++ b/a.x\n@@ -0,0 +1,{} @@\n{}", lines.len(), "+\n".repeat(lines.len()));
+        let text = Coverage::of(&[&reports], &ChangedLines::read(patch.as_bytes()).unwrap(), |_| true)
+            .unwrap()
+            .to_string();
+        assert!(text.starts_with(expected), "{listing}\n{text}");
+    }
+}
+
+#[test]
 fn an_oversized_report_is_not_read() {
     let project = project();
     let watch = CoverageWatch::begin(project.invocation("test"));
