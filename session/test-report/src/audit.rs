@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use crate::files::{self, Tree};
 use crate::output::{Outcome, Run, Section, Workspace};
-use crate::plan::{Kind, OnFailure, Runner, Step, StepSettings, TaskRunner};
+use crate::plan::{Kind, OnFailure, Runner, Step, StepSettings, Task, TaskRunner};
+use crate::test_files::last_node_title;
 use crate::{Doubt, Listing, Report, report_files, text};
 
 pub(crate) struct Audit<'a> {
@@ -144,6 +145,27 @@ impl Audit<'_> {
             _ => (1..124).contains(&code),
         });
         self.of_step(step).or_else(|| (!is_explained).then_some(Doubt::ExitCode))
+    }
+
+    /// `node --test` says nothing if a file's process dies after one of its tests has failed. The rest of the file is then missing
+    /// from `output`, which has the lines of all packages. The files of `report` are relative to the work tree.
+    pub(crate) fn of_node_files(&self, report: &Report, output: &str) -> Option<Doubt> {
+        let of_tasks = Vec::from_iter(self.steps.iter().flat_map(Step::tasks).flat_map(Task::steps));
+        let runners = Vec::from_iter(
+            self.steps.iter().chain(&of_tasks).filter(|step| step.kind == Kind::Test(Runner::Node)),
+        );
+        let filters_tests = |step: &&Step| {
+            text::contains_any(&step.settings(self.tree), &["--test-name-pattern", "--test-skip-pattern"])
+                || step.has_option("--test-only")
+        };
+        if report.doubt.is_some() || runners.is_empty() || runners.iter().any(filters_tests) {
+            return None;
+        }
+        let files = BTreeSet::from_iter(report.failures().filter_map(|test| test.file.as_deref()));
+        let mut sources = files.into_iter().filter_map(|file| self.tree.read(&self.tree.top.join(file)));
+        let has_died =
+            sources.any(|source| last_node_title(&source).is_some_and(|title| !output.contains(title)));
+        has_died.then_some(Doubt::Crashed)
     }
 
     /// Make exits with 2, and prints the code of the step.

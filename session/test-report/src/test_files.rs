@@ -1,9 +1,11 @@
 //! Tells whether a run has executed the tests in a file that a change has added or edited.
 
+mod reach;
+
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
-use crate::{Listing, Report, Status, text};
+use crate::{Invocation, Listing, Report, Status, text};
 
 const TITLES_MAX: usize = 50;
 /// A shorter start of a generated title would match other tests.
@@ -23,6 +25,7 @@ pub enum Execution {
 #[derive(Debug)]
 pub struct TestFile<'a> {
     path: &'a str,
+    source: &'a str,
     /// The first few. A title that is generated has only its start here.
     titles: Vec<&'a str>,
 }
@@ -55,12 +58,16 @@ impl<'a> TestFile<'a> {
             }
             _ => return None,
         };
-        (!titles.is_empty()).then(|| Self { path, titles: titles.into_iter().take(TITLES_MAX).collect() })
+        (!titles.is_empty()).then(|| Self {
+            path,
+            source,
+            titles: titles.into_iter().take(TITLES_MAX).collect(),
+        })
     }
 
-    /// `output` is all that the runner has printed.
+    /// `output` is all that the command has printed.
     #[must_use]
-    pub fn execution(&self, report: &Report, output: &str) -> Execution {
+    pub fn execution(&self, invocation: Invocation<'_>, report: &Report, output: &str) -> Execution {
         let ran = || report.tests.iter().filter(|test| test.status != Status::Skipped);
         if ran().any(|test| test.file.as_deref() == Some(self.path)) {
             return Execution::Ran;
@@ -68,8 +75,13 @@ impl<'a> TestFile<'a> {
         if report.doubt.is_some() {
             return Execution::Unknown;
         }
+        let output = crate::output::without_colours(output);
+        // With configured JUnit files, the output can be in any form.
+        if invocation.junit.is_empty() && reach::is_left_out(self, invocation, &output) {
+            return Execution::NotRun;
+        }
         if report.listing == Listing::Failures {
-            return self.execution_by_output(output);
+            return self.execution_by_output(&output);
         }
         let is_declared = |title: &str, name: &str| {
             let own = Identity::of(name).title;
@@ -92,7 +104,6 @@ impl<'a> TestFile<'a> {
         let name = text::base_name(self.path);
         let names_file =
             |word: &str| word.ends_with(name) && (self.path.ends_with(word) || word.ends_with(self.path));
-        let output = crate::output::without_colours(output);
         // A monorepo's runner puts the package before each line.
         let mut lines =
             output.lines().flat_map(|line| [Some(line), line.split_once(": ").map(|(_, rest)| rest)]);
@@ -105,6 +116,31 @@ impl<'a> TestFile<'a> {
         }
         execution
     }
+}
+
+/// The title of the last test or suite that a file of `node --test` is sure to report, if its process lives long enough.
+pub(crate) fn last_node_title(source: &str) -> Option<&str> {
+    if !source.contains("node:test") || text::contains_any(source, &[".only(", "only:"]) {
+        return None;
+    }
+    let mut last = None;
+    let mut is_in_comment = false;
+    let mut is_in_template = false;
+    for line in source.lines() {
+        // One that is indented may depend on a condition.
+        if !is_in_comment
+            && !is_in_template
+            && let Some((callee, arguments)) = line.split_once('(')
+            && text::is_in(callee.trim_start_matches("await "), "test it describe suite")
+        {
+            last = first_argument(arguments).or(last);
+        }
+        if line.contains("/*") || line.contains("*/") {
+            is_in_comment = line.rfind("/*") > line.rfind("*/");
+        }
+        is_in_template ^= line.matches('`').count() % 2 == 1;
+    }
+    last
 }
 
 fn function<'a>(line: &'a str, keyword: &str, prefix: &str) -> Option<&'a str> {
@@ -123,6 +159,11 @@ fn javascript_title(line: &str) -> Option<&str> {
         "it test",
     )
     .then_some(())?;
+    first_argument(arguments)
+}
+
+/// The literal start of a string.
+fn first_argument(arguments: &str) -> Option<&str> {
     let quote = arguments.chars().next().filter(|c| "'\"`".contains(*c))?;
     let title = arguments[1..].split([quote, '\\', '$', '#']).next()?.trim();
     Some(title).filter(|title| title.len() >= TITLE_BYTES_MIN)

@@ -112,7 +112,7 @@ impl Steward<'_> {
                     found.test_files = found
                         .report
                         .iter()
-                        .flat_map(|report| executions(top, changed, report, &output))
+                        .flat_map(|report| executions(whole, changed, report, &output))
                         .collect();
                 }
                 found
@@ -176,15 +176,15 @@ fn add_named_tests(report: &mut Report, alone: Option<Report>) {
 
 /// Whether the run has executed each of the changed files that declare tests.
 fn executions(
-    top: &Path,
+    invocation: Invocation<'_>,
     changed: &BTreeSet<String>,
     report: &Report,
     output: &str,
 ) -> Vec<(String, Execution)> {
     const FILES_MAX: usize = 200;
     let execution = |path: &String| {
-        let source = read_source(&top.join(path))?;
-        Some((path.clone(), TestFile::read(path, &source)?.execution(report, output)))
+        let source = read_source(&invocation.top.join(path))?;
+        Some((path.clone(), TestFile::read(path, &source)?.execution(invocation, report, output)))
     };
     let may_be_test = |path: &&String| path.contains("test") || path.contains("spec");
     changed.iter().filter(may_be_test).filter_map(execution).take(FILES_MAX).collect()

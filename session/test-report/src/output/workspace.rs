@@ -13,6 +13,16 @@ use crate::text;
 
 const LABEL_MAX: usize = 512;
 const SECTIONS_MAX: usize = 2000;
+/// What a shell prints when a signal has ended a program.
+const SIGNAL_NOTICES: [&str; 7] = [
+    "Aborted",
+    "Bus error",
+    "Illegal instruction",
+    "Killed",
+    "Segmentation fault",
+    "Terminated",
+    "Trace/breakpoint trap",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
@@ -76,6 +86,18 @@ impl<'a> Section<'a> {
 
     pub(crate) fn expects_tests(&self) -> bool {
         self.task.is_some_and(|task| task.steps().iter().any(|step| matches!(step.kind, Kind::Test(_))))
+    }
+
+    /// pnpm 12 prints no exit code, so this is the only trace of a crash that the script's shell has survived.
+    fn ends_with_signal(&self) -> bool {
+        let last = self.text.lines().rfind(|line| !line.is_empty() && !line.starts_with("[ELIFECYCLE] "));
+        let last = last.unwrap_or_default();
+        // Bash says `sh: line 1: 42 Killed  mocha`.
+        let notice = match last.split_once(": line ").and_then(|(_, rest)| rest.split_once(": ")) {
+            Some((_, rest)) => rest.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' '),
+            None => last,
+        };
+        SIGNAL_NOTICES.contains(&text::before(text::before(notice, "  "), " (core dumped)"))
     }
 
     pub(crate) fn has_replayed_tests(&self) -> bool {
@@ -335,6 +357,8 @@ impl<'a> Reader<'a> {
     fn finish(mut self) -> Workspace<'a> {
         for section in &mut self.workspace.sections {
             section.runs = parse(&section.text);
+            self.workspace.has_crashed |=
+                matches!(section.outcome, Outcome::Failed(_)) && section.ends_with_signal();
         }
         self.workspace
     }

@@ -240,7 +240,7 @@ impl Fixture {
         self.write_suite(stem, &lines.join("\n"));
     }
 
-    fn invocation<'a>(&'a self, command: &'a str) -> Invocation<'a> {
+    pub(crate) fn invocation<'a>(&'a self, command: &'a str) -> Invocation<'a> {
         Invocation { command, top: &self.top, dir: &self.top, junit: &self.junit }
     }
 

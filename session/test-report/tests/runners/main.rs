@@ -4,6 +4,7 @@
 mod amendments;
 mod fixture;
 mod outcomes;
+mod reach;
 mod traps;
 mod verdicts;
 mod workspaces;

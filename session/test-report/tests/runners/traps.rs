@@ -13,6 +13,12 @@ enum Trap {
 }
 use Trap::{Command, File, Suite};
 
+const DIES_AFTER_A_FAILURE: &str = "const {test} = require('node:test');
+test('first', () => { throw 1 });
+test('second', async () => { await new Promise(f => setTimeout(f, 300)); process.exit(1) });
+test('third', () => {});
+";
+
 fn python_traps(runner: Runner) -> Vec<(Trap, Doubt)> {
     match runner {
         Runner::Pytest => vec![
@@ -51,6 +57,7 @@ fn traps(runner: Runner) -> Vec<(Trap, Doubt)> {
             (Suite("it('x', () => process.exit(1))"), Doubt::LoadError),
             (Suite("require('node:test').before(() => { throw 1 }); it('x', () => {})"), Doubt::HookFailed),
             (late_error, Doubt::LoadError),
+            (File("test/b.test.js", DIES_AFTER_A_FAILURE), Doubt::Crashed),
             (
                 Suite(
                     "it('x', () => { throw 1 }); it('y', async () => { await new Promise(f => setTimeout(f, 300)); process.exit(1) })",
@@ -120,6 +127,23 @@ fn traps(runner: Runner) -> Vec<(Trap, Doubt)> {
             (Suite("func TestX(t *testing.T) { panic(1) }"), Doubt::Crashed),
             (Suite(r#"func TestX(t *testing.T) { println("ok  \tdemo\t0.1s") }"#), Doubt::Crashed),
         ],
+    }
+}
+
+for_each_runner!(a_test_that_is_left_out_on_purpose_is_no_crash: Node20 as node20, Node as node);
+fn a_test_that_is_left_out_on_purpose_is_no_crash(runner: Runner) {
+    let fixture = Fixture::new(runner);
+    for (rest, options) in [
+        ("test('second', () => {});", ""),
+        ("test('second', () => {});", "--test-name-pattern=first"),
+        ("describe('second', () => {});", ""),
+        ("if (false) {\n  test('second', () => {});\n}", ""),
+        ("/*\ntest('second', () => {});\n*/", ""),
+        ("const text = `\ntest('second', () => {});\n`;", ""),
+    ] {
+        let start = "const {test, describe} = require('node:test');\ntest('first', () => { throw 1 });";
+        fixture.write("test/a.test.js", &format!("{start}\n{rest}\n"));
+        assert_eq!(fixture.run(&format!("node --test {options}")).unwrap().doubt, None, "{rest} {options}");
     }
 }
 

@@ -141,6 +141,18 @@ fn a_package_that_fails_for_another_reason_is_never_excused() {
 }
 
 #[test]
+fn a_runner_that_crashes_after_its_summary_is_never_excused() {
+    let mut fixture = workspace(Runner::Mocha);
+    fixture.write("packages/a/crash.js", "process.on('exit', () => process.kill(process.pid, 'SIGKILL'))");
+    // After `cd`, the shell waits for the runner, and does not become it.
+    fixture.edit("packages/a/package.json", "mocha test/", "cd . && mocha -r ./crash.js test/");
+    for pnpm in [10, 12] {
+        fixture.pnpm = pnpm;
+        assert!(fixture.run(PNPM).unwrap().doubt.is_some(), "{pnpm}");
+    }
+}
+
+#[test]
 fn npm_is_followed_through_packages_without_a_version() {
     let fixture = workspace(Runner::Mocha);
     fixture.edit("package.json", "pnpm -r --no-bail --no-sort test", "npm test --workspaces --if-present");

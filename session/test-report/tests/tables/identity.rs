@@ -139,6 +139,7 @@ fn skipped_new_tests_are_counted_if_the_runner_names_only_failures() {
 #[test]
 fn a_test_file_has_run_if_the_report_or_the_output_shows_it() {
     use Execution::{NotRun, Ran, Unknown};
+    let project = crate::Project::new(&[]);
     let python = "class TestA:\n    async def test_new(self): ...";
     let script = "describe('s', () => {\n  it(`doubles ${n}`, () => {})\n})";
     for (path, source, run, output, expected) in [
@@ -157,7 +158,8 @@ fn a_test_file_has_run_if_the_report_or_the_output_shows_it() {
         ("a_test.go", "func TestA(t *testing.T) {", only_failures("x"), "ok  \tp\t0.1s", Some(Unknown)),
         ("tests/a.rs", "#[tokio::test]\nasync fn adds() {}", report("a > other"), "", Some(NotRun)),
     ] {
-        let found = TestFile::read(path, source).map(|file| file.execution(&run, output));
+        let found = TestFile::read(path, source)
+            .map(|file| file.execution(project.invocation("./run"), &run, output));
         assert_eq!(found, expected, "{path} {output}");
     }
 }
