@@ -27,6 +27,8 @@ pub struct TaskFacts {
     was_last_call_denied: bool,
     /// Codex's own sandbox is on.
     pub(crate) is_confined: bool,
+    /// That sandbox allows no connection.
+    pub(crate) is_offline: bool,
 }
 
 fn remember<T: PartialEq>(list: &mut VecDeque<T>, entry: T) {
