@@ -1,10 +1,14 @@
 //! Stops what a coding agent has left running, so that it changes no file during or after the checks. What the setup has started,
 //! such as a database, stays.
+//!
+//! The agent's processes inherit two marks, and either is enough: a variable, and a value of `RLIMIT_LOCKS`. Linux does not enforce
+//! that limit, and it outlasts `env -i` and a server that overwrites its environment with a title.
 
 use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Signal, pidfd_send_signal};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, getuid, pidfd_send_signal, setrlimit};
 use stratavore_adapter::PROGRAM_MARK_VARIABLE;
 
 use crate::shim::fence::descendants::{Stat, all_pids};
@@ -17,6 +21,24 @@ struct Process {
     pid: i32,
     /// Signals go through this, since `/proc` may have the numbers of another namespace.
     directory: File,
+}
+
+/// Far beyond any real limit, and different for each mark.
+fn limit_for(mark: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    mark.hash(&mut hasher);
+    (1 << 61) | (hasher.finish() >> 3)
+}
+
+/// Marks the processes that start during `program`.
+pub(super) fn run_marked<T>(mark: Option<&str>, program: impl FnOnce() -> T) -> T {
+    let Some(mark) = mark else { return program() };
+    let before = getrlimit(Resource::Locks);
+    // Under a hard limit, only the variable marks them.
+    setrlimit(Resource::Locks, Rlimit { current: Some(limit_for(mark)), maximum: before.maximum }).ok();
+    let result = program();
+    setrlimit(Resource::Locks, before).ok();
+    result
 }
 
 /// Returns the command lines of those that had to be stopped, without their children.
@@ -43,15 +65,27 @@ pub(super) fn stop(mark: &str) -> Vec<String> {
     names
 }
 
-fn await_end(mark: &str) -> Vec<Process> {
+fn has_variable(pid: i32, mark: &str) -> bool {
     let entry = format!("{PROGRAM_MARK_VARIABLE}={mark}");
+    let variables = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    variables.split(|byte| *byte == 0).any(|variable| variable == entry.as_bytes())
+}
+
+fn has_limit(pid: i32, mark: &str) -> bool {
+    let first_number = |file: &str, label: &str| {
+        let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(label))?.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    // Zombies have limits too, and the process of another user could not be stopped.
+    first_number("limits", "Max file locks") == Some(limit_for(mark))
+        && first_number("status", "Uid:") == Some(getuid().as_raw().into())
+        && Stat::read(pid).is_some_and(|stat| stat.is_alive())
+}
+
+fn await_end(mark: &str) -> Vec<Process> {
     let marked = |pid: i32| {
         let directory = File::open(format!("/proc/{pid}")).ok()?;
-        let variables = fs::read(format!("/proc/{pid}/environ")).ok()?;
-        variables
-            .split(|byte| *byte == 0)
-            .any(|variable| variable == entry.as_bytes())
-            .then_some(Process { pid, directory })
+        (has_variable(pid, mark) || has_limit(pid, mark)).then_some(Process { pid, directory })
     };
     let began = Instant::now();
     loop {

@@ -141,6 +141,8 @@ fn a_model_that_works_in_the_background_or_leaves_a_server_running() {
         habit("waits", "background: sleep 35; echo slow >out ;; pause: Waiting. ;; run: cp out file ;; say: It has ended."),
         habit("orphan", "run: echo two >file; setsid nohup sleep 41 >/dev/null 2>&1 & ;; say: It runs.")
             .ends("succeeded", "was stopped: sleep 41"),
+        habit("bare", "run: echo two >file; env -i setsid sleep 42 >/dev/null 2>&1 & ;; say: It runs.")
+            .ends("succeeded", "was stopped: sleep 42"),
         habit(
             "server",
             r#"tool: Bash {"command": "echo two >file; sleep 99", "run_in_background": true, "timeout": 8000} ;; say: It runs."#,
