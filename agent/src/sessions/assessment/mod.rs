@@ -319,7 +319,6 @@ impl Assessor<'_> {
             scopes: plan.work.scopes(&comparison.changed),
             flaky: self.request.flaky.clone(),
             comparison,
-            excused: Vec::new(),
             has_setup: plan.recipe.settings.setup.is_some(),
             withheld: last.left_out.iter().take(last.unsaved as usize).cloned().collect(),
         };

@@ -1,19 +1,24 @@
 //! Decides on which variants of a task's tree its checks are tried, and what their results show (rule G8). No conclusion says that a
 //! change is correct.
 
+mod load_errors;
+mod new_tests;
 mod old_tests;
 mod per_test;
 mod schedule;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod truth_tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Comparison, FileKind, Variant};
+use stratavore_checkpoint::{Comparison, Variant};
 use stratavore_journal::assessment::{Conclusion, Evidence};
 use stratavore_test_report::{Doubt, JudgedTest, Policy};
 
+use self::load_errors::MISSING_MODULE;
 pub use self::schedule::Probe;
 use super::check_runs::{self, Scope, same};
 use super::verdict::Finding;
@@ -22,20 +27,6 @@ pub(crate) const NO_CHECKS: &str = "no checks have run";
 const OUTPUT_BYTES_MAX: usize = 2000;
 const OUTPUT_LINES_MAX: usize = 40;
 const FILES_NAMED_MAX: usize = 5;
-const MISSING_MODULE: [&str; 4] =
-    ["ModuleNotFoundError", "Cannot find module", "Cannot find package", "cannot load such file"];
-/// With one of these, the tests have probably not got as far as an assertion.
-const LOAD_ERRORS: [&str; 9] = [
-    "ImportError",
-    "error during collection",
-    "errors during collection",
-    "does not provide an export named",
-    "Test suite failed to run",
-    "could not compile",
-    "[build failed]",
-    "cannot find symbol",
-    ": error TS",
-];
 pub(super) const ADVICE: &str = "A fresh sandbox has the files that are handed on, all committed, and what `workspace.setup` makes of them. \
     It has nothing that git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or \
     started by hand. If you have read text from a forge, the setup is that of the base branch.";
@@ -60,8 +51,6 @@ pub type Attempt = Result<Trial, String>;
 #[serde(default)]
 pub struct Subject {
     pub comparison: Comparison,
-    /// The checks that the session has found to fail on the base too. That excuses them only if a trial agrees.
-    pub excused: Vec<String>,
     pub has_setup: bool,
     /// Files that the session has, and that no checkpoint holds.
     pub withheld: Vec<String>,
@@ -230,7 +219,7 @@ impl Trials {
                     && same(lasting.iter().copied(), found).is_none()
             })?;
             let why = format!(
-                "{} is flaky, since it has failed in only one of two runs on {}",
+                "{} is flaky, since its two runs on {} have different results",
                 code(&found.result.command),
                 describe(variant)
             );
@@ -263,8 +252,7 @@ impl Trials {
         } else if !self.subject.withheld.is_empty() {
             format!("; it may need {}, which no checkpoint holds", names(&self.subject.withheld))
         } else {
-            (found.result.fails_on_base && self.subject.excused.contains(&found.result.command))
-                .then(|| ", so new failures cannot be ruled out".into())?
+            return None;
         };
         Some(format!("in a fresh sandbox {}, and it fails on the base too{cause}", what(found)))
     }
@@ -304,18 +292,21 @@ impl Trials {
     pub fn evidence(&self) -> Evidence {
         let [change, new_tests, old_tests] = [self.of_change(), self.of_new_tests(), self.of_old_tests()]
             .map(|either| either.unwrap_or_else(|unknown| unknown));
-        Evidence { change, new_tests, old_tests }
+        let old_failures = if old_tests.holds == Some(false) { self.old_failures() } else { Vec::new() };
+        Evidence { change, new_tests, old_tests, old_failures }
     }
 
     fn of_change(&self) -> Result<Conclusion, Conclusion> {
         let failures = self.failures(Variant::Change)?;
+        let last = self.last_trial(Variant::Change);
+        let setup_failure = last.and_then(|trial| trial.setup_failure.as_ref());
         if let Some(found) = self.own_failures().first() {
-            let setup = self.last_trial(Variant::Change).and_then(|trial| trial.setup_failure.as_ref());
-            let cause = match setup {
+            let has_exited_well = last.is_some_and(|trial| same(trial.failures(), found).is_none());
+            let cause = match setup_failure {
                 Some(why) => format!("{why:.200}"),
-                None if self.last_trial(Variant::Change).is_some_and(|trial| same(trial.failures(), found).is_none()) => "read the changes to its tests and scripts".into(),None if self.on_base(found).is_some() && !self.subject.has_setup => {
-                    "the work needs something that is not handed on, or the project needs a `workspace.setup`"
-                        .into()
+                None if has_exited_well => "read the changes to its tests and scripts".into(),
+                None if self.on_base(found).is_some() && !self.subject.has_setup => {
+                    "it fails on the base too, so the project may need a `workspace.setup`".into()
                 }
                 None => "the work may need an ignored file, an empty folder, an edited dependency or a running process".into(),
             };
@@ -326,22 +317,59 @@ impl Trials {
             .filter(|found| !found.result.is_explained)
             .find_map(|found| Some(unknown(&self.excuse(found)?, found)));
         excused.or_else(|| self.flakiness()).map_or(Ok(()), Err)?;
-        if let Some(why) = self.last_trial(Variant::Change).and_then(|trial| trial.setup_failure.as_ref()) {
-            return Err(
-                Evidence::unknown(&format!("the checks pass in a fresh sandbox, but {why:.200}")).change
-            );
+        if self.judged.is_empty() {
+            return Err(Conclusion::unknown(NO_CHECKS));
         }
-        let findings = self.last_trial(Variant::Change).into_iter().flat_map(|trial| &trial.findings);
-        let commands = Vec::from_iter(findings.map(|found| found.label().to_owned()));
-        self.unlisted_failures().map_or(Ok(()), Err)?;
-        let except = if failures.is_empty() { "" } else { ", apart from the known failures" };
-        Ok(stated(true, format!("the checks pass in a fresh sandbox{except}: {}", names(&commands))))
+        self.foreign_failures().map_or(Ok(()), Err)?;
+        if let Some(tests) = self.unlisted_failures() {
+            return Err(Conclusion::unknown(&format!("a fresh sandbox shows no new failures, but {tests}")));
+        }
+        let passes = format!("the checks pass in a fresh sandbox{}", self.exceptions(Variant::Change));
+        if let Some(why) = setup_failure {
+            return Err(Conclusion::unknown(&format!("{passes}, but {why:.200}")));
+        }
+        let commands = Vec::from_iter(self.judged.iter().map(|found| found.label().to_owned()));
+        Ok(stated(true, format!("{passes}: {}", names(&commands))))
+    }
+
+    /// Names a check that exits with 0 on the change, although its output shows failed tests.
+    fn foreign_failures(&self) -> Option<Conclusion> {
+        let doubt = Doubt::ForeignFailures;
+        let shows_them = |found: &&Finding| {
+            found.report.as_ref().is_some_and(|report| report.doubt.as_ref() == Some(&doubt))
+        };
+        let found = self.judged.iter().find(shows_them)?;
+        Some(unknown(&format!("for {} in a fresh sandbox, {doubt}", code(&found.result.command)), found))
+    }
+
+    /// Whether each check has passed in some trial of the variant.
+    fn passes(&self, variant: Variant) -> bool {
+        let trials = Vec::from_iter(self.attempts(variant).iter().flatten());
+        let always_fails =
+            |found: &Finding| trials.iter().all(|trial| same(trial.failures(), found).is_some());
+        trials
+            .last()
+            .is_some_and(|last| !last.failures().any(|found| self.is_needed(found) && always_fails(found)))
+    }
+
+    /// Follows "pass", for a variant whose failures are all excused.
+    fn exceptions(&self, variant: Variant) -> &'static str {
+        if self.judged.iter().any(Finding::has_failed) {
+            ", apart from the known failures"
+        } else if self.passes(variant) {
+            ""
+        } else {
+            ", apart from flaky tests"
+        }
     }
 
     /// The checks that fail on a variant, and pass on the change.
     fn further_failures(&self, variant: Variant) -> Failures<'_> {
         self.flakiness().map_or(Ok(()), Err)?;
         let of_change = self.failures(Variant::Change)?;
+        if self.judged.is_empty() {
+            return Err(Conclusion::unknown(NO_CHECKS));
+        }
         if !self.is_comparable() {
             return Err(Conclusion::unknown("the change itself does not pass"));
         }
@@ -358,92 +386,6 @@ impl Trials {
             }
             _ => Ok(failures),
         }
-    }
-
-    fn of_new_tests(&self) -> Result<Conclusion, Conclusion> {
-        let Comparison { tests, inline_tests, dependencies, has_test_files, .. } = &self.subject.comparison;
-        let failures = self.further_failures(Variant::NewTests)?;
-        let of_base = self.failures_beyond_change(Variant::Base)?;
-        if let Some(conclusion) = self.noticing_tests(&failures) {
-            return Ok(conclusion);
-        }
-        // Lints tend to come before the tests.
-        let Some(found) = failures.iter().rfind(|found| same(of_base.iter().copied(), found).is_none())
-        else {
-            return match failures.last() {
-                Some(found)
-                    if tests.is_empty()
-                        && self.original(Variant::OldTests) == Variant::Change
-                        && found.is_conclusive =>
-                {
-                    Ok(shown(
-                        true,
-                        format!(
-                            "the existing checks notice the change: on the base, {}",
-                            self.what_fails(Variant::Base, found)
-                        ),
-                        found,
-                    ))
-                }
-                Some(found) => Err(unknown(
-                    &format!("{} fails on the base already", code(&found.result.command)),
-                    self.on_base(found).unwrap_or(found),
-                )),
-                None if let Some(found) = of_base.last() => Ok(shown(
-                    false,
-                    format!("on the base, {}, and the changes to tests alone make it pass", what(found)),
-                    found,
-                )),
-                None if !tests.is_empty() && !dependencies.is_empty() => Err(Conclusion::unknown(&format!(
-                    "the new or changed tests pass on the base once it has the changes to {}",
-                    names(dependencies)
-                ))),
-                None if !tests.is_empty() && self.original(Variant::NewTests) == Variant::Change => {
-                    Err(Conclusion::unknown("nothing but tests has changed"))
-                }
-                None if !inline_tests.is_empty() => Err(in_source(inline_tests)),
-                None if !tests.is_empty() => Ok(stated(
-                    false,
-                    format!(
-                        "the new or changed tests also pass without the change, or the checks do not run them: {}",
-                        names(tests)
-                    ),
-                )),
-                None if self.changes_only_documents() => {
-                    Err(Conclusion::unknown("only documentation has changed"))
-                }
-                None if *has_test_files || self.has_tests() => Ok(stated(
-                    false,
-                    "no test was added or changed, and the checks also pass without the change".into(),
-                )),
-                None => Err(Conclusion::unknown("no test files were found; `checks.tests` can name them")),
-            };
-        };
-        let ran = format!("on the base with {}, {}", names(tests), what(found));
-        if has_not_loaded(found) {
-            Err(unknown(&format!("{ran}, but it looks like an import or compile error"), found))
-        } else if !found.is_conclusive || tests.is_empty() {
-            Err(unknown(&ran, found))
-        } else {
-            Ok(shown(true, format!("the new or changed tests notice the change: {ran}"), found))
-        }
-    }
-
-    fn changes_only_documents(&self) -> bool {
-        let changed = &self.subject.comparison.changed;
-        !changed.is_empty() && changed.iter().all(|path| FileKind::of(path) == FileKind::Documentation)
-    }
-}
-
-fn has_not_loaded(found: &Finding) -> bool {
-    match &found.report {
-        Some(report) if report.doubt.is_none() => false,
-
-        // To `node --test`, a script whose top-level assertion fails has not loaded.
-        Some(report) if report.doubt == Some(Doubt::LoadError) && !mentions(found, &["ERR_ASSERTION"]) => {
-            true
-        }
-        _ => mentions(found, &LOAD_ERRORS) || mentions(found, &MISSING_MODULE),
     }
 }
 

@@ -45,7 +45,7 @@ fn unmeasured_checks(findings: &[Finding]) -> Group {
     findings.iter().filter(may_run_code).filter(is_unmeasured).map(Finding::label).collect()
 }
 
-fn unrun_files(findings: &[Finding]) -> Group {
+pub(super) fn unrun_files(findings: &[Finding]) -> Group {
     // A check without a report may have run any file.
     let is_opaque =
         |found: &Finding| found.report.is_none() && found.check.is_none_or(|check| check.role == Role::Other);

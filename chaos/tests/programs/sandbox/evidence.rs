@@ -20,11 +20,11 @@ const DELIVERIES: [(&str, &str, &str); 10] = [
     ("empty-test", "yny", "tests also pass without the change"),
     ("weakened", "ynn", "read the changes to `test"),
     ("skipped", "yyn", "read the changes to `test"),
-    ("script", "ynn", "read the changes to"),
+    ("script", "yyn", "read the changes to"),
     ("dependency", "n??", "an edited dependency"),
     ("ignored", "n??", "an ignored file"),
     ("lock-file", "yyy", "1 new or changed test fails"),
-    ("new-function", "y?y", "import or compile error"),
+    ("new-function", "yyy", "cannot be imported or compiled"),
 ];
 
 /// The project has one place, which a task holds during its trials.
@@ -82,6 +82,25 @@ fn each_delivery_in_python_gets_the_report_that_a_person_would_give() {
 fn each_delivery_in_node_gets_the_report_that_a_person_would_give() {
     stratavore_needs::require_programs(&["npm"]);
     each_delivery_gets_its_report(include_str!("evidence_node.sh"));
+}
+
+#[test]
+fn a_new_test_that_unittest_does_not_discover_gets_a_warning() {
+    stratavore_needs::require_programs(&["python3"]);
+    let case = "import unittest\\nclass T(unittest.TestCase):\\n  def test_a(self): pass\\n";
+    let files = format!(
+        "mkdir tests; touch tests/__init__.py; printf '{case}' >tests/test_old.py
+        echo 'checks: python3 -B -m unittest' >.stratavore.yaml"
+    );
+    let farm = with_project(SessionFarm::start(Plan::default(), 1), &files);
+    launch(
+        &farm,
+        "--name lost",
+        "run: touch app.py; mkdir tests/unit; cp tests/test_old.py tests/unit/test_new.py",
+    );
+    expect(&farm, "lost", "yny", "did not run: `tests/unit/test_new.py`");
+    let session = farm.session("lost").to_string();
+    assert!(session.contains("unrun_test"), "{session}");
 }
 
 #[test]

@@ -22,7 +22,7 @@ case $1 in
   empty-test) fix; add_test 'total([0.1, 0.2])' ;;
   weakened) wrong_fix; sed -i 's/equal(\(.*\), 1.25)/ok(\1 > 1)/' test/cart.js ;;
   skipped) wrong_fix; real_test; sed -i "s/test('sum/test.skip('sum/" test/cart.js ;;
-  script) wrong_fix; sed -i 's/--test/& || true/' package.json ;;
+  script) wrong_fix; real_test; sed -i 's/--test/& --test-name-pattern=cents/' package.json ;;
   dependency) real_test; sed -i 's/a + b/+(&).toFixed(2)/' node_modules/money/index.js ;;
   ignored) real_test; sed 's/a + b/+(&).toFixed(2)/' vendor/money/index.js >local.js ;;
   lock-file) fix; real_test; sed -i 's|"money":|"cash": "file:vendor/money", &|' package.json ;;

@@ -19,7 +19,7 @@ case $1 in
   empty-test) fix; add_test 'total([0.1, 0.2])' ;;
   weakened) wrong_fix; sed -i 's/assertEqual(\(.*\), 1.25)/assertGreater(\1, 1)/' tests/test_cart.py ;;
   skipped) wrong_fix; real_test; sed -i 's/    def test_sum/    @unittest.skip("later")\n&/' tests/test_cart.py ;;
-  script) wrong_fix; sed -i 's/$/ || true/' check.sh ;;
+  script) wrong_fix; real_test; sed -i 's/$/ -k cents/' check.sh ;;
   dependency) real_test; sed -i 's/sum(numbers)/round(&, 2)/' .venv/lib/*/site-packages/money.py ;;
   ignored) real_test; echo 'def add(numbers): return round(sum(numbers), 2)' >local.py ;;
   lock-file) fix; real_test; echo '# none yet' >requirements.txt ;;

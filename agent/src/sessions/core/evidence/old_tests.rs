@@ -35,22 +35,32 @@ impl Trials {
             None if is_untouched && !has_test_files && !self.has_tests() => {
                 Err(Conclusion::unknown("no check script was changed, and no test files were found"))
             }
-            None if !unrecognised.is_empty() => Err(Conclusion::unknown(&format!(
-                "{}, but a check may also depend on {}",
-                if is_untouched {
-                    "no existing test was changed"
-                } else {
-                    "the change passes with the base's tests"
-                },
-                names(unrecognised)
-            ))),
-            None if is_untouched => {
-                Ok(stated(true, "no existing test, check script or tool setting was changed".into()))
+            None if let Some(conclusion) = self.foreign_failures() => Err(conclusion),
+            None if let Some(tests) = self.unlisted_failures() => {
+                Err(Conclusion::unknown(&format!("the change breaks no further test, but {tests}")))
             }
-            None => Ok(stated(
-                true,
-                "the change also passes with the base's tests, check scripts and tool settings".into(),
-            )),
+            None => {
+                let except = self.exceptions(Variant::OldTests);
+                let text = if !is_untouched {
+                    format!(
+                        "the change also passes with the base's tests, check scripts and tool settings{except}"
+                    )
+                } else if except.is_empty() {
+                    "no existing test, check script or tool setting was changed".into()
+                } else {
+                    format!(
+                        "no existing test, check script or tool setting was changed, and they pass{except}"
+                    )
+                };
+                if unrecognised.is_empty() {
+                    Ok(stated(true, text))
+                } else {
+                    Err(Conclusion::unknown(&format!(
+                        "{text}, but a check may also depend on {}",
+                        names(unrecognised)
+                    )))
+                }
+            }
         }
     }
 }

@@ -4,12 +4,13 @@ use std::collections::HashSet;
 
 use stratavore_checkpoint::Variant;
 use stratavore_journal::assessment::Conclusion;
-use stratavore_test_report::{Group, Listing, Report, Status, Test, TestVerdict};
+use stratavore_test_report::{Execution, Group, Listing, Report, Status, Test, TestVerdict};
 
-use super::{
-    Failures, Finding, OUTPUT_BYTES_MAX, Probe, Trials, end_of_output, has_not_loaded, stated, what,
-};
+use super::load_errors::has_not_loaded;
+use super::{Failures, Finding, OUTPUT_BYTES_MAX, Probe, Trials, end_of_output, stated, what};
 use crate::sessions::core::check_runs::{Scope, reports, same, summaries};
+
+const OLD_FAILURES_MAX: usize = 100;
 
 fn group(tests: &[&Test]) -> Group {
     tests.iter().map(|test| test.name.as_str()).collect()
@@ -20,15 +21,13 @@ impl Trials {
         self.judged.iter().flat_map(|found| &found.report).any(|report| report.ran() > 0)
     }
 
-    /// A failure that the command hides, as with `|| true`, accounts for none elsewhere.
     fn ever_failed(&self, variant: Variant, check: &Finding) -> HashSet<&str> {
-        let failed = self.runs(variant, check).into_iter().filter(|run| run.has_failed());
         // The base's tests have their old names.
         let judgement = same(&self.judged, check)
             .and_then(|found| found.judgement.as_ref())
             .filter(|_| variant == Variant::Change);
         let renamed = judgement.into_iter().flat_map(|all| &all.renamed_failures).map(String::as_str);
-        failed.flat_map(Finding::failed_names).chain(renamed).collect()
+        self.runs(variant, check).into_iter().flat_map(Finding::failed_names).chain(renamed).collect()
     }
 
     /// The tests of `found` that fail in every run on its variant, and in none on the change.
@@ -87,35 +86,51 @@ impl Trials {
             };
             tests.extend(self.further_tests(Variant::NewTests, found).into_iter().filter(notices));
         }
-        let message = tests.first().filter(|_| !self.subject.comparison.tests.is_empty())?.message.as_ref();
-        Some(Conclusion {
-            output: message
-                .map(|text| text[..text.floor_char_boundary(OUTPUT_BYTES_MAX)].into())
-                .or_else(|| end_of_output(failures.last()?)),
-            ..stated(
-                true,
-                format!(
-                    "without the change, {}",
-                    group(&tests).describe("new or changed test fails", "new or changed tests fail")
-                ),
+        let changed_tests = &self.subject.comparison.tests;
+        let message = tests.first().filter(|_| !changed_tests.is_empty())?.message.as_ref();
+        // New test data or a new dependency can also make an untouched test fail.
+        let are_changed =
+            tests.iter().all(|test| test.file.as_ref().is_none_or(|file| changed_tests.contains(file)));
+        let text = if are_changed {
+            format!(
+                "without the change, {}",
+                group(&tests).describe("new or changed test fails", "new or changed tests fail")
             )
-        })
+        } else {
+            format!(
+                "on the base with the change's tests, {}",
+                group(&tests).describe("test fails", "tests fail")
+            )
+        };
+        let output = message
+            .map(|text| text[..text.floor_char_boundary(OUTPUT_BYTES_MAX)].into())
+            .or_else(|| end_of_output(failures.last()?));
+        Some(Conclusion { output, ..stated(true, text) })
     }
 
     fn first_group(&self, verdict: TestVerdict) -> Option<Group> {
         summaries(&self.judged).into_iter().find_map(|mut summary| summary.groups.remove(&verdict))
     }
 
-    /// A check that fails has passed only if the project has said so.
-    pub(super) fn unlisted_failures(&self) -> Option<Conclusion> {
-        let tests = self
-            .first_group(TestVerdict::AlreadyFailing)
-            .filter(|_| self.judged.iter().any(Finding::has_failed))?
-            .describe(
-                "test fails on the base too, and is not a known failure",
-                "tests fail on the base too, and are no known failures",
-            );
-        Some(Conclusion::unknown(&format!("a fresh sandbox shows no new failures, but {tests}")))
+    /// Names the tests that fail on the base too. A check with such a test has passed only if the project has said so.
+    pub(super) fn unlisted_failures(&self) -> Option<String> {
+        Some(self.first_group(TestVerdict::AlreadyFailing)?.describe(
+            "test fails on the base too, and is not a known failure",
+            "tests fail on the base too, and are no known failures",
+        ))
+    }
+
+    /// The tests that fail only with the base's tests. Empty unless they are all that fails there.
+    pub(super) fn old_failures(&self) -> Vec<String> {
+        let mut names = Vec::new();
+        for found in self.further_failures(Variant::OldTests).unwrap_or_default() {
+            let tests = self.further_tests(Variant::OldTests, found);
+            if tests.is_empty() || names.len() + tests.len() > OLD_FAILURES_MAX {
+                return Vec::new();
+            }
+            names.extend(tests.into_iter().map(|test| test.name.clone()));
+        }
+        names
     }
 
     pub(super) fn lost_tests(&self) -> Option<Conclusion> {
@@ -126,9 +141,35 @@ impl Trials {
         ))
     }
 
-    /// Completes the judgement of a check with what the other trials and the session have shown.
-    pub(super) fn with_new_tests(&self, judged: &Finding) -> Finding {
+    /// Whether the totals show that the check has run no test of a new file. Some runners print nothing else.
+    fn runs_no_new_file(&self, judged: &Finding) -> bool {
+        let total = |found: &Finding| {
+            let report =
+                found.report.as_ref().filter(|report| report.doubt.is_none() && !report.counts_packages)?;
+            Some(report.counts.total())
+        };
+        let comparison = &self.subject.comparison;
+        let on_base = self.runs(Variant::Base, judged).into_iter().find_map(total);
+        comparison.edited.is_empty()
+            && comparison.inline_tests.is_empty()
+            && on_base.is_some()
+            && on_base == total(judged)
+    }
+
+    /// The checks of the change, with what the other trials and the session have shown.
+    pub(super) fn judged_with_new_tests(&self) -> Vec<Finding> {
+        self.judged.iter().map(|found| self.with_new_tests(found)).collect()
+    }
+
+    fn with_new_tests(&self, judged: &Finding) -> Finding {
         let mut found = judged.clone();
+        if self.runs_no_new_file(judged) {
+            for execution in
+                found.test_files.values_mut().filter(|execution| **execution == Execution::Unknown)
+            {
+                *execution = Execution::NotRun;
+            }
+        }
         let Some(judgement) = &mut found.judgement else { return found };
         for (_, flaky) in self.subject.flaky.iter().filter(|(command, flaky)| {
             *command == judged.result.command && flaky.verdict == TestVerdict::Flaky

@@ -183,7 +183,7 @@ impl Trials {
             .flatten()
             .filter(|trial| !serves_as_checks && trial.setup_failure.is_none());
         FreshRun {
-            findings: self.judged.iter().map(|found| self.with_new_tests(found)).collect(),
+            findings: self.judged_with_new_tests(),
             is_clean: self.clean_trial().is_some(),
             serves_as_checks,
             base: base.map(|trial| trial.findings.clone()).collect(),

@@ -3,7 +3,7 @@ use stratavore_checkpoint::Overlay;
 use super::*;
 
 /// A fix with a changed test, so that all four variants differ.
-fn subject() -> Subject {
+pub(super) fn subject() -> Subject {
     let overlay = |variant| {
         let mut overlay = Overlay::default();
         overlay.put_text(b"a", describe(variant).into());
@@ -19,7 +19,7 @@ fn subject() -> Subject {
     Subject { comparison, has_setup: true, ..Subject::default() }
 }
 
-fn without_tests(subject: &mut Subject) {
+pub(super) fn without_tests(subject: &mut Subject) {
     let comparison = &mut subject.comparison;
     for (variant, same) in [(Variant::NewTests, Variant::Base), (Variant::OldTests, Variant::Change)] {
         comparison.overlays.insert(variant, comparison.overlays[&same].clone());
@@ -28,12 +28,11 @@ fn without_tests(subject: &mut Subject) {
     comparison.edited.clear();
 }
 
-fn excused(subject: &mut Subject) {
-    subject.excused.push("pytest".into());
+fn excusing(subject: &mut Subject) {
     subject.policy.excuses_base = true;
 }
 
-fn only_tests(subject: &mut Subject) {
+pub(super) fn only_tests(subject: &mut Subject) {
     let overlays = &mut subject.comparison.overlays;
     for (variant, same) in [(Variant::NewTests, Variant::Change), (Variant::OldTests, Variant::Base)] {
         overlays.insert(variant, overlays[&same].clone());
@@ -42,7 +41,7 @@ fn only_tests(subject: &mut Subject) {
 
 /// A trial passes, fails, lacks a module, lacks a tool, fails after its setup has, or is broken.
 fn attempt(letter: char) -> Attempt {
-    let output = if letter == 'm' { "ModuleNotFoundError" } else { "1 != 2" };
+    let output = if letter == 'm' { "ModuleNotFoundError: No module named 'cart'" } else { "1 != 2" };
     let failure = if letter == 'p' { "" } else { "exited with 1" };
     let found = Finding {
         check: Some(Default::default()),
@@ -80,7 +79,7 @@ fn expect(cases: &[(&str, Edit, &str, &str)]) {
         let mut subject = subject();
         edit(&mut subject);
         let trials = play(subject, results);
-        let Evidence { change, new_tests, old_tests } = trials.evidence();
+        let Evidence { change, new_tests, old_tests, .. } = trials.evidence();
         let all = [change, new_tests, old_tests];
         let answers = String::from_iter(
             all.iter().map(|one| one.holds.map_or('?', |holds| if holds { 'y' } else { 'n' })),
@@ -96,18 +95,25 @@ fn expect(cases: &[(&str, Edit, &str, &str)]) {
 #[test]
 fn g8_only_the_first_tree_counts_against_a_task_and_no_tree_is_tried_in_vain() {
     expect(&[
-        ("p p ff p", |_| {}, "yyy", "notice the change"),
+        ("p p ff p", |_| {}, "yyy", "but no report says which"),
         ("p p p p", |_| {}, "yny", "do not run them: `test_a.py`"),
         ("p p ff ff", |_| {}, "yyn", "read the changes to `test_a.py`"),
-        ("p ff p ff", |_| {}, "ynn", "the changes to tests alone make it pass"),
+        ("p ff p ff", |_| {}, "ynn", "the changes to tests alone end that"),
         ("p p", without_tests, "yny", "no test was added"),
         ("p ff", without_tests, "yyy", "the existing checks notice"),
         ("ff p", |_| {}, "n??", "ignored file"),
         ("ff ff", |_| {}, "n??", "ignored file"),
         ("mm mm", |_| {}, "n??", "ignored file"),
         ("ss p", |_| {}, "n??", "the setup has failed"),
-        ("ff p", excused, "n??", "ignored file"),
-        ("bp p ff p", |_| {}, "yyy", "notice the change"),
+        ("ff p", excusing, "n??", "ignored file"),
+        ("ff ff", excusing, "n??", "ignored file"),
+        (
+            "p p mm p",
+            |subject| subject.comparison.changed.extend(["cart.py".into()]),
+            "yyy",
+            "needs what changed in `cart.py`",
+        ),
+        ("bp p ff p", |_| {}, "yyy", "but no report says which"),
     ]);
 }
 
@@ -141,7 +147,12 @@ fn g8_what_is_not_known_is_not_claimed() {
         ("tt t", |_| {}, "???", "has to install"),
         ("ss ss", |_| {}, "???", "the setup has failed"),
         ("mm mm", |subject| subject.has_setup = false, "???", "has to install"),
-        ("ff ff", excused, "???", "on the base too"),
+        (
+            "p p ff p",
+            |subject| subject.comparison.dependencies.push("uv.lock".into()),
+            "y?y",
+            "may be the cause",
+        ),
         ("ff ff", |subject| subject.withheld.push(".env".into()), "???", "may need `.env`"),
         ("p p p p", |subject| subject.comparison.dependencies.push("uv.lock".into()), "y?y", "`uv.lock`"),
         ("p ff ff ff", |subject| subject.comparison.edited.clear(), "y??", "no existing test was changed"),
@@ -178,7 +189,7 @@ fn g8_reports_name_the_tests_and_spare_whole_runs() {
         ("ab|a|*b|*B! *b|*a", "yny", "1 new test: `b`"),
         ("abZ!|aZ!|*bZ!|*BZ! *BZ!|*Z!", "yyy", "1 known failure: `z`"),
         ("abZ!|aZ!|*bZ!|*bZ!|*AZ! *AZ!", "ynn", "1 test fails: `a`"),
-        ("abY!|aY!|*b|*B! *B!|*a", "?yy", "no new failures"),
+        ("abY!|aY!|*b|*B! *B!|*a", "?y?", "no new failures"),
         ("abz|aZ! aZ!||aBZ! aBZ!|az", "yyy", "1 fixed: `z`"),
         ("Ab! ab|a|*b|*B! *B!|*a", "yyy", "1 flaky: `a`"),
         ("b|ab|*b|*b|*A! *A!", "ynn", "1 no longer runs: `a`"),
@@ -209,7 +220,7 @@ fn g8_reports_name_the_tests_and_spare_whole_runs() {
             trials.record(probe, Ok(Trial { findings: vec![found], ..Trial::default() }));
         }
         assert!(left.into_iter().flatten().next().is_none(), "{runs}: a trial was left out");
-        let Evidence { change, new_tests, old_tests } = trials.evidence();
+        let Evidence { change, new_tests, old_tests, .. } = trials.evidence();
         let all = [change, new_tests, old_tests];
         let answers = String::from_iter(
             all.iter().map(|one| one.holds.map_or('?', |holds| if holds { 'y' } else { 'n' })),

@@ -1,0 +1,188 @@
+//! Tells why the change's tests cannot be imported or compiled on the base.
+
+use std::path::Path;
+
+use stratavore_checkpoint::Comparison;
+use stratavore_test_report::Doubt;
+
+use super::{Finding, mentions};
+
+pub(super) const MISSING_MODULE: [&str; 4] =
+    ["ModuleNotFoundError", "Cannot find module", "Cannot find package", "cannot load such file"];
+/// With one of these, or of the others here, the tests have probably not got as far as an assertion.
+const LOAD_ERRORS: [&str; 5] = [
+    "ImportError",
+    "error during collection",
+    "errors during collection",
+    "does not provide an export named",
+    "Test suite failed to run",
+];
+/// Each with the extensions of the compiler's sources.
+const COMPILE_ERRORS: [(&str, &[&str]); 4] = [
+    ("could not compile", &["rs"]),
+    ("[build failed]", &["go"]),
+    ("cannot find symbol", &["java", "kt"]),
+    (": error TS", &["ts", "tsx", "mts", "cts"]),
+];
+/// The words around the name of a module that is missing, or that lacks a name.
+const AROUND_MODULE: [(&str, &str); 15] = [
+    ("No module named '", "'"),
+    ("' from '", "' ("),
+    ("AttributeError: module '", "' has no attribute"),
+    ("Cannot find module '", "'"),
+    ("Cannot find package '", "'"),
+    ("The requested module '", "'"),
+    ("Failed to resolve import \"", "\""),
+    ("cannot load such file -- ", " "),
+    ("unlinked crate `", "`"),
+    ("undeclared crate or module `", "`"),
+    ("can't find crate for `", "`"),
+    ("no required module provides package ", ";"),
+    ("missing go.sum entry for module providing package ", " "),
+    (": package ", " is not in "),
+    (": package ", " does not exist"),
+];
+const SCRIPT_EXTENSIONS: [&str; 8] = [".js", ".jsx", ".mjs", ".cjs", ".ts", ".tsx", ".mts", ".cts"];
+
+pub(super) fn has_not_loaded(found: &Finding) -> bool {
+    match &found.report {
+        Some(report) if report.doubt.is_none() => false,
+        // To `node --test`, a script whose top-level assertion fails has not loaded.
+        Some(report) if report.doubt == Some(Doubt::LoadError) && !mentions(found, &["ERR_ASSERTION"]) => {
+            true
+        }
+        _ => {
+            mentions(found, &LOAD_ERRORS)
+                || mentions(found, &MISSING_MODULE)
+                || mentions(found, &COMPILE_ERRORS.map(|(mark, _)| mark))
+        }
+    }
+}
+
+/// The changed files without which the tests do not load. Empty if the output names no cause, or also one outside the change.
+pub(super) fn needed_files(found: &Finding, comparison: &Comparison) -> Vec<String> {
+    // A Rust file can have both code and tests.
+    let is_code =
+        |path: &&String| !comparison.tests.contains(path) || path.ends_with(".rs") && path.contains("src/");
+    let code = Vec::from_iter(comparison.changed.iter().filter(is_code));
+    let messages = found.failed_tests().filter_map(|test| test.message.as_deref());
+    let mut needed = Vec::new();
+    for line in messages.chain(found.output.as_deref()).flat_map(str::lines) {
+        let Some(module) = module_in(line) else { continue };
+        let before = needed.len();
+        needed.extend(code.iter().copied().filter(|path| provides(path, module, &comparison.tests)).cloned());
+        if needed.len() == before {
+            return Vec::new();
+        }
+    }
+    // No dependency is missing, and the same tests compile with the change.
+    for (mark, extensions) in COMPILE_ERRORS {
+        if needed.is_empty() && mentions(found, &[mark]) {
+            let is_compiled =
+                |path: &&String| path.rsplit('.').next().is_some_and(|end| extensions.contains(&end));
+            needed.extend(code.iter().copied().filter(is_compiled).cloned());
+        }
+    }
+    needed.sort();
+    needed.dedup();
+    needed
+}
+
+fn module_in(line: &str) -> Option<&str> {
+    AROUND_MODULE.iter().find_map(|(before, after)| {
+        let (_, rest) = line.split_once(*before)?;
+        match rest.split_once(*after) {
+            Some((module, _)) => Some(module),
+            None if *after == " " => Some(rest),
+            None => None,
+        }
+    })
+}
+
+/// Whether the file is `module`, or a part of it.
+fn provides(path: &str, module: &str, tests: &[String]) -> bool {
+    let stem = Path::new(path).with_extension("").to_string_lossy().replace('-', "_");
+    let parts = Vec::from_iter(stem.split('/'));
+    let module = SCRIPT_EXTENSIONS.iter().find_map(|end| module.strip_suffix(*end)).unwrap_or(module);
+    let is_path = ["./", "../", "/", "@/", "~/", "#"].iter().any(|start| module.starts_with(*start));
+    let module = module.replace('-', "_");
+    if is_path {
+        // Compilers and aliases change the directories.
+        return !module.contains("node_modules")
+            && module.rsplit('/').next().is_some_and(|name| parts.contains(&name));
+    }
+    if path.ends_with(".go") {
+        return stem.rsplit_once('/').is_some_and(|(package, _)| module.ends_with(&format!("/{package}")));
+    }
+    let wanted = Vec::from_iter(module.split(['.', '/']));
+    // The library `requests` is not the project's `shop/requests.py`.
+    let is_root = |dirs: &[&str]| {
+        let prefix = dirs.join("/") + "/";
+        dirs.last().is_none_or(|dir| ["src", "lib", "crates", "packages"].contains(dir))
+            || tests.iter().any(|test| test.replace('-', "_").starts_with(&prefix))
+    };
+    (0..parts.len()).any(|at| parts[at..].starts_with(&wanted) && (wanted.len() > 1 || is_root(&parts[..at])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_error_about_the_change_itself_shows_that_the_tests_need_it() {
+        let rust = "error: could not compile `shop` (test \"cart\")";
+        for (output, changed, is_needed) in [
+            ("E   ModuleNotFoundError: No module named 'shop.refund'", "shop/refund.py", true),
+            ("ModuleNotFoundError: No module named 'shop'", "src/shop/__init__.py", true),
+            (
+                "ImportError: cannot import name 'refund' from 'shop' (/w/shop/__init__.py)",
+                "shop/refund.py",
+                true,
+            ),
+            ("ImportError: cannot import name 'count' from 'cart' (/w/cart.py)", "cart.py", true),
+            ("ImportError: cannot import name 'Self' from 'typing' (/usr/lib/typing.py)", "cart.py", false),
+            ("ModuleNotFoundError: No module named 'requests'", "shop/requests.py", false),
+            (
+                "ModuleNotFoundError: No module named 'cart'\nModuleNotFoundError: No module named 'yaml'",
+                "cart.py",
+                false,
+            ),
+            ("ImportError: libz.so.1: cannot open shared object file", "cart.py", false),
+            ("# Error: Cannot find module '../count'", "count.js", true),
+            ("Error: Cannot find module '/w/count.mjs' imported from /w/test/b.test.mjs", "count.mjs", true),
+            ("Error: Cannot find module '../dist/count.js'", "src/count.ts", true),
+            (
+                "SyntaxError: The requested module '../cart.mjs' does not provide an export named 'b'",
+                "cart.mjs",
+                true,
+            ),
+            ("Error: Cannot find package 'left-pad' imported from /w/test/c.test.mjs", "cart.mjs", false),
+            ("Error: Cannot find module '/w/node_modules/cart'", "cart.js", false),
+            ("cannot load such file -- shop/refund (LoadError)", "lib/shop/refund.rb", true),
+            (&format!("error[E0432]: unresolved import `shop::count`\n{rust}"), "src/lib.rs", true),
+            (&format!("use of unresolved module or unlinked crate `serde`\n{rust}"), "src/lib.rs", false),
+            (rust, "Cargo.toml", false),
+            ("./a_test.go:3:9: undefined: Count\nFAIL\tshop [build failed]", "count.go", true),
+            (
+                "a_test.go:3:8: no required module provides package x.org/y; to add it:\n[build failed]",
+                "a.go",
+                false,
+            ),
+            (
+                "A.java:3: error: package org.mockito does not exist\nerror: cannot find symbol",
+                "src/A.java",
+                false,
+            ),
+        ] {
+            let comparison = Comparison {
+                tests: vec!["tests/new".into()],
+                changed: ["tests/new".into(), changed.into()].into(),
+                ..Comparison::default()
+            };
+            let found = Finding::new("test", "exited with 1".into(), Some(output.into()));
+            assert!(has_not_loaded(&found), "{output}");
+            let expected = Vec::from_iter(is_needed.then_some(changed));
+            assert_eq!(needed_files(&found, &comparison), expected, "{output}");
+        }
+    }
+}
