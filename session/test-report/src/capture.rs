@@ -45,8 +45,8 @@ impl<'a> Capture<'a> {
 
     /// Returns `None` if no runner was recognised. After exit code 0, the report has only failures that the command has ignored.
     pub fn finish(self, ending: Ending<'_>) -> Option<Report> {
-        let output = output::without_colours(ending.output);
-        let (output, workspaces) = output::separate(&output, &self.steps);
+        let whole = output::without_colours(ending.output);
+        let (output, workspaces) = output::separate(&whole, &self.steps);
         let audit = Audit {
             tree: Tree { top: self.invocation.top },
             steps: &self.steps,
@@ -76,6 +76,7 @@ impl<'a> Capture<'a> {
                 .any(|run| ignored_failures::are_own(run, self.invocation.command, &self.steps, &output));
             let mut report = output::merge(runs)?;
             report.add_doubt(doubt);
+            report.add_doubt(audit.of_node_files(&report, &whole));
             if ending.is_cut {
                 report.listing = Listing::Failures;
             }
