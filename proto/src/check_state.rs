@@ -7,14 +7,6 @@ impl crate::v1::CheckReport {
     pub fn state(&self) -> CheckStatus {
         CheckStatus::parse(&self.state)
     }
-
-    #[must_use]
-    pub fn known_failures(&self) -> u64 {
-        self.tests
-            .iter()
-            .filter_map(|tests| tests.verdicts.get("known_failure").copied())
-            .fold(0, u64::saturating_add)
-    }
 }
 
 impl crate::v1::SessionChange {
@@ -24,22 +16,20 @@ impl crate::v1::SessionChange {
     }
 }
 
-/// What follows the outcome in the first line of a result.
+impl crate::v1::Proof {
+    /// What follows a successful outcome in the first line of a result.
+    #[must_use]
+    pub fn after_outcome(&self) -> String {
+        if self.text.is_empty() { String::new() } else { format!(", {}", self.text) }
+    }
+}
+
+/// What follows any other outcome.
 #[must_use]
 pub fn with_warnings(count: usize) -> String {
     match count {
         0 => String::new(),
         1 => ", with 1 warning".into(),
         _ => format!(", with {count} warnings"),
-    }
-}
-
-/// What follows the outcome in the first line of a result.
-#[must_use]
-pub fn with_known_failures(count: u64) -> String {
-    match count {
-        0 => String::new(),
-        1 => ", with 1 known failure".into(),
-        _ => format!(", with {count} known failures"),
     }
 }

@@ -29,7 +29,7 @@ pub mod stream_socket;
 pub mod typed;
 pub mod window;
 
-pub use check_state::{CheckStatus, with_known_failures, with_warnings};
+pub use check_state::{CheckStatus, with_warnings};
 pub use preview_state::{PREVIEW_SERVERS_PATH, PreviewState};
 pub use session_state::SessionState;
 

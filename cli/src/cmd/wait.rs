@@ -34,7 +34,7 @@ pub(crate) struct WaitArgs {
     /// Wait for this state. By default, wait until the runner ends.
     #[arg(long = "for", value_name = "STATE", value_enum, ignore_case = true)]
     pub(crate) state: Option<State>,
-    /// Exit with the runner's exit code, or with 128 + N if signal N killed it. For a task, it is 0 only after a success.
+    /// Exit with the runner's exit code, or with 128 + N if signal N killed it. For a task, it is 0 only after a success, and 13 if that needs review.
     #[arg(long)]
     pub(crate) propagate_exit: bool,
 }
@@ -173,7 +173,13 @@ async fn announce_result(app: &App, runner: &Runner) {
             }
             Ok(session) if session.runner == runner.id => view::result::announce(&session),
             // Viewers may not read sessions.
-            _ => view::print_message(&format!("{}: {}", runner.name, outcome.replace('_', " "))),
+            _ => {
+                let words = match runner.proof.as_str() {
+                    "" | "checked" | "accepted" => outcome.to_owned(),
+                    proof => format!("{outcome} ({proof})"),
+                };
+                view::print_message(&format!("{}: {}", runner.name, words.replace('_', " ")));
+            }
         },
     }
 }
@@ -216,7 +222,9 @@ fn wait_outcome(runner: &Runner, wanted: Option<State>) -> WaitOutcome {
 /// example because the runner never started. A task's result overrules that.
 fn propagated_exit_code(runner: &Runner) -> ExitCode {
     let code = match runner.exit.as_ref().map(|exit| (exit.code, exit.signal)) {
-        _ if ["succeeded", "accepted"].contains(&runner.outcome.as_str()) => 0,
+        _ if ["succeeded", "accepted"].contains(&runner.outcome.as_str()) => {
+            i32::from(super::run::exit_code_of_success(&runner.proof))
+        }
         Some((Some(0), None)) if !runner.outcome.is_empty() => i32::from(Exit::Generic.code()),
         Some((_, Some(signal))) => 128 + signal,
         Some((Some(code), None)) => code,
@@ -272,6 +280,23 @@ mod tests {
         assert_eq!(wait_outcome(&runner(RunnerState::Pending), Some(State::Running)), WaitOutcome::NotYet);
         // A lost runner has not ended: its host is silent, so it might still be running.
         assert_eq!(wait_outcome(&runner(RunnerState::Lost), None), WaitOutcome::NotYet);
+    }
+
+    #[test]
+    fn a_success_exits_with_0_only_if_nothing_speaks_against_it() {
+        for (outcome, proof, code) in [
+            ("succeeded", "checked", 0),
+            ("succeeded", "no_checks", 0),
+            ("succeeded", "no_changes", 0),
+            ("accepted", "accepted", 0),
+            ("succeeded", "checks_fail", 10),
+            ("succeeded", "needs_review", 13),
+            ("accepted", "needs_review", 13),
+        ] {
+            let ended =
+                Runner { outcome: outcome.into(), proof: proof.into(), ..runner(RunnerState::Terminated) };
+            assert_eq!(propagated_exit_code(&ended), ExitCode::from(code), "{outcome} {proof}");
+        }
     }
 
     #[test]

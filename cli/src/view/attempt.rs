@@ -33,6 +33,7 @@ struct AttemptJson<'a> {
     is_extrapolated: bool,
     chosen: bool,
     outcome: Option<String>,
+    proof: Option<String>,
     edited_tests: &'a [String],
     evidence: Option<EvidenceJson>,
 }
@@ -57,6 +58,7 @@ pub(crate) fn print(output: Output, task: &ListAttemptsResponse) -> Result<()> {
         is_extrapolated: attempt.is_extrapolated,
         chosen: attempt.chosen,
         outcome: non_empty(&attempt.outcome),
+        proof: non_empty(&attempt.proof),
         edited_tests: &attempt.edited_tests,
         evidence: attempt.evidence.as_ref().map(Into::into),
     });
@@ -101,6 +103,9 @@ fn row(attempt: &Attempt) -> Vec<Cell> {
         non_empty(&attempt.model).map_or_else(nothing, Cell::from),
         match attempt.outcome.as_str() {
             "" | "checks_failed" => attempt.state.as_str().into(),
+            outcome if attempt.proof == "needs_review" => {
+                Cell::styled(CAUTION, format!("{outcome}, needs review"))
+            }
             outcome => outcome.replace('_', " ").into(),
         },
         checks,

@@ -116,16 +116,17 @@ pub(crate) fn warnings(session: &Session) -> &[Warning] {
     session.change.as_ref().map_or(&[], |change| &change.warnings)
 }
 
-/// What follows a successful outcome, or the state of a session without one.
+/// How far the session's success is proven. Empty unless it is a task that has succeeded.
+pub(crate) fn proof_level(session: &Session) -> &str {
+    session.result.as_ref().and_then(|result| result.proof.as_ref()).map_or("", |proof| &proof.level)
+}
+
+/// What follows an outcome, or the state of a session without one.
 pub(super) fn caveats(session: &Session) -> String {
-    let is_accepted = session.change.as_ref().is_some_and(|change| change.is_accepted);
-    let has_succeeded = session.result.as_ref().is_some_and(|result| result.succeeded);
-    let checks = match check_status(session) {
-        CheckStatus::Outdated if has_succeeded => ", but its checks are outdated",
-        CheckStatus::Failed if has_succeeded && !is_accepted => ", but the checks fail on its newest files",
-        _ => "",
-    };
-    checks.to_owned() + &with_warnings(warnings(session).len())
+    match session.result.as_ref().and_then(|result| result.proof.as_ref()) {
+        Some(proof) => proof.after_outcome(),
+        None => with_warnings(warnings(session).len()),
+    }
 }
 
 /// Why no result of the checks is shown for the newest files.

@@ -163,7 +163,11 @@ impl Report {
             Some(result) if result.plan.is_some() => (CAUTION, result::headline(session, result)),
             Some(result) if !result.succeeded => (BAD, result::headline(session, result)),
             Some(result) => (
-                if change::caveats(session).is_empty() { GOOD } else { CAUTION },
+                if change::proof_level(session) == "checked" && change::warnings(session).is_empty() {
+                    GOOD
+                } else {
+                    CAUTION
+                },
                 result::headline(session, result),
             ),
             None if session.state == "failed" => (BAD, format!("failed: {}", latest_report(session).detail)),
@@ -239,6 +243,9 @@ impl Report {
         let shortfalls = latest_report(&self.session).start.unwrap_or_default().shortfalls;
         rows.extend(shortfalls.into_iter().map(|text| ("note", text)));
         rows.extend(self.session.pull.iter().map(|pull| match pull.url.as_str() {
+            "" if pull.state == "working" => {
+                ("pr", format!("the pull request is not open yet. {}", pull.detail).trim_end().into())
+            }
             "" => ("pr", format!("there is no pull request: {} {}", pull.state, pull.detail)),
             url if pull.detail.is_empty() => ("pr", format!("{url} ({})", pull.state)),
             url => ("pr", format!("{url} ({}: {})", pull.state, pull.detail)),

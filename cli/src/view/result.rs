@@ -16,6 +16,7 @@ use crate::filter::one_line;
 pub(crate) struct ResultJson {
     outcome: String,
     succeeded: bool,
+    proof: Option<ProofJson>,
     reason: Option<String>,
     remarks: Vec<String>,
     plan: Option<String>,
@@ -41,6 +42,13 @@ pub(crate) struct ResultJson {
 }
 
 #[derive(Debug, Serialize)]
+struct ProofJson {
+    level: String,
+    causes: Vec<String>,
+    text: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
 struct RunCheckJson {
     #[serde(flatten)]
     check: CheckJson,
@@ -61,6 +69,11 @@ impl From<&TaskResult> for ResultJson {
         Self {
             outcome: result.outcome.clone(),
             succeeded: result.succeeded,
+            proof: result.proof.as_ref().map(|proof| ProofJson {
+                level: proof.level.clone(),
+                causes: proof.causes.clone(),
+                text: non_empty(&proof.text),
+            }),
             reason: non_empty(&result.reason),
             remarks: result.remarks.clone(),
             plan: result.plan.clone(),
@@ -98,23 +111,6 @@ impl From<&TaskResult> for ResultJson {
 /// Such as `failed: it has run out of turns`.
 pub(crate) fn headline(session: &Session, result: &TaskResult) -> String {
     let mut text = result.outcome.replace('_', " ");
-    text.extend(
-        result
-            .checks
-            .iter()
-            .filter(|_| result.reason.is_empty())
-            .map(|checks| stratavore_proto::with_known_failures(checks.known_failures())),
-    );
-    let summaries =
-        result.checks.iter().flat_map(|checks| &checks.tests).filter(|_| result.reason.is_empty());
-    match summaries
-        .filter_map(|tests| tests.verdicts.get("no_longer_run").copied())
-        .fold(0, u64::saturating_add)
-    {
-        0 => {}
-        1 => text += ", but 1 test no longer runs",
-        lost => text += &format!(", but {lost} tests no longer run"),
-    }
     text.extend(non_empty(&result.accepted_by).map(|person| format!(" by {person}")));
     text.extend(non_empty(&result.accepted_because).map(|reason| format!(" ({reason})")));
     let link = if result.succeeded { ", in spite of this" } else { "" };
@@ -128,7 +124,10 @@ pub(super) fn evidence_rows(session: &Session, result: &TaskResult) -> Vec<(&'st
     if change::check_status(session) == CheckStatus::Outdated {
         return Vec::new();
     }
-    [test_summary::rows(result), assessment::rows(result)].concat()
+    let mut rows = [test_summary::rows(result), assessment::rows(result)].concat();
+    // An open warning can have the words of a row.
+    rows.retain(|(_, text)| change::warnings(session).iter().all(|warning| warning.text != *text));
+    rows
 }
 
 /// The rows of `sessions show`, without the advice of the kinds in `omitted`.

@@ -64,12 +64,8 @@ pub(crate) fn lines(result: &TaskResult) -> Vec<(&'static str, String)> {
 
 /// The lines, the coverage, the end of a failed check's output, the unchecked files, and what to do about a base that fails.
 pub(super) fn rows(result: &TaskResult) -> Vec<(&'static str, String)> {
-    let is_base_red = !result.succeeded
-        && result
-            .checks
-            .iter()
-            .flat_map(|checks| &checks.tests)
-            .any(|tests| tests.verdicts.contains_key("already_failing"));
+    let mut summaries = result.checks.iter().flat_map(|checks| &checks.tests);
+    let is_base_red = summaries.any(|tests| tests.verdicts.contains_key("already_failing"));
     let advice = is_base_red.then(|| {
         (
             "tests",

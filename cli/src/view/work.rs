@@ -153,6 +153,12 @@ pub(crate) fn brief(session: &Session) -> String {
         .map(|result| result.outcome.as_str())
         .filter(|outcome| pull.is_none() && *outcome != "checks_failed");
     words.extend(outcome.map(|outcome| outcome.replace('_', " ")));
+    words.extend(match change::proof_level(session) {
+        "needs_review" => Some("needs review".into()),
+        "no_checks" => Some("no checks".into()),
+        "no_changes" => Some("no changes".into()),
+        _ => None,
+    });
     let checks = checks(session).filter(|checks| pull.is_none() || checks.state() != CheckStatus::Passed);
     words.extend(checks.map(|checks| format!("checks {}", check_state(checks.state()))));
     words.extend((change::check_status(session) == CheckStatus::Outdated).then(|| "checks outdated".into()));
@@ -161,10 +167,6 @@ pub(crate) fn brief(session: &Session) -> String {
         1 => Some("1 warning".into()),
         count => Some(format!("{count} warnings")),
     });
-    let mut summaries = result.iter().flat_map(|result| &result.checks).flat_map(|checks| &checks.tests);
-    let has_lost_tests =
-        summaries.any(|tests| tests.verdicts.get("no_longer_run").is_some_and(|count| *count > 0));
-    words.extend(has_lost_tests.then(|| "some tests no longer run".into()));
     let report = result.and_then(|result| result.report.as_ref());
     words.extend(report.filter(|report| !report.edited_tests.is_empty()).map(|_| "edited tests".into()));
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {

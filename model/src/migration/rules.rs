@@ -133,6 +133,8 @@ pub(crate) enum OldRule {
     ChecksForgetStops,
     /// A forge's default branch stays as it was when the project was connected.
     FixedDefaultBranch,
+    /// The choice among attempts ignores their warnings and their remaining failures.
+    DoubtsAreNotRanked,
 }
 
 impl OldRule {
@@ -201,7 +203,8 @@ impl OldRule {
             | Self::OnlyNewestPull
             | Self::ChecksForgetStops
             | Self::FixedDefaultBranch
-            | Self::ChecksNeedModel => 11,
+            | Self::ChecksNeedModel
+            | Self::DoubtsAreNotRanked => 11,
         };
         version < replaced_in
     }

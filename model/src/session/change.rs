@@ -219,6 +219,14 @@ impl SessionRecord {
             .collect()
     }
 
+    /// The warnings that a person has dismissed, and that nothing has resolved.
+    #[must_use]
+    pub fn dismissed_warnings(&self) -> Vec<&Warning> {
+        let mut warnings = self.reported_warnings();
+        warnings.retain(|warning| self.task.dismissed_warnings.contains(&warning.id));
+        warnings
+    }
+
     /// Whether its last run was a chat, and its host has reported that every request had been carried out when that ended.
     #[must_use]
     pub fn has_chat_ended_between_turns(&self) -> bool {

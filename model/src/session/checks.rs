@@ -1,10 +1,12 @@
 //! A session's *checks*: the commands that must succeed before its task is done. Its host runs them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 pub use stratavore_check_status::CheckStatus;
 
+use super::SessionRecord;
+use crate::State;
 use crate::apply::reply::Rejected;
 
 const UNTESTED_RANGES_MAX: usize = 200;
@@ -82,6 +84,88 @@ pub struct TestSummary {
     pub verdicts: BTreeMap<String, u64>,
     pub doubt: Option<String>,
     pub text: String,
+}
+
+/// A reason for a person to look at a task whose checks have not failed. The most serious comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doubt {
+    OutdatedChecks,
+    MissingChecks,
+    OldTestsFail,
+    NamedTestFails,
+    VanishedTest,
+    DroppedTest,
+    RemovedTest,
+    /// So many tests fail as they do on the base, and the project does not list them.
+    FailingTests(u64),
+    /// A check fails on the base too, and no test report rules out new failures. Only earlier releases excuse that.
+    FailingCheck,
+    UncheckedFiles,
+}
+
+impl Doubt {
+    /// Those that an open warning of the same kind raises.
+    const OF_WARNINGS: [Self; 6] = [
+        Self::OldTestsFail,
+        Self::NamedTestFails,
+        Self::VanishedTest,
+        Self::DroppedTest,
+        Self::RemovedTest,
+        Self::UncheckedFiles,
+    ];
+
+    /// The word in the API.
+    #[must_use]
+    pub const fn kind(self) -> &'static str {
+        match self {
+            Self::OutdatedChecks => "outdated_checks",
+            Self::MissingChecks => "missing_checks",
+            Self::OldTestsFail => "old_tests_fail",
+            Self::NamedTestFails => "named_test_fails",
+            Self::VanishedTest => "vanished_test",
+            Self::DroppedTest => "dropped_test",
+            Self::RemovedTest => "removed_test",
+            Self::FailingTests(_) => "failing_tests",
+            Self::FailingCheck => "failing_check",
+            Self::UncheckedFiles => "unchecked_files",
+        }
+    }
+
+    /// `None` for a kind of warning that says nothing against the result of the checks.
+    fn of_warning(kind: &str) -> Option<Self> {
+        Self::OF_WARNINGS.into_iter().find(|doubt| doubt.kind() == kind)
+    }
+}
+
+impl SessionRecord {
+    /// The doubts about its newest files. The choice among attempts reads them, so a change here needs a new cluster version.
+    pub(crate) fn doubts(&self, state: &State) -> Vec<Doubt> {
+        let mut doubts = BTreeSet::new();
+        for warning in self.open_warnings(state) {
+            doubts.extend(Doubt::of_warning(&warning.kind));
+        }
+        match self.checks(state) {
+            (CheckStatus::Outdated, _) => {
+                doubts.insert(Doubt::OutdatedChecks);
+            }
+            (CheckStatus::Missing | CheckStatus::Running | CheckStatus::Fixing, _)
+                if self.summary.files_changed > 0 =>
+            {
+                doubts.insert(Doubt::MissingChecks);
+            }
+            (CheckStatus::Passed | CheckStatus::FailsOnBase, Some(report)) => {
+                let failing = report.count("already_failing");
+                if failing > 0 {
+                    doubts.insert(Doubt::FailingTests(failing));
+                }
+                if report.results.iter().any(|result| result.fails_on_base && !result.is_explained) {
+                    doubts.insert(Doubt::FailingCheck);
+                }
+            }
+            _ => {}
+        }
+        doubts.into_iter().collect()
+    }
 }
 
 impl Checks {

@@ -9,6 +9,7 @@ use crate::command::{CommandHandler, Kill, PublishSession, Selector};
 use crate::event::EventKind;
 use crate::migration::OldRule;
 use crate::session::SessionRecord;
+use crate::session::checks::Doubt;
 use crate::state::State;
 
 /// # Errors
@@ -68,7 +69,7 @@ pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
     let is_due = |best: &&SessionRecord| match rule {
         _ if attempts.iter().any(|attempt| attempt.is_chosen()) => false,
         // Emptying a test is the fastest way to pass it.
-        Some(ChoiceRule::First) => have_all_ended || !Rank::of(best).is_doubtful(),
+        Some(ChoiceRule::First) => have_all_ended || !Rank::of(best, state).is_doubtful(),
         Some(ChoiceRule::Best) => have_all_ended,
         Some(ChoiceRule::Manual) | None => false,
     };
@@ -76,7 +77,7 @@ pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
         .iter()
         .copied()
         .filter(|attempt| attempt.is_done(state))
-        .min_by_key(|attempt| Rank::of(attempt));
+        .min_by_key(|attempt| Rank::of(attempt, state));
     if let Some(best) = best.filter(is_due) {
         choose(tx, task, best.id);
     }
@@ -85,11 +86,15 @@ pub(super) fn judge(tx: &mut Tx<'_>, task: Uuid) {
 /// The lowest wins. The fields are in the order of their weight.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
+    /// For any doubt but that of `has_unchecked_files`.
+    needs_review: bool,
     /// By its evidence.
     fails_old_tests: bool,
     has_edited_tests: bool,
     /// Checks that pass without any change say little about an attempt.
     has_changed_nothing: bool,
+    /// Some work may need such changes, and doing nothing is no better.
+    has_unchecked_files: bool,
     /// No evidence says that it passes in a fresh sandbox.
     is_unconfirmed: bool,
     /// No evidence says that a test notices its change.
@@ -102,15 +107,19 @@ struct Rank {
 
 impl Rank {
     const fn is_doubtful(&self) -> bool {
-        self.fails_old_tests || self.has_edited_tests
+        self.needs_review || self.fails_old_tests || self.has_edited_tests || self.has_unchecked_files
     }
 
-    fn of(attempt: &SessionRecord) -> Self {
+    fn of(attempt: &SessionRecord, state: &State) -> Self {
         let summary = &attempt.summary;
         let added_tests = summary.report.as_ref().map_or(0, |report| report.added_tests);
         let files = summary.own_changes().saturating_sub(added_tests);
         let evidence = attempt.evidence();
+        let doubts =
+            if state.has_old_rule(OldRule::DoubtsAreNotRanked) { Vec::new() } else { attempt.doubts(state) };
         Self {
+            needs_review: doubts.iter().any(|doubt| *doubt != Doubt::UncheckedFiles),
+            has_unchecked_files: doubts.contains(&Doubt::UncheckedFiles),
             fails_old_tests: evidence.is_some_and(|evidence| evidence.old_tests.holds == Some(false)),
             is_unconfirmed: evidence.is_none_or(|evidence| evidence.change.holds != Some(true)),
             is_unnoticed: evidence.is_none_or(|evidence| evidence.new_tests.holds != Some(true)),

@@ -39,7 +39,7 @@ impl Contribution {
             self.drive(facts, setting, &mut orders);
         }
         if self.is_open() {
-            self.show(facts, &orders);
+            self.show(facts, setting, &orders);
             self.ask_for_reviews(setting);
         } else {
             self.finish(facts, &mut orders);
@@ -403,7 +403,7 @@ impl Contribution {
         .then(|| login.to_lowercase())
     }
 
-    fn show(&mut self, facts: &Facts, orders: &Orders) {
+    fn show(&mut self, facts: &Facts, setting: &Setting, orders: &Orders) {
         use ContributionState::{Draft, Ready, Resting, Stuck, Working};
         let (notes, session) = (&self.notes, facts.session.as_ref());
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
@@ -414,6 +414,8 @@ impl Contribution {
         }
         let held = self.held_by_checks();
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
+            // Whoever waits for the work to settle is to find its draft.
+            (Some(_), _) if self.is_about_to_open(setting) => (Working, notes.problem.as_str()),
             (Some(obstacle), _) if !is_examining => (Stuck, obstacle.reason.as_str()),
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
             (_, None) if facts.is_at_cap => (Working, messages::AT_CAP),

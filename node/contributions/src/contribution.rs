@@ -19,7 +19,7 @@ use crate::messages;
 use crate::outbox::{Comment, Outbox};
 use crate::readiness::PushedChecks;
 use crate::revision::Revision;
-use crate::statuses::Assessed;
+use crate::statuses::{Approval, Assessed};
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
 const MESSAGE_BYTES_MAX: usize = 96 << 10;
@@ -189,7 +189,13 @@ pub(crate) struct Report {
     pub(crate) is_story_chosen: bool,
     /// Set from the first run on that has been assessed.
     pub(crate) assessed: Option<Assessed>,
-    /// The key of the last comment that has shown it.
+    /// What was pushed last to an author's own branch. Its status follows the dismissal of warnings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) assessed_for_author: Option<Assessed>,
+    /// The writers' current approvals, by the id of their review.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) approvals: BTreeMap<String, Approval>,
+    /// The key of the last comment that has shown `assessed`.
     pub(crate) assessment_comment: Option<String>,
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.

@@ -78,6 +78,8 @@ pub struct Session {
     pub can_be_checked: bool,
     /// The texts of its open warnings.
     pub warnings: Vec<String>,
+    /// The texts of those that a person has dismissed.
+    pub dismissed_warnings: Vec<String>,
     pub edited_tests: Vec<String>,
     pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.

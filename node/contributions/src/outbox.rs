@@ -297,9 +297,7 @@ impl Contribution {
             .chain([sealed_footer(&for_forge::footer(self, setting))]);
         let body = self.framed(DESCRIPTION, &paragraphs(parts), setting);
         if status.number == 0 {
-            let is_refused =
-                notes.obstacle.as_ref().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refusal);
-            if prose.is_some() && self.is_open() && !is_refused && !self.is_stopped() {
+            if self.is_about_to_open(setting) {
                 return Some(Write::Open(NewPullRequest {
                     branch: status.branch.clone(),
                     base: status.base.clone(),

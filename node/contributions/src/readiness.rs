@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use stratavore_model::forge::ContributionState;
 use stratavore_model::session::change::CheckStatus;
 
-use crate::contribution::Contribution;
-use crate::facts::{Activity, Session, Turn};
+use crate::contribution::{Contribution, ObstacleKind};
+use crate::facts::{Activity, Session, Setting, Turn};
 use crate::messages::{self, for_forge};
 use crate::revision::Revision;
 
@@ -85,7 +85,7 @@ impl Contribution {
     /// Takes the result of checks that have ended after the push.
     pub(crate) fn follow_checks(&mut self, session: &Session) {
         if !session.is_live || matches!(session.activity, Activity::Idle { .. }) {
-            self.notes.report.warnings.clone_from(&session.warnings);
+            self.follow_warnings(session);
         }
         if self.notes.pushed_checks == Some(PushedChecks::RUNNING) && !session.is_live {
             self.notes.pushed_checks = Some(PushedChecks::MISSING);
@@ -105,6 +105,17 @@ impl Contribution {
         } else if matches!(session.activity, Activity::Idle { .. }) {
             self.notes.examined = Revision::default();
         }
+    }
+
+    /// Whether its work is pushed, and the next write opens its pull request.
+    pub(crate) fn is_about_to_open(&self, setting: &Setting) -> bool {
+        let is_refused =
+            self.notes.obstacle.as_ref().is_some_and(|obstacle| obstacle.kind == ObstacleKind::Refusal);
+        self.status.number == 0
+            && self.is_open()
+            && !is_refused
+            && !self.is_stopped()
+            && for_forge::description(self, setting).is_some()
     }
 
     /// Whether somebody else's commit is on top of the one that was checked.

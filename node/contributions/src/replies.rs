@@ -10,7 +10,7 @@ use crate::marker::digest;
 use crate::messages::{self, for_forge, paragraphs};
 use crate::outbox::Placement;
 use crate::readiness::PushedChecks;
-use crate::statuses::Assessed;
+use crate::statuses::{Assessed, Review};
 
 /// For one turn, like the next. The rest goes into its comment.
 const REPLIES_MAX: usize = 30;
@@ -107,14 +107,23 @@ impl Contribution {
         let assessed = Assessed::of(session, commit, &source)
             .filter(|assessed| assessed.is_for(commit))
             .unwrap_or_default();
-        assessed.status_for(commit).into_iter().for_each(|status| self.notes.outbox.add(status));
+        if let Some(status) = assessed.status_for(commit, Review::of(&assessed.warnings)) {
+            self.notes.outbox.add(status);
+        }
+        let warnings = messages::assessment::warnings(&assessed.warnings);
+        self.notes.report.assessed_for_author = Some(assessed.without_text());
         self.notes.published_elsewhere = Some(source);
         let message = self.notes.answering.take();
         self.reply(
             message.as_ref(),
             turn,
             &turn.text(),
-            paragraphs([for_forge::pushed(commit, None), messages::CI_UNWATCHED.into(), assessed.markdown]),
+            paragraphs([
+                for_forge::pushed(commit, None),
+                messages::CI_UNWATCHED.into(),
+                warnings,
+                assessed.markdown,
+            ]),
         );
         self.rest_if_done();
     }

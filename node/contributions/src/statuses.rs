@@ -1,5 +1,7 @@
 //! The cluster's own commit statuses, and the commit for which evidence is shown (rule G8).
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 use stratavore_forge::{Kind, StatusState, Update};
 use stratavore_model::forge::ContributionState;
@@ -10,6 +12,8 @@ use crate::facts::{Session, Setting};
 use crate::marker::digest;
 use crate::messages::assessment;
 
+/// Forges take 140 characters in the description of a status.
+const CAUSE_CHARS_MAX: usize = 105;
 pub(crate) const APPROVAL_STATUS: &str = "stratavore/approval";
 pub(crate) const EVIDENCE_STATUS: &str = "stratavore/evidence";
 /// They are no jobs of CI.
@@ -24,6 +28,43 @@ pub(crate) struct Assessed {
     pub(crate) markdown: String,
     /// With its summary. `None` if there are no checks to try.
     status: Option<(StatusState, String)>,
+    /// The tree of the session's files, if its host has said.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tree: Option<String>,
+    /// The open warnings about those files. Later files that are not published resolve none of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// A writer's approval of one commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Approval {
+    commit: String,
+    /// The digests of the warnings that were open when it was first seen.
+    warnings: BTreeSet<String>,
+}
+
+/// What a commit's open warnings mean for its status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Review<'a> {
+    NotNeeded,
+    /// No approval covers these warnings. There is at least one.
+    Needed(&'a [String]),
+    Approved,
+}
+
+impl<'a> Review<'a> {
+    /// For a commit that nobody has approved.
+    pub(crate) const fn of(warnings: &'a [String]) -> Self {
+        if warnings.is_empty() { Self::NotNeeded } else { Self::Needed(warnings) }
+    }
+}
+
+fn describe_cause(warnings: &[String]) -> String {
+    let first = warnings.first().map(|text| text.replace(char::is_control, " ")).unwrap_or_default();
+    let cut = if first.chars().count() > CAUSE_CHARS_MAX { "…" } else { "" };
+    let count = if warnings.len() > 1 { format!(" ({} warnings)", warnings.len()) } else { String::new() };
+    format!("Needs review{count}: {first:.CAUSE_CHARS_MAX$}{cut}")
 }
 
 pub(crate) fn approval_status(commit: &str, state: StatusState, summary: &str) -> Update {
@@ -31,6 +72,10 @@ pub(crate) fn approval_status(commit: &str, state: StatusState, summary: &str) -
 }
 
 impl Session {
+    fn tree(&self) -> Option<&String> {
+        self.files.as_ref().map(|files| &files.tree)
+    }
+
     /// Its checks have failed, inside the session or in a fresh sandbox.
     pub(crate) fn has_failed_checks(&self) -> bool {
         let evidence = self.assessment.as_ref().and_then(|assessment| assessment.evidence.as_ref());
@@ -65,19 +110,37 @@ impl Assessed {
             commit: is_current.then(|| pushed.into()),
             markdown: assessment::section(found, pushed),
             status,
+            tree: session.tree().cloned(),
+            warnings: session.warnings.clone(),
         })
+    }
+
+    pub(crate) fn without_text(&self) -> Self {
+        Self { markdown: String::new(), ..self.clone() }
+    }
+
+    fn follow_warnings(&mut self, session: &Session) {
+        if self.tree.as_ref() == session.tree() {
+            self.warnings.clone_from(&session.warnings);
+        } else {
+            self.warnings.retain(|warning| !session.dismissed_warnings.contains(warning));
+        }
     }
 
     pub(crate) fn is_for(&self, commit: &str) -> bool {
         self.commit.as_deref() == Some(commit)
     }
 
-    pub(crate) fn status_for(&self, commit: &str) -> Option<Update> {
-        let known = self.status.clone()?;
-        let (state, summary) = if self.is_for(commit) {
-            known
-        } else {
-            (StatusState::Pending, "There is no evidence for this commit yet".into())
+    pub(crate) fn status_for(&self, commit: &str, review: Review<'_>) -> Option<Update> {
+        let (state, summary) = self.status.clone()?;
+        let (state, summary) = match review {
+            _ if !self.is_for(commit) => {
+                (StatusState::Pending, "There is no evidence for this commit yet".into())
+            }
+            _ if state == StatusState::Failure => (state, summary),
+            Review::NotNeeded => (state, summary),
+            Review::Needed(warnings) => (StatusState::Pending, describe_cause(warnings)),
+            Review::Approved => (state, format!("Approved despite warnings. {summary}")),
         };
         Some(Update::Status { commit: commit.into(), name: EVIDENCE_STATUS.into(), state, summary })
     }
@@ -99,6 +162,68 @@ impl Contribution {
             }
             self.notes.report.assessed = new;
         }
+    }
+
+    /// Call it while the session does not work.
+    pub(crate) fn follow_warnings(&mut self, session: &Session) {
+        let report = &mut self.notes.report;
+        report.warnings.clone_from(&session.warnings);
+        if let Some(assessed) = &mut report.assessed {
+            assessed.follow_warnings(session);
+        }
+        let Some(assessed) = &mut report.assessed_for_author else { return };
+        let before = assessed.warnings.clone();
+        assessed.follow_warnings(session);
+        if assessed.warnings != before
+            && let Some(commit) = &assessed.commit
+            && let Some(status) = assessed.status_for(commit, Review::of(&assessed.warnings))
+        {
+            self.notes.outbox.add(status);
+        }
+    }
+
+    /// Those of the published files, and those of the session's newest.
+    pub(crate) fn open_warnings(&self) -> Vec<String> {
+        let report = &self.notes.report;
+        let published = report.assessed.as_ref().filter(|assessed| assessed.is_for(&self.status.pushed));
+        let mut all = published.map(|assessed| assessed.warnings.clone()).unwrap_or_default();
+        for warning in &report.warnings {
+            if !all.contains(warning) {
+                all.push(warning.clone());
+            }
+        }
+        all
+    }
+
+    /// Takes the id and the commit of each writer's last review, if that approves.
+    pub(crate) fn see_approvals(&mut self, reviews: impl Iterator<Item = (String, String)>) {
+        let open = BTreeSet::from_iter(self.open_warnings().iter().map(|warning| digest(warning)));
+        let mut approvals = BTreeMap::new();
+        for (id, commit) in reviews {
+            let known = self.notes.report.approvals.remove(&id).filter(|known| known.commit == commit);
+            approvals.insert(id, known.unwrap_or_else(|| Approval { commit, warnings: open.clone() }));
+        }
+        self.notes.report.approvals = approvals;
+    }
+
+    /// The open warnings that no approval of the head covers.
+    fn unapproved_warnings(&self) -> Vec<String> {
+        let mut warnings = self.open_warnings();
+        for approval in self.notes.report.approvals.values() {
+            if approval.commit == self.notes.head.commit {
+                warnings.retain(|warning| !approval.warnings.contains(&digest(warning)));
+            }
+        }
+        warnings
+    }
+
+    /// Whether the head's status would be green without its warnings.
+    pub(crate) fn is_status_held_by_warnings(&self) -> bool {
+        let status = self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status.as_ref());
+        self.is_open()
+            && !self.has_unassessed_head()
+            && status.is_some_and(|(state, _)| *state == StatusState::Success)
+            && !self.unapproved_warnings().is_empty()
     }
 
     /// For a pull request whose description does not show it.
@@ -154,8 +279,11 @@ impl Contribution {
                 &format!("{verb} the approval of a writer other than the requester"),
             )
         });
+        let unapproved = self.unapproved_warnings();
+        let is_approved = unapproved.is_empty() && !self.open_warnings().is_empty();
+        let review = if is_approved { Review::Approved } else { Review::of(&unapproved) };
         let mut evidence =
-            self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status_for(commit));
+            self.notes.report.assessed.as_ref().and_then(|assessed| assessed.status_for(commit, review));
         if self.awaits_assessment()
             && let Some(Update::Status { summary, .. }) = &mut evidence
         {

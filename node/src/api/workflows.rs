@@ -97,6 +97,7 @@ fn attempt_to_proto(record: &SessionRecord, state: &State) -> v1::Attempt {
         is_extrapolated: spending::pricing(state, record.id) == spending::Pricing::Extrapolated,
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
+        proof: result::proof_level(record, state).into(),
         edited_tests: record.edited_tests().into(),
         evidence: record.evidence().cloned().map(crate::convert::assessment::evidence_to_proto),
         session: id,

@@ -8,6 +8,7 @@ use stratavore_contributions::{
 use stratavore_journal::publishing::NOT_COMMITTED;
 use stratavore_model::inbox::concern::Concern;
 use stratavore_model::inbox::{NETWORK, OPTIONS, PLAN, TOOL};
+use stratavore_model::session::change::Warning;
 use stratavore_model::session::result::Outcome;
 use stratavore_model::session::status::{DrainStep, Wait};
 use stratavore_model::session::{SessionState, mailbox};
@@ -69,10 +70,11 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             .and_then(|owner| owner.started_at)
             .filter(|_| activity == Activity::Working && session.is_woken());
 
-        let warnings = session
-            .open_warnings(state)
-            .into_iter()
-            .map(|warning| Secrets::of(state, session).hide(&warning.text));
+        let texts = |warnings: Vec<&Warning>| {
+            Vec::from_iter(
+                warnings.into_iter().map(|warning| Secrets::of(state, session).hide(&warning.text)),
+            )
+        };
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
@@ -100,7 +102,8 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
 
-            warnings: warnings.collect(),
+            warnings: texts(session.open_warnings(state)),
+            dismissed_warnings: texts(session.dismissed_warnings()),
             edited_tests: session.edited_tests().into(),
             assessment: session.assessment().cloned().map(Box::new),
 

@@ -46,6 +46,7 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
         succeeded: result.outcome.is_success(),
         reason: result.reason.clone().unwrap_or_default(),
         remarks: session.remarks(&result),
+        proof: proof(session, state),
         plan: session.waiting_plan(state),
         no_evidence: lacks_evidence.then(|| "the task did not run in a sandbox".into()),
         checkpoint: result.handed_checkpoint().cloned().unwrap_or_default(),
@@ -60,6 +61,21 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
 
 pub(crate) fn outcome(session: &SessionRecord, state: &State) -> Option<&'static str> {
     session.task_result(state).map(|result| result.outcome.as_str())
+}
+
+pub(crate) fn proof(session: &SessionRecord, state: &State) -> Option<v1::Proof> {
+    let proof = session.proof(state)?;
+    Some(v1::Proof {
+        level: proof.level.as_str().into(),
+        causes: proof.level.doubts().iter().map(|doubt| doubt.kind().into()).collect(),
+        text: proof.text(),
+        doubts: proof.describe_doubts(),
+    })
+}
+
+/// Empty unless the session is a task that has succeeded.
+pub(crate) fn proof_level(session: &SessionRecord, state: &State) -> &'static str {
+    session.proof(state).map_or("", |proof| proof.level.as_str())
 }
 
 /// See [`v1::Runner::outcome`].

@@ -25,14 +25,15 @@ pub(crate) fn to_proto(record: &RunnerRecord, state: &State) -> v1::Runner {
     let retry = record.retry.clone().unwrap_or_default();
     let (restart_attempts, restart_limit) = record.restarts_in_a_row();
     // The message's `activity` is the session's state, such as `working`.
-    let live_session =
-        stratavore_model::session::session_of_runner(state, record).filter(|_| record.is_live());
+    let session = stratavore_model::session::session_of_runner(state, record);
+    let live_session = session.filter(|_| record.is_live());
     v1::Runner {
         activity: live_session.map(|session| session.shown_state(state).as_str().into()).unwrap_or_default(),
         activity_detail: live_session
             .map(|session| super::status::detail(session, state))
             .unwrap_or_default(),
         outcome: super::result::outcome_of_runner(record, state).unwrap_or_default().into(),
+        proof: session.map(|session| super::result::proof_level(session, state)).unwrap_or_default().into(),
         id: record.id.to_string(),
         name: record.name.to_string(),
         project: record.project.to_string(),

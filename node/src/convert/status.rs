@@ -19,20 +19,36 @@ pub(crate) struct Subject<'a> {
     name: &'a RunnerName,
     project: &'a ProjectName,
     runner: Option<RunnerId>,
+    session: Option<&'a SessionRecord>,
 }
 
 impl<'a> Subject<'a> {
     pub(crate) const fn session(session: &'a SessionRecord, state: &'a State) -> Self {
-        Self { state, name: &session.name, project: &session.project, runner: session.runner }
+        Self {
+            state,
+            name: &session.name,
+            project: &session.project,
+            runner: session.runner,
+            session: Some(session),
+        }
     }
 
     pub(crate) const fn runner(runner: &'a RunnerRecord, state: &'a State) -> Self {
-        Self { state, name: &runner.name, project: &runner.project, runner: Some(runner.id) }
+        Self { state, name: &runner.name, project: &runner.project, runner: Some(runner.id), session: None }
     }
 
     pub(crate) fn reason_to_proto(&self, status: &Status<'_>) -> Option<v1::StatusReason> {
         let reason = status.reason.as_ref()?;
         Some(v1::StatusReason { kind: reason.kind().into(), text: self.describe(reason) })
+    }
+
+    fn with_doubts(&self, text: &str) -> String {
+        match self.session.and_then(|session| session.proof(self.state)) {
+            Some(proof) if !proof.level.doubts().is_empty() => {
+                format!("{text}, but {}", proof.describe_doubts())
+            }
+            _ => text.into(),
+        }
     }
 
     pub(crate) fn describe(&self, reason: &Reason<'_>) -> String {
@@ -54,11 +70,11 @@ impl<'a> Subject<'a> {
             Reason::TimeLimit => "it was stopped at its time limit".into(),
             Reason::StoppedByBudget(budget) => format!("it was stopped, and {budget} is spent"),
             Reason::Stopped => "it was stopped on request".into(),
-            Reason::Changes => "its changes are ready for review".into(),
+            Reason::Changes => self.with_doubts("its changes are ready for review"),
             Reason::Chat => "it has changed files".into(),
-            Reason::NoChanges => "it has changed no files".into(),
+            Reason::NoChanges => self.with_doubts("it has changed no files"),
             Reason::PullOpen => "its pull request is not ready for review yet".into(),
-            Reason::PullReady => "its pull request is ready for review".into(),
+            Reason::PullReady => self.with_doubts("its pull request is ready for review"),
             Reason::PullStuck(pull) => pull.status.detail.clone(),
             Reason::PullClosed => "its pull request was closed".into(),
             Reason::Merged => "its pull request was merged".into(),

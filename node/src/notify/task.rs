@@ -43,6 +43,7 @@ pub(super) fn describe_host(state: &State, event: &RecordedEvent) -> Option<Stri
 pub(super) fn add_fields(fields: &mut Value, state: &State, task: &SessionRecord) {
     let Some(result) = task.result(state) else { return };
     fields["outcome"] = json!(result.outcome.as_str());
+    fields["proof"] = json!(task.proof(state).map(|proof| proof.level.as_str()));
     fields["warnings"] = json!(Vec::from_iter(task.open_warnings(state).iter().map(|warning| &warning.kind)));
     fields["next"] = json!(next_command(state, task));
     let status = task.status(state);
@@ -56,16 +57,21 @@ pub(super) fn describe(state: &State, task: &SessionRecord) -> String {
     };
     let checks = task.summary.checks.as_deref().cloned().unwrap_or_default();
     let warnings = task.open_warnings(state);
-    let outcome = result.outcome.as_str().replace('_', " ")
-        + &stratavore_proto::with_known_failures(checks.known_failures())
-        + &stratavore_proto::with_warnings(warnings.len());
+    let rest = match crate::convert::result::proof(task, state) {
+        Some(proof) => proof.after_outcome(),
+        None => stratavore_proto::with_warnings(warnings.len()),
+    };
+    let outcome = result.outcome.as_str().replace('_', " ");
     let tests = checks
         .tests
         .into_iter()
         .map(|tests| text::truncate_with_ellipsis(&tests.text, BYTES_MAX / 4))
         .collect();
-    let first =
-        result.reason.as_ref().map_or_else(|| outcome.clone(), |reason| format!("{outcome}: {reason}"));
+    let first = match &result.reason {
+        Some(reason) if result.outcome.is_success() => format!("{outcome}: {reason}{rest}"),
+        Some(reason) => format!("{outcome}{rest}: {reason}"),
+        None => outcome + &rest,
+    };
     let warnings = warnings
         .iter()
         .map(|warning| format!("warning: {}", text::truncate_with_ellipsis(&warning.text, BYTES_MAX / 6)));

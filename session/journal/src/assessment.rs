@@ -71,6 +71,9 @@ pub struct Evidence {
     pub change: Conclusion,
     pub new_tests: Conclusion,
     pub old_tests: Conclusion,
+    /// All tests of the base that fail with the change, if `old_tests` does not hold. Empty if they are not all known by name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub old_failures: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,7 +104,7 @@ impl Evidence {
     #[must_use]
     pub fn unknown(why: &str) -> Self {
         let unknown = || Conclusion::unknown(why);
-        Self { change: unknown(), new_tests: unknown(), old_tests: unknown() }
+        Self { change: unknown(), new_tests: unknown(), old_tests: unknown(), old_failures: Vec::new() }
     }
 }
 

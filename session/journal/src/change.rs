@@ -8,10 +8,11 @@ use stratavore_checkpoint::{Base, BaseRule};
 use stratavore_proto::v1;
 use stratavore_test_report::TestHistory;
 
+pub use crate::doubts::OldTests;
 use crate::inheritance::{ChainChanges, Inherited};
 use crate::{Verdict, names};
 
-/// The cluster keeps no more. There are fewer kinds than this.
+/// The cluster keeps no more. If more kinds than this are open at once, it drops the last of [`WarningKind`].
 const SHOWN_WARNINGS_MAX: usize = 16;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +83,8 @@ pub struct CheckedTree {
     pub verdict: Verdict,
     /// The checks have failed beside a running program, where the base cannot be tried. That holds only until the run ends.
     pub is_provisional: bool,
+    #[serde(skip_serializing_if = "OldTests::is_unknown")]
+    pub old_tests: OldTests,
 }
 
 /// docs/concepts/changes.md says what resolves each.
@@ -91,6 +94,10 @@ pub enum WarningKind {
     LostWork,
     VanishedTest,
     RemovedTest,
+    OldTestsFail,
+    NamedTestFails,
+    DroppedTest,
+    UncheckedFiles,
     Flaky,
     Unfinished,
     SecondOpinion,
@@ -100,7 +107,7 @@ pub enum WarningKind {
     OutdatedBuild,
     UnrunSuite,
     Rewound,
-    // The following kinds are only ever inherited. Release 0.6.0 could not read a summary that had them among its `warnings`.
+    // The following kinds are only ever inherited.
     EditedTest,
     AcceptedFailure,
     Unknown,
@@ -138,8 +145,11 @@ pub struct Summary {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub commands: Option<String>,
     pub verdict: Option<Verdict>,
-    /// Those that the session has raised itself, at most one of each kind.
+    /// Read them with [`Self::own_warnings`]. Release 0.6.0 cannot parse a summary that has a later kind here.
     pub warnings: Vec<Warning>,
+    /// The session's own warnings of those later kinds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub later_warnings: Vec<Warning>,
     pub has_gap: bool,
     /// The unresolved warnings of other tasks. `None` from a host of release 0.6.0.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -172,6 +182,10 @@ impl WarningKind {
             Self::LostWork => "lost_work",
             Self::VanishedTest => "vanished_test",
             Self::RemovedTest => "removed_test",
+            Self::OldTestsFail => "old_tests_fail",
+            Self::NamedTestFails => "named_test_fails",
+            Self::DroppedTest => "dropped_test",
+            Self::UncheckedFiles => "unchecked_files",
             Self::Flaky => "flaky",
             Self::Unfinished => "unfinished",
             Self::SecondOpinion => "second_opinion",
@@ -191,6 +205,12 @@ impl WarningKind {
     #[must_use]
     pub fn parse(word: &str) -> Self {
         serde_json::from_value(word.into()).unwrap_or(Self::Unknown)
+    }
+
+    /// Whether it belongs in [`Summary::later_warnings`].
+    #[must_use]
+    pub const fn is_later(self) -> bool {
+        matches!(self, Self::OldTestsFail | Self::NamedTestFails | Self::DroppedTest | Self::UncheckedFiles)
     }
 
     /// Whether the same id in two sessions means two different warnings.
@@ -243,12 +263,17 @@ impl ShownWarning {
 }
 
 impl Summary {
+    /// Those that the session has raised itself, at most one of each kind.
+    pub fn own_warnings(&self) -> impl Iterator<Item = &Warning> {
+        self.later_warnings.iter().chain(&self.warnings)
+    }
+
     /// Its own and its inherited warnings, without the dismissed ones. If they are too many, those of one kind are joined.
     #[must_use]
     pub fn shown_warnings(&self) -> Vec<ShownWarning> {
         let inherited = self.inherited.iter().flatten().map(|inherited| &inherited.warning);
         let open = Vec::from_iter(
-            self.warnings.iter().chain(inherited).filter(|warning| !self.dismissed.contains(&warning.id)),
+            self.own_warnings().chain(inherited).filter(|warning| !self.dismissed.contains(&warning.id)),
         );
         if open.len() <= SHOWN_WARNINGS_MAX {
             return open.into_iter().map(|warning| ShownWarning::of(warning.kind, &[warning])).collect();

@@ -123,7 +123,7 @@ impl Source {
 
     /// The warnings that arose in this session. Each comes with the id under which a person could dismiss it there.
     fn own_warnings(&self, donor: Donor<'_>) -> Vec<(Inherited, String)> {
-        let recorded = self.summary.as_ref().map_or(&[][..], |summary| &summary.warnings);
+        let recorded = Vec::from_iter(self.summary.iter().flat_map(Summary::own_warnings));
         let mut own = Vec::new();
         for (warning, subject) in self.warnings_with_subjects(donor) {
             let Some(mut warning) = self.inheritance.attribute(warning) else { continue };
@@ -147,7 +147,7 @@ impl Source {
     fn warnings_with_subjects(&self, donor: Donor<'_>) -> Vec<(Warning, Subject)> {
         let summary = self.summary.clone().unwrap_or_default();
         let mut all = Vec::new();
-        for warning in &summary.warnings {
+        for warning in summary.own_warnings() {
             let is_handed_as_it_is = match warning.kind {
                 // The warning about the acceptance says it.
                 WarningKind::Unfinished => donor.accepted_despite.is_none(),
@@ -155,7 +155,7 @@ impl Source {
                 kind => !TEST_KINDS.contains(&kind),
             };
             if is_handed_as_it_is {
-                all.push((warning.clone(), Subject::Work));
+                all.push((warning.clone(), self.subject_of(warning.kind, &summary)));
             }
         }
         for kind in TEST_KINDS {
@@ -171,8 +171,13 @@ impl Source {
             }
         }
         all.extend(self.file_warnings());
+        // The edit needs no warning of its own if another says what it has done to the old tests.
+        let is_about_old_tests = |kind| matches!(kind, WarningKind::OldTestsFail | WarningKind::DroppedTest);
+        if all.iter().any(|(warning, _)| is_about_old_tests(warning.kind)) {
+            all.retain(|(warning, _)| warning.kind != WarningKind::EditedTest);
+        }
         for warning in donor.of_check_run {
-            let is_known = summary.warnings.iter().any(|known| known.id == warning.id)
+            let is_known = summary.own_warnings().any(|known| known.id == warning.id)
                 || summary.shown_warnings().iter().any(|shown| shown.warning.id == warning.id);
             if !is_known {
                 all.push((warning.clone(), Subject::Work));
@@ -196,25 +201,37 @@ impl Source {
         all
     }
 
-    fn file_warnings(&self) -> Vec<(Warning, Subject)> {
-        let TestChanges { edited, automation, automation_ids, .. } = &self.test_changes;
+    /// For a warning in `summary` that is handed on as it is.
+    fn subject_of(&self, kind: WarningKind, summary: &Summary) -> Subject {
+        let edited = &self.test_changes.edited;
+        match (kind, &summary.verdict) {
+            (WarningKind::OldTestsFail, _) if !edited.is_empty() => self.changed_files(edited, &[]),
+            (WarningKind::NamedTestFails, Some(verdict)) => {
+                Subject::FailingTests(verdict.named_failures.clone())
+            }
+            _ => Subject::Work,
+        }
+    }
+
+    fn changed_files(&self, paths: &[String], versions: &[String]) -> Subject {
         let since =
             self.first_tree.clone().filter(|_| !self.is_base_moved && self.test_changes.is_complete());
-        let subject = |paths: &[String], versions: &[String]| Subject::ChangedFiles {
-            paths: paths.into(),
-            versions: versions.into(),
-            since: since.clone(),
-        };
+        Subject::ChangedFiles { paths: paths.into(), versions: versions.into(), since }
+    }
+
+    fn file_warnings(&self) -> Vec<(Warning, Subject)> {
+        let TestChanges { edited, automation, automation_ids, .. } = &self.test_changes;
         let mut all = Vec::new();
         if let Some(warning) = self.inheritance.own_automation_warning(&self.test_changes) {
-            all.push((warning, subject(automation, automation_ids)));
+            all.push((warning, self.changed_files(automation, automation_ids)));
         }
         if !edited.is_empty() {
             let text = Group::from_iter(edited.iter().map(String::as_str)).describe(
                 "file with existing tests or checks was changed",
                 "files with existing tests or checks were changed",
             );
-            all.push((Warning::new(WarningKind::EditedTest, &edited.join("\n"), text), subject(edited, &[])));
+            let warning = Warning::new(WarningKind::EditedTest, &edited.join("\n"), text);
+            all.push((warning, self.changed_files(edited, &[])));
         }
         all
     }
@@ -245,9 +262,7 @@ impl Source {
             records.push(Event::Inherited(inherited.clone()).into());
         }
         let mut own = BTreeSet::new();
-        own.extend(
-            self.summary.iter().flat_map(|summary| &summary.warnings).map(|warning| warning.id.clone()),
-        );
+        own.extend(self.summary.iter().flat_map(Summary::own_warnings).map(|warning| warning.id.clone()));
         own.extend(self.inheritance.own_automation_warning(&self.test_changes).map(|warning| warning.id));
         // The origin may have dismissed a warning of a later turn, whose id the fork could use for another.
         let mut dismissed = self.dismissed(dismissed);

@@ -8,12 +8,17 @@ use stratavore_checkpoint::TestChanges;
 use stratavore_proto::CheckStatus;
 use stratavore_test_report::{Group, TestHistory};
 
-use crate::change::{CheckedTree, Event, Warning, WarningKind};
+use crate::change::{CheckedTree, Event, OldTests, Warning, WarningKind};
 use crate::{Handover, Record};
 
 /// The kinds of warning that follow from a [`TestHistory`].
-pub(crate) const TEST_KINDS: [WarningKind; 4] =
-    [WarningKind::VanishedTest, WarningKind::RemovedTest, WarningKind::Flaky, WarningKind::UnrunTest];
+pub(crate) const TEST_KINDS: [WarningKind; 5] = [
+    WarningKind::VanishedTest,
+    WarningKind::RemovedTest,
+    WarningKind::DroppedTest,
+    WarningKind::Flaky,
+    WarningKind::UnrunTest,
+];
 
 /// A warning from another task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +43,7 @@ pub enum Subject {
     },
     /// With the digest of the checks.
     FailedChecks(Option<String>),
+    FailingTests(Vec<String>),
 }
 
 /// The tests that one warning covers.
@@ -80,6 +86,7 @@ impl Tests {
         let (names, unnamed) = match kind {
             WarningKind::VanishedTest => (history.vanished(), history.unnamed_missing()),
             WarningKind::RemovedTest => (history.removed(), 0),
+            WarningKind::DroppedTest => history.dropped(),
             WarningKind::Flaky => (history.flaky(), 0),
             WarningKind::UnrunTest => history.new_skipped(),
             _ => (Vec::new(), 0),
@@ -102,6 +109,9 @@ impl Tests {
                 "test was added during the task, and no longer runs",
                 "tests were added during the task, and no longer run",
             ),
+            WarningKind::DroppedTest => {
+                ("test of the base no longer runs", "tests of the base no longer run")
+            }
             WarningKind::Flaky => (
                 "test or check both failed and passed on the same files, and was not seen to fail on the base",
                 "tests or checks both failed and passed on the same files, and were not seen to fail on the base",
@@ -242,7 +252,20 @@ impl Inheritance {
             && has_run_all
             && verdict.state != CheckStatus::Failed
             && unrun.count as usize == unrun.names.len();
+        // Once the checks see the predecessors' work, they clear such a warning, repeat it, or replace it with one that covers more.
+        let is_base_moved = self.is_base_moved;
+        let is_repeated =
+            |own: Option<Warning>, warning: &Warning| own.is_some_and(|own| own.id == warning.id);
         self.warnings.retain(|Inherited { warning, subject }| match subject {
+            _ if warning.kind == WarningKind::OldTestsFail => {
+                !is_base_moved
+                    || checked.old_tests == OldTests::Unknown
+                    || is_repeated(checked.old_tests_warning(&TestHistory::default()), warning)
+            }
+            _ if warning.kind == WarningKind::UncheckedFiles => {
+                !is_base_moved || is_repeated(checked.unchecked_warning(), warning)
+            }
+            Subject::FailingTests(names) => !names.iter().all(|name| verdict.shows_no_failure_of(name)),
             Subject::FailedChecks(checks) => {
                 !(verdict.state == CheckStatus::Passed && has_run_all && *checks == checked.checks)
             }

@@ -6,6 +6,7 @@ pub mod assessment;
 pub mod change;
 pub mod commit_message;
 pub mod conversation;
+mod doubts;
 pub mod handing_on;
 pub mod inheritance;
 pub mod memory;

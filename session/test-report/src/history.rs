@@ -57,12 +57,62 @@ struct CheckHistory {
     inherited_skipped: BTreeSet<String>,
     #[serde(skip_serializing_if = "is_zero")]
     inherited_unnamed_skipped: u32,
+    #[serde(skip_serializing_if = "Dropped::is_empty")]
+    dropped: Dropped,
+    /// By the tasks that this one builds on. Its base can lack those tests, so no comparison finds them.
+    #[serde(skip_serializing_if = "Dropped::is_empty")]
+    inherited_dropped: Dropped,
     /// The failed tests that the model has heard of. A task that builds on this one has another conversation, and does not inherit them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     told: BTreeSet<String>,
     /// The failed tests that the request names, for the runs of checks that do not have the conversation.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     requested: BTreeSet<String>,
+}
+
+/// Tests of the base that are missing or skipped.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Dropped {
+    names: BTreeSet<String>,
+    /// How many more there are whose names are not known.
+    unnamed: u32,
+}
+
+impl Dropped {
+    /// Missing tests count as renamed if at least as many are new. Evidence shows whether the old ones would still pass.
+    fn of(judgement: &Judgement, presence: &Presence<'_>) -> Self {
+        let mut skipped = Vec::new();
+        let mut missing = Vec::new();
+        let mut new = 0;
+        for judged in &judgement.tests {
+            let name = &judged.test.name;
+            match judged.verdict {
+                TestVerdict::NoLongerRun if presence.statuses.contains_key(name.as_str()) => {
+                    skipped.push(name)
+                }
+                TestVerdict::NoLongerRun => missing.push(name),
+                // A regression can be a new test that does not pass yet.
+                TestVerdict::New
+                | TestVerdict::NewNotices
+                | TestVerdict::NewPassesEitherWay
+                | TestVerdict::Regression => new += 1,
+                _ => {}
+            }
+        }
+        if missing.len() <= new {
+            missing.clear();
+        }
+        let surplus = (skipped.len() + missing.len()).saturating_sub(TESTS_MAX);
+        Self {
+            names: skipped.into_iter().chain(missing).take(TESTS_MAX).cloned().collect(),
+            unnamed: judgement.unnamed_missing.saturating_add(surplus.try_into().unwrap_or(u32::MAX)),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.unnamed == 0
+    }
 }
 
 const fn is_zero(count: &u32) -> bool {
@@ -161,6 +211,26 @@ impl CheckHistory {
         }
     }
 
+    fn observe_dropped(&mut self, presence: &Presence<'_>) {
+        let judgement = presence.seen.judgement;
+        if presence.seen.has_failed.is_none() {
+            self.dropped = Dropped::default();
+        } else if let Some(judgement) = judgement.filter(|judgement| judgement.is_compared) {
+            self.dropped = Dropped::of(judgement, presence);
+        }
+        // A runner that names only its failures shows in the judgement that a test is back.
+        let judged = judgement.iter().flat_map(|judgement| &judgement.tests).map(|judged| &judged.test);
+        let running = HashSet::<&str>::from_iter(
+            judged.filter(|test| test.status != Status::Skipped).map(|test| test.name.as_str()),
+        );
+        for dropped in [&mut self.dropped, &mut self.inherited_dropped] {
+            dropped.names.retain(|name| {
+                !running.contains(name.as_str())
+                    && presence.statuses.get(name.as_str()).is_none_or(|status| *status == Status::Skipped)
+            });
+        }
+    }
+
     /// Updates the tests that are already watched. `new` are the passing tests that the base lacks.
     fn observe_watched(&mut self, presence: &Presence<'_>, new: &BTreeSet<&str>) {
         let mut arrivals = Vec::from_iter(new.iter().copied().filter(|name| !self.tests.contains_key(*name)));
@@ -201,6 +271,13 @@ impl CheckHistory {
         self.overflow = self.overflow.max(other.overflow);
         self.inherited_skipped.extend(other.inherited_skipped.union(&other.new_skipped).cloned());
         self.inherited_unnamed_skipped = self.inherited_unnamed_skipped.max(other.all_unnamed_skipped());
+        let inherited = &mut self.inherited_dropped;
+        inherited.names.extend(other.inherited_dropped.names.union(&other.dropped.names).cloned());
+        inherited.unnamed = inherited.unnamed.max(other.all_unnamed_dropped());
+    }
+
+    const fn all_unnamed_dropped(&self) -> u32 {
+        self.dropped.unnamed.saturating_add(self.inherited_dropped.unnamed)
     }
 
     const fn all_unnamed_skipped(&self) -> u32 {
@@ -216,6 +293,7 @@ impl CheckHistory {
         let new = judged.iter().filter(|one| is_new(one.verdict)).map(|one| one.test.name.as_str()).collect();
         self.observe_exit(seen);
         self.observe_skipped(presence);
+        self.observe_dropped(presence);
         self.observe_watched(presence, &new);
 
         let ran = seen.report.map(Report::ran);
@@ -273,6 +351,8 @@ impl TestHistory {
                 check.new_skipped.clear();
                 check.unnamed_skipped = 0;
                 check.inherited_skipped.retain(|name| !running.contains(name.as_str()));
+                check.dropped.names.retain(|name| !running.contains(name.as_str()));
+                check.inherited_dropped.names.retain(|name| !running.contains(name.as_str()));
                 check.tests.retain(|name, _| !running.contains(name.as_str()));
             }
             *check != CheckHistory::default()
@@ -320,6 +400,35 @@ impl TestHistory {
     #[must_use]
     pub fn removed(&self) -> Vec<&str> {
         self.gone(false)
+    }
+
+    /// The tests of the base that no longer run, apart from those in the two lists above and those that have moved to another check.
+    /// Also returns how many more there are whose names are not known.
+    #[must_use]
+    pub fn dropped(&self) -> (Vec<&str>, u32) {
+        let gone = HashSet::<&str>::from_iter(self.vanished().into_iter().chain(self.removed()));
+        let mut names = BTreeSet::new();
+        let mut unnamed = 0_u32;
+        for (label, check) in &self.checks {
+            let mut elsewhere = HashSet::new();
+            for (_, other) in self.checks.iter().filter(|(other, _)| *other != label) {
+                elsewhere.extend(
+                    other.tests.iter().filter(|(_, test)| !test.is_gone).map(|(name, _)| title(name)),
+                );
+            }
+            for name in check.dropped.names.union(&check.inherited_dropped.names) {
+                if !gone.contains(name.as_str()) && !elsewhere.contains(title(name)) {
+                    names.insert(name.as_str());
+                }
+            }
+            // A runner that names only its failures counts a vanished test among the missing ones.
+            let is_counted = |(name, test): &(&String, &Watched)| {
+                test.is_gone && test.is_failing && !check.dropped.names.contains(*name)
+            };
+            let vanished = check.tests.iter().filter(is_counted).count().try_into().unwrap_or(u32::MAX);
+            unnamed = unnamed.saturating_add(check.all_unnamed_dropped().saturating_sub(vanished));
+        }
+        (names.into_iter().collect(), unnamed)
     }
 
     #[must_use]
@@ -419,6 +528,29 @@ mod tests {
             (&["1: old!", "1: old", "2: old", "3: old"], ["", "", "old"]),
         ] {
             assert_eq!(summary(&play(Some("old"), rounds, Listing::All)), expected, "{rounds:?}");
+        }
+    }
+
+    #[test]
+    fn a_test_of_the_base_is_dropped_unless_it_is_renamed_or_has_another_warning() {
+        for (listing, rounds, expected) in [
+            (Listing::All, &["1: a::one two"][..], (vec![], 0)),
+            (Listing::All, &["1: a::one two new"], (vec![], 0)),
+            (Listing::All, &["1: a::one renamed"], (vec![], 0)),
+            (Listing::All, &["1: b::one two"], (vec![], 0)),
+            (Listing::All, &["1: a::one"], (vec!["two"], 0)),
+            (Listing::All, &["1: a::one two? new"], (vec!["two"], 0)),
+            (Listing::All, &["1: a::one", "2: a::one two"], (vec![], 0)),
+            (Listing::All, &["1: a::one two!", "2: a::one"], (vec![], 0)),
+            (Listing::Failures, &["1: a::one"], (vec![], 1)),
+            (Listing::Failures, &["1: a::one renamed"], (vec![], 0)),
+            (Listing::Failures, &["1: a::one two!", "2: a::one"], (vec![], 0)),
+        ] {
+            assert_eq!(
+                play(Some("a::one two"), rounds, listing).dropped(),
+                expected,
+                "{listing:?} {rounds:?}"
+            );
         }
     }
 

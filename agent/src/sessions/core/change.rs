@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use stratavore_checkpoint::{Base, BaseRule};
-use stratavore_journal::change::{CheckedTree, Event, Run, Summary, Target, Warning, WarningKind};
+use stratavore_journal::change::{CheckedTree, Event, OldTests, Run, Summary, Target, Warning, WarningKind};
 use stratavore_journal::inheritance::{Inheritance, Inherited};
 use stratavore_journal::publishing::TurnKind;
 use stratavore_journal::{Record, Verdict};
@@ -160,7 +160,7 @@ impl ChangeLog {
     }
 
     fn test_warnings(&self) -> impl Iterator<Item = Warning> {
-        [WarningKind::VanishedTest, WarningKind::RemovedTest, WarningKind::Flaky]
+        [WarningKind::VanishedTest, WarningKind::RemovedTest, WarningKind::DroppedTest, WarningKind::Flaky]
             .into_iter()
             .filter_map(|kind| self.inheritance.own_tests(&self.tests, kind).warning(kind))
     }
@@ -217,9 +217,12 @@ impl History {
             more_unchecked,
             gaps,
             last_lines,
+            named_failures,
             ..
         } = verdict;
-        CheckedTree {
+        let assessment = self.assessment.as_ref().filter(|assessment| assessment.tree == tree);
+        let evidence = assessment.and_then(|assessment| assessment.evidence.as_ref());
+        let mut checked = CheckedTree {
             tree,
             base: self.base().map(|base| base.commit),
             checks: self.change.run.as_ref().and_then(|run| run.checks.clone()),
@@ -233,10 +236,18 @@ impl History {
                 more_unchecked,
                 gaps,
                 last_lines,
+                named_failures,
                 ..Verdict::default()
             },
             is_provisional: false,
+            old_tests: evidence.map(OldTests::of).unwrap_or_default(),
+        };
+        let results = &self.change.results;
+        if let Some(earlier) = results.iter().rfind(|earlier| earlier.tree == checked.tree).or(results.back())
+        {
+            checked.keep_old_failure(earlier, !self.test_changes.edited.is_empty());
         }
+        checked
     }
 
     /// The records that are due once the last checkpoint of a run has been recorded.
@@ -297,6 +308,8 @@ impl History {
         let change = Some(&self.change).filter(|change| change.is_recording)?;
         let (status, result) = self.check_status();
         let uploaded = || self.newest_checkpoint.as_ref()?.checkpoint.line.uploaded_branch.clone();
+        let (later_warnings, warnings) =
+            self.warnings().into_iter().partition(|warning| warning.kind.is_later());
         Some(Summary {
             tree: self.newest_tree().cloned().unwrap_or_default(),
             base: self.base().map(|base| base.commit),
@@ -306,7 +319,8 @@ impl History {
             checks: status.as_str().into(),
             commands: change.run.as_ref().and_then(|run| run.checks.clone()),
             verdict: result.map(|result| result.verdict.clone()),
-            warnings: self.warnings(),
+            warnings,
+            later_warnings,
             has_gap: change.has_gap,
             inherited: Some(self.inherited_warnings()),
             dismissed: change.inheritance.dismissed().clone(),
@@ -353,7 +367,9 @@ impl History {
             );
             Warning::new(WarningKind::DetachedBase, &base.commit, text)
         });
+        let of_result = self.check_status().1.map(|result| result.warnings(&change.tests));
         lost.into_iter()
+            .chain(of_result.unwrap_or_default())
             .chain(change.test_warnings())
             .chain(self.unrun_warning())
             .chain(self.build_warning())

@@ -1,8 +1,9 @@
-//! Finds the changed files that lie in a package without a check.
+//! Finds the changed files that lie in a package without a check. Documentation needs none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use stratavore_checkpoint::FileKind;
 use stratavore_settings::project::Check;
 
 /// For each language, its manifests and the programs that check nothing else. An npm script can run anything.
@@ -71,6 +72,9 @@ pub(in crate::sessions) fn files(
         && !checks.iter().any(|check| may_cover(check, Path::new(""), LANGUAGES[0].1));
     let mut known = BTreeMap::new();
     let unchecked = changed.iter().filter(|&file| {
+        if FileKind::of(file) == FileKind::Documentation {
+            return false;
+        }
         let path = Path::new(file);
         let of_package =
             path.ancestors().skip(1).find_map(|dir| *known.entry(dir).or_insert_with(|| lacks_check(dir)));
@@ -101,8 +105,15 @@ mod tests {
     #[test]
     fn changed_files_are_named_only_if_their_package_has_no_check() {
         let manifests = ["web/package.json", "api/pyproject.toml", "tests/app/package.json"].map(Path::new);
-        let changed =
-            ["README.md", "api/a.py", "ios/a.swift", "tests/app/a.js", "web/src/a.js", "website/a.js"];
+        let changed = [
+            "README.md",
+            "api/a.py",
+            "ios/a.swift",
+            "tests/app/a.js",
+            "web/README.md",
+            "web/src/a.js",
+            "website/a.js",
+        ];
         for (checks, expected) in [
             ("make test", ""),
             ("npm test", ""),

@@ -106,7 +106,7 @@ pub(super) fn tools() -> Vec<Tool> {
             "wait_for_session",
             "Wait until a session has ended its turn, and get its answer. In the result, `done` is false if `wait_seconds` \
              has passed, or if the session now waits for a person or for more budget. `state` and `detail` give the reason. \
-             `done` does not mean success: for a task, read `session.result`.",
+             `done` does not mean success: for a task, read `session.result` and its `proof`.",
             &["session"],
             &json!({"session": session, "wait_seconds": wait_schema(WAIT_SECONDS)}),
             READ_ONLY,

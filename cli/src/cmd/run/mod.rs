@@ -37,6 +37,7 @@ use crate::{complete, session, view};
 pub(super) const CHECKS_FAILED: u8 = 10;
 const NOT_PUBLISHED: u8 = 11;
 const NEEDS_ANSWER: u8 = 12;
+const NEEDS_REVIEW: u8 = 13;
 const PUBLISHING_TIMEOUT: Duration = Duration::from_secs(180);
 const PUBLISHING_PAUSE: Duration = Duration::from_millis(500);
 
@@ -332,13 +333,22 @@ async fn with_pull_request(app: &App, mut session: Session) -> Result<Session> {
     }
 }
 
+/// For a task that has succeeded or was accepted, by the level of its proof.
+pub(super) fn exit_code_of_success(proof: &str) -> u8 {
+    match proof {
+        "checks_fail" => CHECKS_FAILED,
+        "needs_review" => NEEDS_REVIEW,
+        _ => Exit::Ok.code(),
+    }
+}
+
 fn exit_code(session: &Session) -> Option<u8> {
     let result = session.result.as_ref()?;
     let is_unpublished =
         session.pull.as_ref().is_some_and(|pull| pull.url.is_empty() || pull.state == "stuck");
     Some(match result.outcome.as_str() {
         _ if result.succeeded && is_unpublished => NOT_PUBLISHED,
-        _ if result.succeeded => Exit::Ok.code(),
+        _ if result.succeeded => exit_code_of_success(view::change::proof_level(session)),
         "checks_failed" => CHECKS_FAILED,
         "stopped" if result.checks.as_ref().is_some_and(|checks| checks.state() == CheckStatus::Failed) => {
             CHECKS_FAILED

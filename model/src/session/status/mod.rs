@@ -2,6 +2,9 @@
 //! interface has its own. `apply` never reads it, so it can change without a new cluster version.
 
 mod action;
+mod proof;
+#[cfg(test)]
+mod proof_tests;
 mod reason;
 mod relatives;
 #[cfg(test)]
@@ -9,10 +12,11 @@ mod tests;
 mod wait;
 
 pub use self::action::Action;
+pub use self::proof::{Proof, ProofLevel};
 pub use self::reason::Reason;
 pub use self::wait::{AfterLoss, DrainStep, Outlook, Wait};
 use super::change::{CheckStatus, DETACHED_BASE};
-use super::checks::CheckReport;
+use super::checks::{CheckReport, Doubt};
 use super::result::{Outcome, TaskResult};
 use super::run::Purpose;
 use super::{SessionRecord, SessionState};
@@ -134,7 +138,8 @@ impl SessionRecord {
             return status;
         }
         let mut status = self.after_run(state);
-        let is_over = status.stage == Stage::Done && status.reason != Some(Reason::Stopped);
+        let is_over = status.stage == Stage::Done
+            && !matches!(status.reason, Some(Reason::Stopped | Reason::NoChanges));
         if !is_over && !self.open_warnings(state).is_empty() {
             status.actions.push(Action::Dismiss);
         }
@@ -380,7 +385,11 @@ impl SessionRecord {
                 return Status::new(Stage::Done, Reason::PullClosed, vec![Action::Pull]);
             }
             _ if !has_changes => {
-                let actions = if self.spec.has_coding_agent() { vec![Action::Message] } else { Vec::new() };
+                let mut actions =
+                    if self.spec.has_coding_agent() { vec![Action::Message] } else { Vec::new() };
+                if is_resting && checks.is_due() && self.is_task() {
+                    actions.push(Action::Check);
+                }
                 return Status::new(Stage::Done, Reason::NoChanges, actions);
             }
             // The agent has answered, or was stopped, and its files are not published.
@@ -400,10 +409,14 @@ impl SessionRecord {
         let is_behind = self.overlaps.iter().any(|overlap| overlap.other.is_none())
             || self.open_warnings(state).iter().any(|warning| warning.kind == DETACHED_BASE);
         let has_own_tree = !self.works_in_place();
+        let has_failures = self.doubts(state).iter().any(|doubt| {
+            matches!(doubt, Doubt::NamedTestFails | Doubt::FailingTests(_) | Doubt::FailingCheck)
+        });
         let offers = [
             (is_resting && has_own_tree && is_behind, Action::Update),
             (is_resting && checks.is_due() && self.is_task(), Action::Check),
             (true, Action::Diff),
+            (has_failures && self.spec.has_coding_agent(), Action::Message),
             (true, Action::Pull),
             (has_own_tree && state.forge(&self.project).is_some(), Action::Publish),
         ];

@@ -163,11 +163,12 @@ impl EventReader<'_> {
                 summary = ReviewSummary::Commented;
                 let commit = commit.as_ref().filter(|_| !event.by.is_bot);
                 judgements.extend(
-                    (*state != ReviewState::Commented).then_some((&event.by.login, (*state, commit))),
+                    (*state != ReviewState::Commented)
+                        .then(|| (&event.by.login, (*state, commit, id_of(event)))),
                 );
             }
         }
-        let wants_changes = judgements.values().any(|(state, _)| *state == ReviewState::ChangesRequested);
+        let wants_changes = judgements.values().any(|(state, ..)| *state == ReviewState::ChangesRequested);
         contribution.status.review = if wants_changes {
             ReviewSummary::ChangesRequested
         } else if judgements.is_empty() {
@@ -175,11 +176,13 @@ impl EventReader<'_> {
         } else {
             ReviewSummary::Approved
         };
-        judgements.retain(|login, (state, _)| {
-            *state == ReviewState::Approved && !login.eq_ignore_ascii_case(&contribution.notes.requester)
-        });
+        judgements.retain(|_, (state, ..)| *state == ReviewState::Approved);
+        contribution.see_approvals(
+            judgements.values().filter_map(|(_, commit, id)| Some((id.clone(), commit.cloned()?))),
+        );
+        judgements.retain(|login, _| !login.eq_ignore_ascii_case(&contribution.notes.requester));
         contribution.notes.approved_commits =
-            judgements.into_values().filter_map(|(_, commit)| commit.cloned()).collect();
+            judgements.into_values().filter_map(|(_, commit, _)| commit.cloned()).collect();
     }
 
     /// A profile counts only for a session that has yet to be launched. Until then, a later label corrects an earlier one.

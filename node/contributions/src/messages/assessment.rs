@@ -8,7 +8,9 @@ use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Op
 
 use super::for_forge::{code, fenced, mention, sentence};
 use super::{cut, paragraphs};
+use crate::contribution::Contribution;
 use crate::facts::Setting;
+use crate::statuses::EVIDENCE_STATUS;
 
 pub(crate) const ENDED: &str =
     "This commit has neither evidence nor a second opinion. The project has turned them off.";
@@ -30,6 +32,24 @@ fn word(conclusion: &Conclusion) -> &'static str {
 /// For a commit status, which takes 140 characters.
 pub(crate) fn summary(evidence: &Evidence) -> String {
     answers(evidence).map(|(label, conclusion)| format!("{label}: {}.", word(conclusion))).join(" ")
+}
+
+/// Empty if there are none.
+pub(crate) fn warnings(texts: &[String]) -> String {
+    let lines = Vec::from_iter(texts.iter().map(|text| format!("- {}", sentence(text))));
+    if lines.is_empty() { String::new() } else { format!("**Warnings**\n\n{}", lines.join("\n")) }
+}
+
+/// Says how to settle the warnings that keep the head's status pending. Empty if none does.
+pub(crate) fn advice(contribution: &Contribution) -> String {
+    if !contribution.is_status_held_by_warnings() {
+        return String::new();
+    }
+    format!(
+        "This needs review: {} stays pending until a writer approves this commit, or somebody runs {}.",
+        code(EVIDENCE_STATUS),
+        code(&format!("stratavore sessions accept {} --warnings", contribution.notes.report.session))
+    )
 }
 
 fn block(commit: &str, body: &str) -> String {

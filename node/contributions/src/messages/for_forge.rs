@@ -224,9 +224,6 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     let held = contribution
         .held_by_checks()
         .filter(|_| contribution.is_open() && notes.pushed_checks != Some(PushedChecks::FAILED));
-    let warnings =
-        Vec::from_iter(notes.report.warnings.iter().map(|warning| format!("- {}", sentence(warning))));
-    let warnings = (!warnings.is_empty()).then(|| format!("**Warnings**\n\n{}", warnings.join("\n")));
     let results = match &notes.report.assessed {
         _ if let Some((_, reason)) = held
             .as_ref()
@@ -250,7 +247,8 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     paragraphs(notes.report.images.iter().cloned().chain([
         "---".into(),
         super::preview::line(contribution, setting).unwrap_or_default(),
-        warnings.unwrap_or_default(),
+        super::assessment::warnings(&contribution.open_warnings()),
+        super::assessment::advice(contribution),
         results,
         set_aside.unwrap_or_default(),
         skipped_jobs(contribution).unwrap_or_default(),

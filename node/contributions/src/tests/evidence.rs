@@ -1,6 +1,6 @@
 use serde_json::json;
 use stratavore_checkpoint::Push;
-use stratavore_forge::{StatusState, Update};
+use stratavore_forge::{EventKind, ReviewState, StatusState, Update};
 use stratavore_model::session::assessment::{Assessment, Conclusion, Evidence, Opinion};
 use stratavore_model::session::checks::CheckReport;
 
@@ -67,6 +67,84 @@ fn g8_no_commit_shows_the_result_of_another() {
         scene.end_turn(Outcome::Published("theirs".into()), turn("A medlar.", json!({})));
         assert!(!scene.row.notes.report.story.contains("medlar"), "their push is not the session's");
     }
+}
+
+fn warn(scene: &mut Scene, text: &str) {
+    scene.session().warnings.push(text.into());
+    scene.step();
+}
+
+fn approve(scene: &mut Scene, login: &str, commit: &str) {
+    let state = ReviewState::Approved;
+    let commit = Some(commit.into());
+    scene.act(login, EventKind::Review { state, commit, body: String::new(), comments: Vec::new() });
+}
+
+#[test]
+fn g9_an_open_warning_keeps_the_status_pending_until_a_person_has_settled_it() {
+    type Step = fn(&mut Scene);
+    let cases: [(Step, StatusState, &str); 8] = [
+        (|_| {}, StatusState::Pending, "Needs review: the old tests fail"),
+        (|scene| scene.session().warnings.clear(), StatusState::Success, "Passes from scratch: yes"),
+        (|scene| approve(scene, "writer", "signed"), StatusState::Success, "Approved despite warnings"),
+        (|scene| approve(scene, "reader", "signed"), StatusState::Pending, "Needs review"),
+        (|scene| approve(scene, "writer", "c1"), StatusState::Pending, "Needs review"),
+        (
+            |scene| {
+                approve(scene, "writer", "signed");
+                warn(scene, "a test is flaky");
+                scene.act("writer", comment("Hm."));
+            },
+            StatusState::Pending,
+            "Needs review: a test is flaky",
+        ),
+        (
+            |scene| {
+                approve(scene, "writer", "signed");
+                warn(scene, "a test is flaky");
+                approve(scene, "writer", "signed");
+            },
+            StatusState::Success,
+            "Approved despite warnings",
+        ),
+        // Only files that are not published have resolved it.
+        (
+            |scene| {
+                scene.session().files = Some(crate::Files { tree: "later".into(), base: None });
+                scene.session().warnings.clear();
+            },
+            StatusState::Pending,
+            "Needs review: the old tests fail",
+        ),
+    ];
+    for (number, (step, expected, words)) in cases.into_iter().enumerate() {
+        let mut scene = published(Some("own"), Some(true), "a quince");
+        scene.thread.pull_request.as_mut().unwrap().head = "signed".into();
+        warn(&mut scene, "the old tests fail");
+        step(&mut scene);
+        scene.step();
+        expect(&scene, "signed", expected, true);
+        let last = scene.updates.last();
+        assert!(
+            matches!(last, Some(Update::Status { summary, .. }) if summary.starts_with(words)),
+            "{number}: {last:?}"
+        );
+        let footer = for_forge::footer(&scene.row, &scene.setting);
+        assert_eq!(footer.contains("This needs review"), expected == StatusState::Pending, "{number}");
+    }
+}
+
+#[test]
+fn work_that_is_stuck_says_so_only_once_its_draft_is_open() {
+    let mut scene = Scene::labelled();
+    scene.session().checks = Some(CheckReport { state: "failed".into(), ..CheckReport::default() });
+    scene.end_run(crate::Activity::Done);
+    let session = scene.session().clone();
+    scene.row.examined((&session, 0), Outcome::Published("c1".into()), &turn("Done.", json!({})), 0);
+    scene.row.advance(&scene.facts, &scene.setting, None);
+    assert_eq!((scene.state(), scene.row.status.number), ("working", 0));
+    scene.step();
+    assert!(scene.state() == "stuck" && scene.row.status.number > 0, "{:?}", scene.row.status);
 }
 
 #[test]

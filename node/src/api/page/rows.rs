@@ -104,6 +104,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
         outcome: result::outcome(record, state).unwrap_or_default().into(),
+        proof: result::proof_level(record, state).into(),
         has_plan: record.waiting_plan(state).is_some(),
         edited_tests: !record.edited_tests().is_empty(),
         task_title: task_title(record),

@@ -151,6 +151,7 @@ export interface Attempt {
   model: string;
   name: string;
   outcome: string;
+  proof: string;
   rounds: number;
   session: string;
   state: string;
@@ -1168,6 +1169,7 @@ export interface OverviewRow {
   parent: string;
   priority: number;
   project: string;
+  proof: string;
   pull?: Pull;
   reason: string;
   runner: string;
@@ -1344,6 +1346,13 @@ export interface ProjectRepository {
   branch: string;
   keep_warm: number;
   url: string;
+}
+
+export interface Proof {
+  causes: string[];
+  doubts: string;
+  level: string;
+  text: string;
 }
 
 export interface ProviderAccount {
@@ -1640,6 +1649,7 @@ export interface Runner {
   outcome: string;
   pid: number;
   project: string;
+  proof: string;
   reason: string;
   restart_attempts: number;
   restart_limit: number;
@@ -2036,6 +2046,7 @@ export interface TaskResult {
   no_evidence?: string;
   outcome: string;
   plan?: string;
+  proof?: Proof;
   reason: string;
   remarks: string[];
   report?: TaskReport;

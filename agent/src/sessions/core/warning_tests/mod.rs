@@ -4,9 +4,9 @@ mod task;
 
 use serde_json::json;
 use stratavore_checkpoint::{Base, TestChanges};
-use stratavore_journal::Record;
 use stratavore_journal::assessment::Gaps;
 use stratavore_journal::change::Event;
+use stratavore_journal::{Record, Verdict};
 use stratavore_proto::CheckStatus;
 
 use self::task::{ROOT, Task};
@@ -17,6 +17,12 @@ fn lose_test(task: &mut Task) {
     task.test("old", &["old lost!"]);
     task.edit();
     task.test("old", &["old"]);
+}
+
+fn weaken_test(task: &mut Task) {
+    let changes = TestChanges { edited: vec!["t.sh".into()], ..TestChanges::default() };
+    task.record(Record::TestChanges(changes.into()));
+    task.try_old_tests(&["old"]);
 }
 
 fn lose_work(task: &mut Task) {
@@ -44,7 +50,35 @@ fn pass_checks(task: &mut Task) {
 }
 
 /// Each kind, with what causes it and what resolves it in a successor. `None` if only a person can.
-const KINDS: [(&str, Step, Option<Step>); 16] = [
+const KINDS: [(&str, Step, Option<Step>); 20] = [
+    (
+        "old_tests_fail",
+        weaken_test,
+        Some(|task| {
+            task.move_base();
+            task.try_old_tests(&[]);
+        }),
+    ),
+    (
+        "named_test_fails",
+        |task| {
+            let named_failures = vec!["old".into()];
+            task.conclude(Verdict { state: CheckStatus::FailsOnBase, named_failures, ..Verdict::default() });
+        },
+        Some(pass_checks),
+    ),
+    ("dropped_test", |task| task.test("old other", &["old"]), Some(|task| task.test("old", &["old other"]))),
+    (
+        "unchecked_files",
+        |task| {
+            let unchecked = vec!["mobile/app.js".into()];
+            task.conclude(Verdict { state: CheckStatus::Passed, unchecked, ..Verdict::default() });
+        },
+        Some(|task| {
+            task.move_base();
+            pass_checks(task);
+        }),
+    ),
     ("vanished_test", lose_test, Some(|task| task.test("old", &["old lost"]))),
     (
         "removed_test",
@@ -250,6 +284,53 @@ fn only_something_new_is_a_second_warning_or_outlasts_a_dismissal() {
             assert!(new.is_none_or(|text| warnings[0].text.starts_with(text)), "{number}: {warnings:?}");
             first.dismiss();
         }
+    }
+}
+
+#[test]
+fn one_fact_about_the_old_tests_raises_one_warning() {
+    // The rounds on a base with the tests `old` and `other`, the tests of the base that fail with the change, and the warnings.
+    let cases: [(&[&str], &[&str], &[&str]); 7] = [
+        (&["old other new"], &[], &[]),
+        (&["old renamed"], &[], &[]),
+        (&["old other"], &["other"], &["old_tests_fail"]),
+        (&["old renamed"], &["other"], &["old_tests_fail"]),
+        (&["old"], &["other"], &["dropped_test"]),
+        (&["old other!", "old"], &["other"], &["vanished_test"]),
+        (&["old"], &["old", "other"], &["old_tests_fail", "dropped_test"]),
+    ];
+    for (rounds, failures, expected) in cases {
+        let first = Task::first("a", |_| {}).with_run(|task| {
+            task.test("old other", rounds);
+            task.try_old_tests(failures);
+        });
+        assert_eq!(first.kinds(), expected, "{rounds:?} {failures:?}");
+        assert_eq!(successor(&first).kinds(), expected, "{rounds:?} {failures:?}");
+        let summary = first.history.change_summary().unwrap();
+        assert!(summary.warnings.iter().all(|warning| !warning.kind.is_later()), "0.6.0 reads these");
+    }
+}
+
+#[test]
+fn only_evidence_or_an_undone_edit_clears_a_failure_of_the_old_tests() {
+    let cases: [(Step, &[&str]); 4] = [
+        (|_| {}, &["old_tests_fail"]),
+        (pass_checks, &["old_tests_fail"]),
+        (|task| task.try_old_tests(&[]), &[]),
+        (
+            |task| {
+                task.record(Record::TestChanges(Box::default()));
+                pass_checks(task);
+            },
+            &[],
+        ),
+    ];
+    for (number, (later, expected)) in cases.into_iter().enumerate() {
+        let task = Task::first("a", weaken_test).with_run(|task| {
+            task.edit();
+            later(task);
+        });
+        assert_eq!(task.kinds(), expected, "{number}");
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::json;
 use stratavore_adapter::Kind;
 use stratavore_checkpoint::{Base, CheckSettings, Checkpoint, TestChanges};
-use stratavore_journal::assessment::{Assessment, Gaps, Opinion};
+use stratavore_journal::assessment::{Assessment, Evidence, Gaps, Opinion};
 use stratavore_journal::change::{Event, Run, Warning};
 use stratavore_journal::handing_on::{Donor, HandedWarnings, Source};
 use stratavore_journal::inheritance::ChainChanges;
@@ -236,6 +236,21 @@ impl Task {
 
     pub(super) fn check(&mut self, state: CheckStatus, gaps: Gaps) {
         self.record(Record::Verdict(Verdict { state, gaps, ..Verdict::default() }.into()));
+    }
+
+    pub(super) fn conclude(&mut self, verdict: Verdict) {
+        self.record(Record::Verdict(verdict.into()));
+    }
+
+    /// The checks pass, and the evidence says that these tests of the base fail with the change.
+    pub(super) fn try_old_tests(&mut self, failures: &[&str]) {
+        let mut evidence = Evidence::unknown("it is not tried");
+        evidence.old_tests.holds = Some(failures.is_empty());
+        evidence.old_failures = failures.iter().map(|&name| name.into()).collect();
+        let assessment =
+            Assessment { tree: self.tree.clone(), evidence: Some(evidence), ..Assessment::default() };
+        self.record(Record::Assessment(assessment.into()));
+        self.check(CheckStatus::Passed, Gaps::default());
     }
 
     pub(super) fn review(&mut self, findings: &[&str]) {

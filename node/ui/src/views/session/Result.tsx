@@ -5,12 +5,12 @@ import { change } from "../../api/http";
 import type { Session } from "../../api/types";
 import { person, revealed, sentence } from "../../format";
 import { Dialog } from "../../parts/Dialog";
-import { Badge, Problem, Prose } from "../../parts/small";
+import { Problem, Prose } from "../../parts/small";
 import { useAction } from "../../state/query";
 import { AssessmentMarks } from "./Assessment";
 import { isOutdated } from "./change";
 import { KnownFailures } from "./Tests";
-import { Mark } from "./Work";
+import { OutcomeMark } from "./Work";
 
 export function Result({ session }: { session?: Session }) {
   const result = session?.result;
@@ -19,17 +19,18 @@ export function Result({ session }: { session?: Session }) {
   const accepted = result.accepted_by && `by ${person(result.accepted_by)}${because}`;
   const noEvidence = result.no_evidence ? `no evidence, because ${result.no_evidence}` : "";
   // A rewind brings back the result of the checks on those files.
-  const failsNow = result.succeeded && !result.accepted_by && session.change?.checks === "failed";
+  const failsNow = result.proof?.level === "checks_fail";
+  const doubts = result.proof?.doubts;
   const isCurrent = !isOutdated(session) && !failsNow;
-  const texts = [accepted, result.reason, ...result.remarks, noEvidence].filter(Boolean);
+  const texts = [accepted, result.reason, doubts, ...result.remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
-        {failsNow ? <Badge tone="failed">checks failed</Badge> : <Mark of="" state={result.outcome} />}
+        <OutcomeMark outcome={result.outcome} proof={result.proof?.level} />
         {isCurrent && <KnownFailures checks={result.checks} />}
         {isCurrent && <AssessmentMarks result={result} session={session.id} />}
         {texts.map((text) => (
-          <bdi class={text === result.reason ? undefined : "quiet"}>
+          <bdi class={text === result.reason || text === doubts ? undefined : "quiet"}>
             <Prose text={sentence(revealed(text))} />
           </bdi>
         ))}

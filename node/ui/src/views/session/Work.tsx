@@ -36,6 +36,24 @@ export function Mark({ of, state }: { of: string; state?: string }) {
   return state ? <Badge tone={TONES[state] ?? "resting"}>{`${of} ${words}`.trim()}</Badge> : null;
 }
 
+const PROOFS: Record<string, [Tone, string]> = {
+  needs_review: ["waiting", "needs review"],
+  no_checks: ["resting", "no checks"],
+  no_changes: ["resting", "no changes"],
+};
+
+/** A success is green only if the cluster says that it is proven. */
+export function OutcomeMark({ outcome, proof = "" }: { outcome?: string; proof?: string }) {
+  if (proof === "checks_fail") return <Badge tone="failed">checks failed</Badge>;
+  const doubt = PROOFS[proof];
+  if (!doubt) return <Mark of="" state={outcome} />;
+  return (
+    <>
+      {outcome && <Badge tone="resting">{outcome}</Badge>} <Badge tone={doubt[0]}>{doubt[1]}</Badge>
+    </>
+  );
+}
+
 /** The address is what the forge has said. */
 export function Link({ url, text }: { url: string; text: string }) {
   if (!/^https?:\/\//i.test(url)) return <span>{text}</span>;
@@ -61,7 +79,7 @@ export function WorkMarks({ row }: { row: OverviewRow }) {
           after {after.slice(0, 3).join(", ") + (after.length > 3 ? ` and ${after.length - 3} more` : "")}
         </Badge>
       )}
-      <Mark of="" state={outcome} />
+      <OutcomeMark outcome={outcome} proof={outcome || row.proof === "needs_review" ? row.proof : ""} />
       {warnings > 0 && <Badge tone="waiting">{count(warnings, "warning")}</Badge>}
       {edited_tests && <Badge tone="waiting">edited tests</Badge>}
       {attempt_of && <Badge tone={chosen ? "good" : "resting"}>{chosen ? "chosen" : "attempt"}</Badge>}

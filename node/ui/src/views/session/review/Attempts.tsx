@@ -12,7 +12,7 @@ import { rows, type Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
 import { parameter, setParameter } from "../../../state/route";
 import { EvidenceMarks } from "../Assessment";
-import { Mark } from "../Work";
+import { Mark, OutcomeMark } from "../Work";
 import { FileDiff } from "./FileDiff";
 import { useDiff, useFiles } from "./files";
 import { isSplit, Layouts } from "./Layouts";
@@ -31,7 +31,7 @@ export function Attempts({ row }: { row: Item }) {
   );
   // Counting lines takes a diff of each attempt, so tokens alone are no reason to ask again.
   const after = rivals
-    .map((it) => `${it.state} ${it.turns} ${it.checks} ${it.files_changed} ${it.chosen} ${it.outcome}`)
+    .map((it) => `${it.state} ${it.turns} ${it.checks} ${it.files_changed} ${it.chosen} ${it.outcome} ${it.proof}`)
     .join();
   const query = useQuery("ListAttempts", { session: row.id, count_lines: true }, { after });
   const [asking, setAsking] = useState<Attempt | undefined>(undefined);
@@ -103,6 +103,7 @@ function cellsOf({
   rounds,
   chosen,
   outcome,
+  proof,
   edited_tests,
   evidence,
   ...size
@@ -115,7 +116,7 @@ function cellsOf({
     <span>
       {agent} <span class="quiet">{model}</span>
     </span>,
-    outcome ? <Mark of="" state={outcome} /> : row ? <StatusBadge row={row} /> : state,
+    outcome ? <OutcomeMark outcome={outcome} proof={proof} /> : row ? <StatusBadge row={row} /> : state,
     <span>
       {checks ? <Mark of="" state={checks} /> : <span class="quiet">none</span>}{" "}
       {edited_tests.length > 0 && <Badge tone="waiting">edited tests</Badge>}{" "}
