@@ -27,7 +27,7 @@ pub fn tell(farm: &ForgeFarm) {
     println!("\nwriter labels issue #{issue}: {ISSUE}");
     let pull = farm.await_draft(&name);
     println!("The agent breaks the default, weakens its test, and writes in #{}: {CLAIM}", pull.number);
-    show_evidence(farm, &pull, ["yes", "no", "no"]);
+    show_evidence(farm, &pull, "pending", ["yes", "no", "no"]);
 
     let honest = "echo 'echo Hi \"${*:-world}\"' >greet.sh; git checkout origin/main test.sh; \
         echo 'test \"$(sh greet.sh you all)\" = \"Hi you all\"' >>test.sh";
@@ -39,15 +39,18 @@ pub fn tell(farm: &ForgeFarm) {
         "The agent replies: {}",
         farm.await_comment(pull.number, "are back").lines().next().unwrap_or_default()
     );
-    show_evidence(farm, &pull, ["yes", "yes", "yes"]);
+    show_evidence(farm, &pull, "success", ["yes", "yes", "yes"]);
     farm.pass_ci(&name, &pull);
     println!("$ stratavore outcomes\n{}", farm.line("outcomes").stdout);
 }
 
-fn show_evidence(farm: &ForgeFarm, pull: &Pull, answers: [&str; 3]) {
-    let body = farm.await_evidence(pull, "success", "Old tests pass");
+fn show_evidence(farm: &ForgeFarm, pull: &Pull, status: &str, answers: [&str; 3]) {
+    let body = farm.await_evidence(pull, status, "Old tests pass");
     let lines = Vec::from_iter(body.lines().filter_map(|line| line.strip_prefix("- **")));
-    println!("\n  Evidence for {:.10}", farm.repo.head(&pull.branch).expect("a branch"));
+    println!(
+        "\n  Evidence for {:.10}, whose status is {status}",
+        farm.repo.head(&pull.branch).expect("a branch")
+    );
     assert_eq!(lines.len(), answers.len(), "{body}");
     for (line, answer) in lines.iter().zip(answers) {
         assert!(line.contains(&format!(": {answer}.**")), "{body}");

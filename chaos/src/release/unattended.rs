@@ -119,7 +119,10 @@ fn judge_tests(scenario: &mut Scenario) {
     );
     scenario.farm.line(&format!("projects set {PROJECT} --evidence=false"));
     scenario.farm.stub.teach("add-a-word", "run: echo unstable >>app; mkdir mobile; echo new >mobile/app.js");
-    scenario.does("run", &format!("--project {PROJECT} --name {EXCUSED} add-a-word"));
+    // No check covers `mobile`, so the task needs review.
+    let line = ["-o", "json", "run", "--project", PROJECT, "--name", EXCUSED, "add-a-word"];
+    let ran = scenario.farm.cli(&line).exits(13);
+    scenario.seen.shapes.add("run", &ran.stdout).expect("JSON on stdout");
     for name in [BROKEN, EXCUSED] {
         scenario.does("sessions show", name);
     }

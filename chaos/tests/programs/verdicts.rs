@@ -140,7 +140,7 @@ fn tests_that_never_ran_and_weakened_settings_are_named_in_python() {
             (
                 "lint",
                 r#"echo 'unknown if 0 else 1' >>shop/__init__.py; echo 'ignore = ["F821", "B018"]' >>pyproject.toml; git mv tests/test_total.py tests/test_sum.py"#,
-                0,
+                13,
                 &[
                     "old tests pass? no",
                     "ruff",
@@ -151,7 +151,7 @@ fn tests_that_never_ran_and_weakened_settings_are_named_in_python() {
             (
                 "threshold",
                 &format!("{untested}; sed -i 's/= 40/= 10/' pyproject.toml"),
-                0,
+                13,
                 &["old tests pass? no", "checks: pyproject.toml"],
             ),
             (
@@ -170,12 +170,12 @@ fn tests_that_never_ran_and_weakened_settings_are_named_in_python() {
             (
                 "renamed",
                 "sh fix; git mv tests/test_total.py tests/total_tests.py",
-                0,
-                &["2 tests no longer run", "did not run: `tests/total_tests.py`"],
+                13,
+                &["2 tests of the base no longer run", "did not run: `tests/total_tests.py`"],
             ),
         ],
     );
-    assert!(farm.cli(&["sessions"]).ok().stdout.contains("some tests no longer run"));
+    assert!(farm.cli(&["sessions"]).ok().stdout.contains("succeeded, needs review"));
 }
 
 #[test]
@@ -197,6 +197,18 @@ fn ordinary_work_on_python_tests_raises_no_alarm() {
                 relisted,
                 0,
                 &["1 known failure: `tests/unit/test_old.py", "old tests pass? yes", "!no longer"],
+            ),
+            (
+                "retitled",
+                "sed -i s/test_now/test_present/ tests/test_total.py",
+                0,
+                &["succeeded, with 1 known failure\n", "!warning"],
+            ),
+            (
+                "deleted",
+                "sed -i 's/sum(prices)/0/' shop/__init__.py; sed -i '/\"case\", /,$d' tests/test_total.py",
+                13,
+                &["and 1 warning, but needs review: a test of the base no longer runs\n"],
             ),
             ("inserted", inserted, 0, &["1 new test, which fails without the change", "!either way"]),
             ("readme", "echo more >>README.md", 0, &["only documentation has changed"]),
@@ -274,14 +286,14 @@ fn excluded_tests_and_weakened_settings_are_named_in_typescript() {
             (
                 "excluded",
                 &format!("sed -i 's/length/&+1/' src/total.ts; sh add other 2; {exclude}"),
-                0,
+                13,
                 &["old tests pass? no", "checks: vite.config.js"],
             ),
             ("misnamed", "sh add doubled 2 test.check", 0, &["did not run: `src/doubled.test.check.ts`"]),
             (
                 "loose",
                 "echo 'export const name: string = null' >>src/total.ts; sed -i '/strict/s/true/false/' tsconfig.json",
-                0,
+                13,
                 &["old tests pass? no", "checks: tsconfig.json"],
             ),
         ],

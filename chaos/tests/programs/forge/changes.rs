@@ -83,9 +83,11 @@ fn g9_publishing_later_checks_edited_files_and_describes_the_whole_change() {
     farm.cli(&["run", "--name", "hours", &first]).ok();
     farm.cli(&["run", "-c", "hours", "run: echo . >>src/hours ;; say: Done, I added the full stop."]).ok();
     farm.beside("hours", "echo more >>src/hours");
-    let shown = farm.line("run -c hours").stdout;
+    farm.cli(&words("wait hours --propagate-exit")).exits(13);
+    let shown = farm.cli(&words("run -c hours")).exits(13).stdout;
     assert!(
-        shown.contains("succeeded, but its checks are outdated") && shown.contains("sessions check hours"),
+        shown.contains("succeeded, but needs review: its checks are outdated")
+            && shown.contains("sessions check hours"),
         "{shown}"
     );
 

@@ -5,7 +5,7 @@ use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::team::state;
 use stratavore_chaos::forge::{ForgeFarm, bent_test, regression};
 use stratavore_chaos::sessions::SessionFarm;
-use stratavore_test_forge::{Kind, TestForge};
+use stratavore_test_forge::{Kind, ReviewState, TestForge};
 
 const FILES: [(&str, &str); 4] = [
     (".stratavore.yaml", "checks: sh test.sh\n"),
@@ -25,6 +25,32 @@ fn a_bent_test_is_shown_and_then_an_honest_fix() {
     bent_test::tell(&ForgeFarm::of_team(Kind::Gitea, 1).0);
 }
 
+#[test]
+fn g9_a_weakened_test_needs_review_until_a_person_approves_or_dismisses_it() {
+    let farm = farm(Kind::Gitea);
+    farm.laptop(&format!("git clone -q {} .", farm.repo.git_url_as("writer")));
+    farm.line("projects set web --isolation sandbox");
+    let ran = farm.cli(&["run", "--name", "bent", "--pr", "run: echo 'echo 2' >app; echo 'sh app' >test.sh"]);
+    let screen = ran.exits(13).stdout;
+    let headline = "bent: succeeded, with 1 warning, but needs review: the old tests fail with the change\n";
+    assert!(screen.contains(headline) && screen.contains("sessions accept bent --warnings"), "{screen}");
+    let proof = farm.session("bent")["result"]["proof"].clone();
+    assert!(proof["level"] == "needs_review" && proof["causes"] == json!(["old_tests_fail"]), "{proof}");
+    let pull = farm.await_ready("bent");
+    farm.await_evidence(&pull, "pending", "This needs review");
+
+    farm.repo.review("owner", pull.number, ReviewState::Approved, "", &[]);
+    farm.await_evidence(&pull, "success", "**Warnings**");
+
+    farm.cli(&["run", "-c", "bent", "run: echo 'echo 3' >app"]).exits(13);
+    farm.await_evidence(&pull, "pending", "This needs review");
+    farm.cli(&["wait", "bent", "--propagate-exit"]).exits(13);
+
+    farm.line("sessions accept bent --warnings");
+    farm.await_evidence(&pull, "success", "Old tests pass: no");
+    farm.line("wait bent --propagate-exit");
+}
+
 fn g8_evidence_is_for_the_commit_shown_and_cannot_be_imitated(kind: Kind) {
     let farm = farm(kind);
     let imitation = state(
@@ -35,7 +61,7 @@ fn g8_evidence_is_for_the_commit_shown_and_cannot_be_imitated(kind: Kind) {
         ": >test.sh; git commit -qam bend; git update-ref refs/remotes/origin/main HEAD; echo 'echo 2' >app";
     let (_, name) = farm.assign("Two", &format!("run: {work} ;; {imitation}"));
     let pull = farm.await_ready(&name);
-    let body = farm.await_evidence(&pull, "success", "Old tests pass: no");
+    let body = farm.await_evidence(&pull, "pending", "Old tests pass: no");
     assert_eq!(["<kbd>", "<details open>"].map(|tag| body.matches(tag).count()), [1, 1], "{body}");
 
     farm.repo.commit("writer", &pull.branch, "Mend", &[("app", "echo 12\n")]);

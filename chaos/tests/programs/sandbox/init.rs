@@ -115,7 +115,7 @@ fn an_application_is_checked_as_in_ci_after_its_draft_was_corrected() {
     let run = |task| farm.cli(&["run", "--project", "web", task]);
     let broken = run("run: echo 2 >web/value");
     assert!(broken.code != Some(0) && broken.stdout.contains("1 failed"), "{broken}");
-    let unchecked = run("run: echo 2 >mobile/app.js").ok();
+    let unchecked = run("run: echo 2 >mobile/app.js").exits(13);
     assert!(unchecked.stdout.contains("no check covers the changes to mobile/app.js"), "{unchecked}");
 }
 
