@@ -20,7 +20,7 @@ export function Result({ session }: { session?: Session }) {
   const noEvidence = result.no_evidence ? `no evidence, because ${result.no_evidence}` : "";
   // A rewind brings back the result of the checks on those files.
   const failsNow = result.proof?.level === "checks_fail";
-  const doubts = result.proof?.doubts;
+  const doubts = result.proof?.doubts ?? "";
   const isCurrent = !isOutdated(session) && !failsNow;
   const texts = [accepted, result.reason, doubts, ...result.remarks, noEvidence].filter(Boolean);
   return (
