@@ -100,7 +100,9 @@ pub fn complete(
     workflow::check(&spec, &choices, kind, project)?;
     let has_source =
         choices.origin.is_some() || (project.path_beside_repository.is_some() && spec.workdir.is_empty());
-    if choices.pull_request && !has_source {
+    let needs_own_tree =
+        choices.pull_request || (choices.plan && choices.workspace() == Workspace::Unspecified);
+    if needs_own_tree && !has_source {
         choices.set_workspace(Workspace::Worktree);
     }
     let mut is_session = kind != Kind::Command || has_own_tree(&choices) || choices.checks.is_some();
@@ -349,6 +351,9 @@ fn check_plain_command(spec: &RunnerSpec, choices: &LaunchChoices) -> Result<(),
     }
 }
 
+const PLANS_IN_PLACE: &str =
+    "edits made while planning are discarded, and in the project's own directory they could be yours";
+
 fn check_plan(
     spec: &RunnerSpec,
     choices: &LaunchChoices,
@@ -363,6 +368,8 @@ fn check_plan(
         ("each attempt would propose a plan of its own", "leave out --attempts")
     } else if spec.restart() == RestartPolicy::Always {
         ("it would start again instead of waiting for the approval", "leave out --restart")
+    } else if choices.workspace() == Workspace::Path {
+        (PLANS_IN_PLACE, "leave out --workspace")
     } else {
         return Ok(());
     };

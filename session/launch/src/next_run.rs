@@ -165,6 +165,17 @@ fn check(session: &Session, kind: Kind, style: Style, request: &ContinueTaskRequ
             next: "run `stratavore send` to type into it",
         });
     }
+    if matches!(request.purpose, Some(Purpose::Plan(true)))
+        && request.fork.is_none()
+        && works_in_place(session)
+    {
+        return Err(Refusal {
+            field: "plan",
+            what: "this session cannot plan first",
+            why: crate::PLANS_IN_PLACE,
+            next: "run `stratavore fork`, and ask the fork for a plan",
+        });
+    }
     let only_changes_limit = request.cost_limit_micro_usd.is_some()
         && request.message.is_empty()
         && request.purpose.is_none()
@@ -181,6 +192,14 @@ fn check(session: &Session, kind: Kind, style: Style, request: &ContinueTaskRequ
         });
     }
     Ok(())
+}
+
+/// A sandbox never does, and the cluster gives its session another workspace.
+fn works_in_place(session: &Session) -> bool {
+    let Some(own) = session.spec.as_ref().and_then(|spec| spec.session.as_ref()) else { return false };
+    own.repository.is_none()
+        && own.origin.is_none()
+        && matches!(own.workspace(), Workspace::Unspecified | Workspace::Path)
 }
 
 fn change_settings(spec: &mut RunnerSpec, request: &ContinueTaskRequest) {

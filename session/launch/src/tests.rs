@@ -253,6 +253,7 @@ fn only_a_single_task_of_a_coding_agent_plans_first() {
         (task.clone(), Ok(true)),
         (LaunchChoices { task: None, chat: true, ..task.clone() }, Err("choices.plan")),
         (LaunchChoices { task: None, agent: "command".into(), ..task.clone() }, Err("choices.plan")),
+        (LaunchChoices { workspace: Workspace::Path.into(), ..task.clone() }, Err("choices.plan")),
         (LaunchChoices { attempts: vec![Default::default(); 2], ..task }, Err("choices.plan")),
     ] {
         let spec = complete(RunnerSpec::default(), choices, ProjectDefaults::default());

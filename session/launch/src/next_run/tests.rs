@@ -48,12 +48,14 @@ fn the_purpose_and_the_last_run_decide_the_mode_and_the_message() {
     use InteractionStyle::{Chat, Headless, HeadlessChat, Unspecified};
     let done = task("fix it");
     let unbegun = Session { summary: None, ..done.clone() };
+    let mut in_worktree = done.clone();
+    in_worktree.spec.as_mut().unwrap().session.as_mut().unwrap().set_workspace(Workspace::Worktree);
     let chat = session(RunnerSpec::default(), LaunchChoices { chat: true, ..claude() });
     let terminal = session(RunnerSpec { tty: true, ..Default::default() }, claude());
     for (last, purpose, message, expected) in [
         (&done, None, "more", ("task", false, "more")),
         (&done, None, "", ("task", false, CONTINUE)),
-        (&done, Some(Purpose::Plan(true)), "", ("task", false, CONTINUE)),
+        (&in_worktree, Some(Purpose::Plan(true)), "", ("task", false, CONTINUE)),
         (&done, Some(Purpose::ApprovePlan("p".into())), "", ("task", false, "")),
         (&done, Some(Purpose::Action(ChangeAction::default())), "", ("task", false, "")),
         (&done, Some(interactive(Unspecified)), "", ("task", true, "")),
@@ -191,5 +193,24 @@ fn a_woken_run_keeps_the_mode_and_drops_the_orders_of_the_last_run() {
         spec.set_restart(RestartPolicy::OnFailure);
         spec.session.as_mut().unwrap().message = "earlier".into();
         assert_eq!(woken_run(&last), expected);
+    }
+}
+
+#[test]
+fn a_session_plans_only_in_a_tree_of_its_own() {
+    let plans: Change = |request| request.purpose = Some(Purpose::Plan(true));
+    for (workspace, plan, may_plan) in [
+        (Workspace::Unspecified, false, false),
+        (Workspace::Path, false, false),
+        (Workspace::Worktree, false, true),
+        (Workspace::Unspecified, true, true),
+    ] {
+        let choices =
+            LaunchChoices { task: Some("fix it".into()), workspace: workspace.into(), plan, ..claude() };
+        assert_eq!(
+            changed(&session(RunnerSpec::default(), choices), plans).is_ok(),
+            may_plan,
+            "{workspace:?}"
+        );
     }
 }
