@@ -216,19 +216,20 @@ fn g5_the_model_is_shown_no_conflict_in_settings() {
 fn g6_checks_need_changes_and_are_compared_with_the_base() {
     let mut world = World::new("echo deps >.gitignore");
     world.work.terms.checks.commands = vec!["false".into(), "test -e deps -a ! -e new".into()];
+    world.work.owns_tree = true;
     world.session("git reset -q --hard main; touch deps");
     assert_eq!(world.run(), (0, Verdict::default()));
     world.session("touch new");
     let (code, verdict) = world.run();
-    assert_eq!(
-        (code, verdict.results[0].fails_on_base, verdict.results[1].fails_on_base),
-        (CHECKS_FAILED, true, false)
-    );
+    let is_red = |at: usize| verdict.results[at].failure.contains("fails on the base too");
+    assert_eq!((code, is_red(0), is_red(1)), (CHECKS_FAILED, true, false));
+    world.work.owns_tree = false;
+    assert_eq!(world.run().1.results[0].failure, "exited with 1", "a person's own directory is not switched");
     assert_eq!(world.session("git status -s; git ls-files new"), "new");
 }
 
 #[test]
-fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a_check() {
+fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_is_reported() {
     for (checks, state) in [
         // As an editable install does.
         (&["grep -qx 1 TREE/a"][..], "failed"),
@@ -239,13 +240,16 @@ fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a
         (&["no-such-program || exit 2"], "failed"),
         (&["echo '/usr/bin/python3: No module named pytest'; false"], "failed"),
         (&["kill -9 $$"], "failed"),
-        (&["test -e new || { touch litter; echo 9 >a; }; false"], "fails_on_base"),
+        (&["test -e new || { touch litter; echo 9 >a; }; false"], "failed on both"),
     ] {
         let mut world = World::new("echo built >.gitignore; echo old >gone");
         let tree = world.start.tree.to_str().unwrap();
         world.work.terms.checks.commands = checks.iter().map(|check| check.replace("TREE", tree)).collect();
         world.session("echo 2 >a; touch new private; rm gone; echo private >>.gitignore");
-        assert_eq!(world.run().1.state.as_str(), state, "{checks:?}");
+        world.work.owns_tree = true;
+        let verdict = world.run().1;
+        let both = if verdict.problem.contains("proves nothing") { " on both" } else { "" };
+        assert_eq!(format!("{}{both}", verdict.state.as_str()), state, "{checks:?}");
         assert_eq!(
             world.session("git status -s; git branch --show-current; rm -f built; ls; cat a"),
             "pr a b new private 2"
@@ -257,6 +261,7 @@ fn g6_the_base_is_tried_at_the_same_path_and_only_a_real_failure_there_excuses_a
 fn g6_a_death_during_the_trial_on_the_base_loses_no_file() {
     let mut world = World::new(":");
     world.work.terms.checks.commands = vec!["test -e new || cp -a . ../at-death; false".into()];
+    world.work.owns_tree = true;
     let before = world.session("echo 2 >a; git add a; echo 3 >a; touch new; git status -sb");
     world.run();
     assert_eq!(world.sh(".", "rm -r tree; mv at-death tree; ls tree"), "a");
@@ -356,21 +361,21 @@ fn checks_have_three_forms_and_a_mistake_is_named() {
 }
 
 #[test]
-fn g6_failures_go_back_for_some_rounds_unless_the_base_has_them_or_nothing_can_be_done() {
+fn g6_failures_go_back_for_some_rounds_unless_nothing_can_be_done() {
     let failing = Finding::new("make", "exited with 2".into(), Some("é".repeat(16_384) + "end"));
     let mut old = failing.clone();
-    old.result.fails_on_base = true;
+    old.is_red_on_base = true;
     let unreadable = Finding { output: None, ..failing.clone() };
     for (finding, round, state) in [
         (failing.clone(), 2, "fixing"),
         (failing, 3, "failed"),
         (old.clone(), 0, "fixing"),
-        (old, 1, "fails_on_base"),
+        (old, 3, "failed"),
         (unreadable, 0, "failed"),
     ] {
         let (verdict, message) = judge(&[finding], round, 3);
         assert_eq!((verdict.state.as_str(), message.is_some()), (state, state == "fixing"));
-        assert!(message.is_none_or(|text| text.ends_with("éend") && text.len() < 16_384 + 500));
+        assert!(message.is_none_or(|text| text.ends_with("éend") && text.len() < 16_384 + 700));
     }
 }
 

@@ -12,7 +12,11 @@ const QUOTES: [char; 3] = ['`', '"', '\''];
 pub fn names_test(request: &str, name: &str) -> bool {
     // Python's runners put a subtest after a space.
     let is_python = !name.contains(" > ") && text::before(name, " (").contains(['.', ':']);
-    let test = Identity::of(if is_python { text::before(name, " (") } else { name });
+    let mut test = Identity::of(if is_python { text::before(name, " (") } else { name });
+    // Cargo's titles begin with their modules.
+    if let Some((_, title)) = test.title.rsplit_once("::").filter(|_| !test.title.contains(' ')) {
+        test.title = title;
+    }
     [test.function, test.title].into_iter().filter(|part| !part.is_empty()).any(|part| {
         request.match_indices(part).any(|(at, _)| {
             Mention { before: &request[..at], part, after: &request[at + part.len()..] }.is_of(test)

@@ -1,6 +1,7 @@
 //! Tells whether a test fails for another reason than on the base.
 //!
 //! A wrong "yes" fails an honest task, so only the error's own line is compared, without anything that can differ between two runs.
+//! A comparison that keeps one of its sides is the same failure: an honest change often turns one wrong value into another.
 
 use std::collections::BTreeSet;
 
@@ -9,20 +10,49 @@ use crate::text;
 const TRACEBACK: &str = "Traceback (most recent call last):";
 /// Jest and cargo print the compared values below the error's line.
 const VALUE_LABELS: [&str; 4] = ["Expected: ", "Received: ", "left: ", "right: "];
+/// What stands between the sides of a comparison. The first that a statement has counts.
+const COMPARISONS: [&str; 11] = [
+    " Received: ",
+    " right: ",
+    " == ",
+    " != ",
+    " !== ",
+    " to be ",
+    " to equal ",
+    " to deeply equal ",
+    " want",
+    " not found in ",
+    "' in ",
+];
 /// A number after one of these words, or before one of the next, says nothing about the failure.
 const BEFORE_NUMBER: &str = "line port pid id fd thread process worker goroutine attempt seed";
-const AFTER_NUMBER: &str = "ns µs us ms s sec second seconds milliseconds minute minutes";
+const AFTER_NUMBER: &str = "ns µs us ms s sec second seconds milliseconds minute minutes chars";
 const DAYS_AND_MONTHS: &str = "Mon Tue Wed Thu Fri Sat Sun Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec";
 
-/// What a failure says, as the sorted words of each statement. They are sorted because sets and maps print in any order.
+/// What a failure says. Two failures that have a part in common are taken for the same.
 #[derive(Debug, PartialEq, Eq)]
-struct Reason(BTreeSet<Vec<String>>);
+struct Reason(BTreeSet<Part>);
+
+/// The words are sorted, because sets and maps print in any order.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Part {
+    Statement(Vec<String>),
+    Left(Vec<String>),
+    Right(Vec<String>),
+}
 
 impl Reason {
     fn of(message: &str) -> Option<Self> {
-        let mut words: BTreeSet<_> = statements(message).iter().map(|line| stable_words(line)).collect();
-        words.retain(|statement| !statement.is_empty());
-        (!words.is_empty()).then_some(Self(words))
+        let mut parts = BTreeSet::new();
+        for statement in statements(message) {
+            if let Some((left, right)) = COMPARISONS.iter().find_map(|word| statement.split_once(word)) {
+                parts.extend([Part::Left(stable_words(left)), Part::Right(stable_words(right))]);
+            } else {
+                parts.insert(Part::Statement(stable_words(&statement)));
+            }
+        }
+        parts.remove(&Part::Statement(Vec::new()));
+        (!parts.is_empty()).then_some(Self(parts))
     }
 
     /// `None` unless all runs give the same reason.

@@ -230,9 +230,10 @@ pub fn test_list(findings: &[Finding]) -> TestList {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use stratavore_test_report::{Counts, Doubt, Status};
+    use stratavore_test_report::{Counts, Doubt, Status, TestHistory};
 
     use super::*;
+    use crate::sessions::core::verdict;
 
     /// A letter is a test, which fails if it is a capital. With `!` the run exits with 1, with `?` it stops early, and with `-` it has no report.
     pub(crate) fn run(letters: &str) -> Finding {
@@ -259,6 +260,56 @@ pub(super) mod tests {
             report: (!letters.contains('-')).then_some(report),
             check: Some(CheckFacts::default()),
             ..Finding::new("pytest", failure.into(), Some(String::new()))
+        }
+    }
+
+    fn judged(base: &str, change: &str) -> Finding {
+        let policy = Policy { excuses_base: true, known_failures: ["z".into()].into(), ..Policy::default() };
+        judge(&run(change), &[], &[&run(base)], &policy)
+    }
+
+    #[test]
+    fn g6_an_excused_failure_is_told_once_and_a_named_one_while_files_change() {
+        // `a` is unlisted, and `z` is listed.
+        for (change, named, is_told, insists, round, rounds, expected) in [
+            ("AbZ!", "", false, true, 0, 3, "fixing a"),
+            ("AbZ!", "", true, true, 1, 3, "fails_on_base "),
+            ("AbZ!", "", false, false, 3, 3, "fixing a"),
+            ("AbZ!", "", false, false, 0, 0, "fails_on_base a"),
+            ("ABZ!", "", false, true, 0, 3, "fixing a"),
+            ("abZ!", "", false, true, 0, 3, "fails_on_base "),
+            ("abZ!", "z", false, false, 0, 3, "fixing z"),
+            ("AbZ!", "a", true, true, 1, 3, "fixing a"),
+            ("AbZ!", "a", true, false, 1, 3, "fails_on_base "),
+        ] {
+            let named = Vec::from_iter(named.split_whitespace().map(String::from));
+            let mut findings = [Finding { named: named.clone(), ..judged("AbZ!", change) }];
+            let mut history = TestHistory::default();
+            if is_told {
+                verdict::choose_reminders(&mut findings, &history, false);
+                verdict::mark_told(&findings, &mut history);
+            }
+            verdict::choose_reminders(&mut findings, &history, insists);
+            let (verdict, message) = verdict::judge(&findings, round, rounds);
+            let due = String::from_iter(findings[0].reminders.iter().map(|one| one.test.name.as_str()));
+            assert_eq!(format!("{} {due}", verdict.state.as_str()), expected, "{change} {named:?} {round}");
+            assert!(message.is_none_or(|text| text.ends_with(&format!("): {due}"))));
+            assert_eq!(verdict.named_failures, named);
+        }
+    }
+
+    #[test]
+    fn g6_rounds_stop_only_for_the_same_tests_or_a_check_that_the_base_fails_too() {
+        for (base, before, now, expected) in [
+            ("ab", "Ab!", "Ab!", true),
+            ("ab", "AB!", "Ab!", false),
+            ("ab", "Ab!", "ab", false),
+            ("-", "-!", "-!", false),
+            ("-!", "-!", "-!", true),
+            ("-!", "-", "-!", false),
+        ] {
+            let is_stuck = verdict::is_stuck(&[judged(base, before)], &[judged(base, now)]);
+            assert_eq!(is_stuck, expected, "{base} {before} {now}");
         }
     }
 

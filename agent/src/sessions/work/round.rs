@@ -54,8 +54,7 @@ impl Steward<'_> {
                 stratavore_checkpoint::work_directory(&self.start.tree, self.work.terms.baseline.as_ref());
             let base = self.any_branch().fork_point().ok_or("it has no base")?;
             let top = top.map_err(|error| error.to_string())?;
-            committed_view::changed_lines(Git(&top), &base, &self.start.dir)
-                .map_err(|error| error.to_string())
+            committed_view::changed_lines(Git(&top), &base).map_err(|error| error.to_string())
         };
         self.gaps =
             gaps::of(findings, gaps::has_coverage(findings).then(changed_lines), &self.work.all_checks());
@@ -135,14 +134,6 @@ impl Steward<'_> {
         Ok(findings)
     }
 
-    /// Includes what was uncommitted when the session began.
-    fn changed_files(&self, top: &Path) -> Option<BTreeSet<String>> {
-        let base = self.any_branch().fork_point()?;
-        let tracked = Git(top).paths("diff -z --name-only --no-renames", &[&base, "--"]).ok()?;
-        let untracked = Git(top).paths("ls-files -zo --exclude-standard", &[]).ok()?;
-        Some(tracked.iter().chain(&untracked).map(|path| path.display().to_string()).collect())
-    }
-
     pub(super) fn list_edits(&self, top: &Path) -> ListEdits {
         let listed = |content: &[u8]| CheckSettings::parse(content).unwrap_or_default().known_failures;
         // The base branch may have got more entries since this one left it.
@@ -180,7 +171,7 @@ impl Steward<'_> {
 
     fn run_until_stable(&mut self, round: &Round<'_>) -> Vec<Finding> {
         let mut files = Files::of(round.top);
-        let content = || committed_view::tree_id(Git(round.top), &self.start.dir).ok();
+        let content = || committed_view::delivered_tree(Git(round.top)).ok();
         let before = content();
         let findings = self.run_checks(round.top, &round.order);
         let mut changed = files.take_changed();

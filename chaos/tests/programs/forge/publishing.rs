@@ -186,18 +186,21 @@ checks:
     let (_, name) = farm.assign("broken", "run: echo 'one = 2' >src/app.py");
     farm.await_pull(&name, "stuck", "checks still fail");
     let checks = farm.session(&name)["result"]["checks"].clone();
-    assert!(checks[0]["fails_on_base"] == false && checks[1]["fails_on_base"] == true, "{checks}");
+    let is_red = |at: usize| checks[at]["failure"].to_string().contains("fails on the base too");
+    assert!(!is_red(0) && is_red(1), "{checks}");
     farm.line(&format!("sessions accept {name}"));
     farm.await_ready(&name);
     eventually_true("the acceptance", TIMEOUT, || farm.repo.pulls()[0].body.contains("a person accepted"));
 
     let (_, name) = farm.assign("harmless", "run: git worktree add -q inner && touch inner/new");
-    assert!(farm.repo.file(&farm.await_ready(&name).branch, "new").is_some());
-    let session = farm.session(&name);
+    farm.await_pull(&name, "stuck", "checks still fail");
+    let result = farm.session(&name)["result"].clone();
     assert!(
-        session["checks"]["state"] == "fails_on_base" && session["result"]["succeeded"] == true,
-        "{session}"
+        result["succeeded"] == false && result["reason"].to_string().contains("proves nothing"),
+        "{result}"
     );
+    farm.line(&format!("sessions accept {name}"));
+    assert!(farm.repo.file(&farm.await_ready(&name).branch, "new").is_some());
 
     let (_, name) = farm.assign("stopped", "run: touch hangs");
     farm.await_session(&name, "checking", |session| session["checks"]["state"] == "running");

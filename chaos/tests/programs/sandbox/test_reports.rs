@@ -70,15 +70,10 @@ fn g8_init_records_a_failing_test_and_a_correct_change_succeeds_after_one_whole_
 }
 
 #[test]
-fn only_what_was_listed_before_the_task_is_excused() {
+fn only_what_was_listed_before_the_task_is_a_known_failure() {
     let farm = farm("checks: npm test");
     launch(&farm, "--name unlisted", "run: touch new");
-    let stuck = ends(&farm, "unlisted", "checks_failed", json!({"already_failing": 1}));
-    assert!(
-        stuck["reason"].to_string().contains("changed no file")
-            && farm.session("unlisted")["checks"]["round"] == 1,
-        "{stuck}"
-    );
+    ends(&farm, "unlisted", "succeeded", json!({"already_failing": 1}));
     farm.cli(&words("init --record-failures")).ok();
     let withdraw = "sed -i /old/d .stratavore.yaml";
     for (name, flags, work, outcome, verdicts) in [
@@ -126,7 +121,7 @@ fn a_flaky_test_costs_no_round_unless_the_task_has_edited_it() {
     farm.laptop(r#"echo "require('node:test')('old', () => require('child_process').execSync('! mkdir ~/once'))" >test/old.js; git commit -qam flaky"#);
     for (name, work, outcome, verdicts) in [
         ("beside", "touch new", "succeeded", json!({"flaky": 1})),
-        ("edits", "echo >>test/old.js", "checks_failed", json!({"failing": 1})),
+        ("edits", "echo >>test/old.js", "checks_failed", json!({"regression": 1})),
     ] {
         launch(&farm, &format!("--name {name} --check-rounds 0"), &format!("run: {work}"));
         ends(&farm, name, outcome, verdicts);
@@ -144,12 +139,12 @@ fn g9_a_test_that_vanishes_or_is_flaky_leaves_a_warning_that_no_later_run_clears
     let farm = farm("checks: npm test");
     farm.laptop("git rm -q test/old.js; git commit -qm green");
     farm.stub.teach("tabs", "run: rm test/tabs.js");
-    let ran = farm.cli(&["run", "--name", "deletes", "run: sh add spaces one; sh add ta''bs none"]).ok();
+    let ran = farm.cli(&["run", "--name", "deletes", "run: sh add spaces one; sh add ta''bs none"]).exits(13);
     assert!(
-        ran.stdout.contains("deletes: succeeded, with 1 warning") && ran.stdout.contains("tabs"),
+        ran.stdout.contains("deletes: succeeded, but needs review") && ran.stdout.contains("tabs"),
         "{ran}"
     );
-    farm.cli(&["run", "-c", "deletes", "run: echo more >>app"]).ok();
+    farm.cli(&["run", "-c", "deletes", "run: echo more >>app"]).exits(13);
     farm.cli(&words("fork deletes --name copy -d --task")).ok();
     farm.cli(&words("wait copy")).ok();
     for name in ["deletes", "copy"] {
@@ -162,7 +157,7 @@ fn g9_a_test_that_vanishes_or_is_flaky_leaves_a_warning_that_no_later_run_clears
 
     farm.cli(&["run", "--name", "undoes", "run: echo four >>app; sh add four four"]).ok();
     assert_eq!(warning_kinds(&farm, "undoes"), [""; 0]);
-    farm.cli(&["run", "-c", "undoes", "run: git checkout app; rm test/four.js; touch other"]).ok();
+    farm.cli(&["run", "-c", "undoes", "run: git checkout app; rm test/four.js; touch other"]).exits(13);
     assert_eq!(warning_kinds(&farm, "undoes"), ["removed_test"]);
 }
 
@@ -196,7 +191,7 @@ fn a_check_has_a_name_a_directory_paths_and_junit_files() {
         farm.cli(&words(&format!("projects set web --evidence={evidence}"))).ok();
         for (row, (work, outcome, skipped)) in [
             ("touch ui/new", "succeeded", json!(["api"])),
-            ("touch ui/new other", "checks_failed", json!([])),
+            ("touch ui/new other", "succeeded", json!([])),
             ("sed -i 's|</testcase|<failure/>&|' ui/source", "checks_failed", json!(["api"])),
         ]
         .into_iter()

@@ -49,7 +49,10 @@ fn w5_a_failed_task_succeeds_only_through_its_checks_or_a_person_who_accepts_it(
     farm.cli(&words("sessions accept next")).refused(5, &["skipped"]);
     farm.cli(&words("sessions accept first --reason flaky")).ok();
     let accepted = ends(&farm, "first", "accepted");
-    assert!(accepted["accepted"]["reason"] == "flaky" && accepted["checks"][0]["failure"] == "exited with 1");
+    assert_eq!(accepted["accepted"]["reason"], "flaky");
+    assert!(
+        accepted["checks"][0]["failure"].to_string().contains("exited with 1, and fails on the base too")
+    );
     assert!(farm.events().iter().any(|event| event["type"] == "session.task_accepted"));
     assert!(ends(&farm, "next", "succeeded")["remarks"].to_string().contains("builds on first"));
     let briefing = farm.request_with("run: touch mended");

@@ -1,11 +1,29 @@
 //! Every verdict, from the reports of each real runner.
 
 use stratavore_test_report::Status::{Failed, Passed, Skipped};
-use stratavore_test_report::{Policy, TestVerdict, judge};
+use stratavore_test_report::{Policy, Report, TestVerdict, judge};
 
 use crate::fixture::{Fixture, Runner, for_each_runner};
 
 for_each_runner!(each_test_gets_its_verdict);
+for_each_runner!(an_old_failure_is_excused_until_its_error_changes);
+
+fn an_old_failure_is_excused_until_its_error_changes(runner: Runner) {
+    let fixture = Fixture::new(runner);
+    fixture.write_tests("a", &[("old", Failed)]);
+    let base = fixture.report();
+    let policy = Policy { excuses_base: true, ..Policy::default() };
+    let counting = |report: &Report| judge(&[report], &[&base], &policy).counting().count();
+
+    fixture.write_tests("a", &[("first", Passed), ("old", Failed)]);
+    assert_eq!(counting(&fixture.report()), 0, "it has only moved to another line");
+    let ignoring = fixture.run(&format!("{} || true", runner.command())).unwrap();
+    assert!(ignoring.counts.failed == 1 && ignoring.doubt.is_none(), "{ignoring:?}");
+
+    fixture.edit(&runner.file("a"), "boom", "bang");
+    // Tape begins its message with the operator, and not with the values.
+    assert_eq!(counting(&fixture.report()), usize::from(runner != Runner::Tape));
+}
 
 fn each_test_gets_its_verdict(runner: Runner) {
     let fixture = Fixture::new(runner);

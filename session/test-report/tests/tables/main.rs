@@ -5,7 +5,10 @@ mod commands;
 mod coverage;
 mod damage;
 mod identity;
+mod ignored_failures;
 mod junit;
+mod naming;
+mod reasons;
 mod rust_tests;
 
 use std::fs;
