@@ -1,6 +1,6 @@
 #cloud-config
 # Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/machines.md explains them.
-packages: [bubblewrap, ca-certificates, curl, git, nftables, npm]
+packages: [bubblewrap, ca-certificates, curl, git, git-lfs, nftables, npm]
 write_files:
   - path: /run/stratavore-token
     permissions: "0600"

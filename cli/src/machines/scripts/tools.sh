@@ -93,6 +93,8 @@ provide_agent() {
 
 provide ca-certificates has_certificates
 provide git works git
+# Only some repositories need it, and not every distribution has it.
+if [ -n "$wanted" ] && [ "$scope" != user ] && ! works git-lfs && install_package git-lfs; then say installed git-lfs; fi
 say git "$(as_service git --version 2>/dev/null || :)"
 if [ "$program" = stratavored ]; then provide tzdata test -d /usr/share/zoneinfo; else each "$agents" provide_agent; fi
 # The host agent decides at its start which directories a sandbox sees. Its runners keep running.
