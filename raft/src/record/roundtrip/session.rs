@@ -114,6 +114,28 @@ fn check_run() -> CheckRun {
     CheckRun { session: SESSION_ID, runner, revision: revision(), verdict: Some(Box::new(verdict)) }
 }
 
+fn task_record() -> model::TaskRecord {
+    model::TaskRecord {
+        kind: model::session::task::Kind::Task,
+        earlier_pulls: vec!["p".into()],
+        kept_acceptance: Some(kept_acceptance()),
+        kept_stop: Some(Box::new(model::session::result::KeptStop {
+            runner: runner_id(),
+            reason: "r".into(),
+        })),
+        dismissed_warnings: vec!["1".into()],
+        is_archived: true,
+        check_runs: vec![check_run()],
+        result: Some(Box::new(TaskResult {
+            outcome: Outcome::Accepted,
+            reason: Some("r".into()),
+            epoch: Some(EPOCH),
+            checkpoint: Some("c".into()),
+            acceptance: Some(kept_acceptance().acceptance),
+        })),
+    }
+}
+
 fn kept_acceptance() -> Box<KeptAcceptance> {
     let acceptance =
         Acceptance { by: Actor::System, at: Millis(5), reason: Some("r".into()), checkpoint: "d".into() };
@@ -174,25 +196,7 @@ fn session_record() -> SessionRecord {
         step: Some(Box::new(Step { after, skipped_because: "s".into(), attempt: Some(attempt) })),
         has_succeeded: true,
         fences: vec![model::session::losses::Fence { host: host_id(), at: Millis(4) }],
-        task: model::TaskRecord {
-            kind: model::session::task::Kind::Task,
-            earlier_pulls: vec!["p".into()],
-            kept_acceptance: Some(kept_acceptance()),
-            kept_stop: Some(Box::new(model::session::result::KeptStop {
-                runner: runner_id(),
-                reason: "r".into(),
-            })),
-            dismissed_warnings: vec!["1".into()],
-            is_archived: true,
-            check_runs: vec![check_run()],
-            result: Some(Box::new(TaskResult {
-                outcome: Outcome::Accepted,
-                reason: Some("r".into()),
-                epoch: Some(EPOCH),
-                checkpoint: Some("c".into()),
-                acceptance: Some(kept_acceptance().acceptance),
-            })),
-        },
+        task: task_record(),
         allowed_hosts: vec!["example.com:443".into()],
         overlaps: vec![model::session::overlap::Overlap {
             other: Some(SESSION_ID),
