@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::forge::ForgeFarm;
 use stratavore_chaos::sessions::SessionFarm;
-use stratavore_test_forge::{Kind, TestForge};
+use stratavore_test_forge::TestForge;
 
 const TESTS: &str = "const test = require('node:test'), fs = require('fs');
 test('test_kept', () => { fs.statSync('kept') });
