@@ -70,11 +70,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             .and_then(|owner| owner.started_at)
             .filter(|_| activity == Activity::Working && session.is_woken());
 
-        let texts = |warnings: Vec<&Warning>| {
-            Vec::from_iter(
-                warnings.into_iter().map(|warning| Secrets::of(state, session).hide(&warning.text)),
-            )
-        };
+        let texts = |warnings| warning_texts(state, session, warnings);
         Session {
             name: session.name.to_string(),
             title: session.summary.title.clone(),
@@ -120,6 +116,10 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         .with_checks_of(session, state)
     });
     Facts { session, answer, is_at_cap: false }
+}
+
+fn warning_texts(state: &State, session: &SessionRecord, warnings: Vec<&Warning>) -> Vec<String> {
+    warnings.into_iter().map(|warning| Secrets::of(state, session).hide(&warning.text)).collect()
 }
 
 fn open_question(state: &State, session: &SessionRecord) -> Option<OpenQuestion> {
