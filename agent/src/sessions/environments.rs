@@ -13,6 +13,7 @@ use stratavore_proto::{GIT_TOKEN, v1};
 use stratavore_settings::dirs::CURRENT_EXE;
 use tracing::warn;
 
+use super::repository::contents::{Commits, Session, Source};
 use super::repository::{Fetch, Repository};
 use super::start_log::Progress;
 use super::{Error, Owner, SessionDir, Sessions, force_remove_dir, journal, run_blocking, sandboxes};
@@ -172,7 +173,7 @@ impl Sessions {
         let login = v1::GitLogin { username: secret("GIT_USERNAME"), token: secret(GIT_TOKEN) };
         let (repository, gateway) =
             (&Repository::from(order.repository.clone().unwrap_or_default()), self.gateway("", 0));
-        let remote = &self.remote(repository, login, &sandbox.listed_remotes, false)?;
+        let remote = &self.remote(repository, login.clone(), &sandbox.listed_remotes, false)?;
         let fetch =
             Fetch { progress: &Progress::unseen(self, &gateway), session_dir, project, repository, remote };
 
@@ -189,6 +190,18 @@ impl Sessions {
                 self.tree_maker(session_dir, project, super::spare_trees::FileTime::Now),
             )
             .await?;
+        let session = Session {
+            progress: fetch.progress,
+            dir: session_dir,
+            project,
+            tree: &session_dir.tree_dir(),
+            sandbox: Some(&sandbox),
+        };
+        let rules = order.sandbox.clone().unwrap_or_default().rules.unwrap_or_default();
+        let source = Source { url: repository.url().into(), login, rules, trusted: None };
+        let commits = Commits { own: found.commit().cloned(), ..Commits::default() };
+        // A setup that needs what is missing fails, and says so.
+        Box::pin(session.provide(source, commits)).await?;
         let result =
             self.build_ahead(order, session_dir.clone(), sandbox).await.map_err(|error| error.to_string());
         let built = (self.cause_of_build(order, found.commit()).await, Instant::now(), result.clone());

@@ -1,13 +1,13 @@
 //! Makes a session's first tree from its project's repository. The host agent fetches, so the login enters no sandbox.
 
+pub(super) mod contents;
+
 use std::path::Path;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_checkpoint::{Error as GitError, Refs, Remote, RemoteBranch};
 use stratavore_proto::v1;
-use stratavore_settings::project::{NAME, ProjectFile};
-use stratavore_settings::quotas::Quota;
 
 use super::project_history::{DAMAGE_NOTE, ProjectHistory, QUICK_CHECK};
 use super::spare_trees::TreeMaker;
@@ -105,12 +105,12 @@ impl Sessions {
         }
         let proxy =
             Some(self.config.http_proxy.0.trim()).filter(|url| !matches!(*url, "" | "none")).map(Into::into);
-        Ok(Remote { url, login, proxy })
+        Ok(Remote { url, login, proxy, anonymous: None })
     }
 }
 
 impl Fetch<'_> {
-    /// Creates the session's tree on `new_branch`.
+    /// Creates the session's tree on `new_branch`. Its submodules and Git LFS files follow in [`contents`].
     pub(super) async fn make_tree(self, new_branch: &str, maker: TreeMaker) -> Result<RemoteBranch, Error> {
         let (sessions, own) = (self.progress.sessions, self.session_dir.shared_history().packs);
         match self.try_to_make_tree(new_branch, maker.clone()).await {
@@ -132,8 +132,7 @@ impl Fetch<'_> {
         let (dir, source, new_branch) = (self.session_dir.clone(), found.clone(), new_branch.to_owned());
         let check_out =
             move || maker.write(|tree| dir.owner.check_out(source, tree, new_branch, dir.shared_history()));
-        let notes = self.progress.time(Phase::Files, self.progress.sessions.run_tree_job(check_out)).await?;
-        notes.into_iter().for_each(|note| self.progress.note(note));
+        self.progress.time(Phase::Files, self.progress.sessions.run_tree_job(check_out)).await?;
         Ok(found)
     }
 
@@ -200,33 +199,4 @@ fn explain(error: GitError, project: &str) -> Error {
 fn in_words(time: Duration) -> String {
     let all = humantime::format_duration(Duration::from_secs(time.as_secs())).to_string();
     Vec::from_iter(all.split(' ').take(2)).join(" ")
-}
-
-/// Names what a new tree asks for, and a start from a repository does not do.
-pub(super) fn unmet_wishes(tree: &Path) -> Vec<String> {
-    let text_of = |name: &str| {
-        let file =
-            Some(tree.join(name)).filter(|file| file.symlink_metadata().is_ok_and(|found| found.is_file()));
-        file.and_then(|file| stratavore_settings::file::read(&file).ok()?).unwrap_or_default().to_lowercase()
-    };
-    let settings = text_of(NAME);
-    let wishes = [
-        (
-            tree.join(".gitmodules").exists() && !settings.contains("submodule"),
-            "submodules are not fetched; next: add `git submodule update --init` to workspace.setup",
-        ),
-        (
-            text_of(".gitattributes").contains("filter=lfs") && !settings.contains("lfs"),
-            "the files of Git LFS are only pointers; next: add `git lfs pull` to workspace.setup",
-        ),
-        (
-            ProjectFile::read(tree).is_ok_and(|file| {
-                Quota::ALL.into_iter().any(|quota| file.quota(quota) > 0)
-                    || !file.model.is_empty()
-                    || file.max_tokens > 0
-            }),
-            "apart from max_cost_per_task, the sections quotas and claude of .stratavore.yaml do not apply to a launch from a repository; next: use `stratavore quotas set`, `budget set` and --model",
-        ),
-    ];
-    wishes.into_iter().filter(|(is_unmet, _)| *is_unmet).map(|(_, text)| text.into()).collect()
 }

@@ -19,6 +19,7 @@ use stratavore_test_report::{Summary, TestHistory};
 use super::core::History;
 use super::journal::redact;
 use super::owner::Access;
+use super::repository::contents::Commits;
 use super::start_log::{Phase, Progress};
 use super::target::Receiver;
 use super::work::{Action, CommitOrder, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
@@ -401,6 +402,8 @@ impl SessionRun {
         let start = self.start_beside_program();
         let terms = Terms { checks: CheckSettings::default(), ..plan.work.terms.clone() };
         let work = Work { terms, target, base_rule, merged, publishing: Some(publishing), ..Work::default() };
+        let commits = Commits { incoming: work.commits_to_merge(), ..Commits::default() };
+        Box::pin(receiver.provide_contents(&work, commits)).await?;
         let order =
             serde_json::to_string(&CommitOrder { work, start, carry: plan.recipe.settings.carry.clone() })?;
         let command_line = crate::isolation::commit_command_line(plan.sandbox.is_some(), order);

@@ -96,8 +96,11 @@ pub(crate) struct Gitea {
 impl Gitea {
     pub(crate) fn start(dir: &Path, front: &Front) -> Self {
         let socket = dir.join("socket");
-        let listen =
-            format!("PROTOCOL = http+unix\nHTTP_ADDR = {}\nROOT_URL = {}/", socket.display(), front.url);
+        let listen = format!(
+            "PROTOCOL = http+unix\nHTTP_ADDR = {}\nROOT_URL = {}/\nLFS_START_SERVER = true",
+            socket.display(),
+            front.url
+        );
         let client =
             reqwest::Client::builder().unix_socket(socket).no_proxy().tls_certs_only([]).timeout(TIMEOUT);
         let this = Self {

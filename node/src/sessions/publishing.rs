@@ -49,7 +49,7 @@ impl Sessions {
         let v1::GitLogin { username, token } =
             self.forges.fetch_login(&self.raft, project).await.unwrap_or(own);
         let username = if username.is_empty() { "x-access-token".into() } else { username };
-        Some(Remote { url, login: (!token.is_empty()).then_some((username, token)), proxy: None })
+        Some(Remote { url, login: (!token.is_empty()).then_some((username, token)), ..Remote::default() })
     }
 
     /// Has the host of a live session commit, merge and store its tree. Returns the exit code and the output.

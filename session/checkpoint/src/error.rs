@@ -51,6 +51,8 @@ pub enum Error {
         "{url} has the branch {branch}, but git does not fetch it; check whether `git clone` gets that branch"
     )]
     BranchNotFetched { url: String, branch: String },
+    #[error("the submodule {path} cannot follow the merge, because {why}")]
+    SubmoduleCannotFollow { path: String, why: &'static str },
     #[error("the push to {branch} is refused ({why}); check the repository's rules for that branch")]
     PushRefused { branch: String, why: String },
     #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read;
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -13,11 +15,11 @@ use serde::{Deserialize, Serialize};
 use crate::checkout::{Checkout, Destination};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, bytes_to_path, is_object_id};
-use crate::manifest::{ByteString, SUBMODULE_MODE, TreeMetadata};
+use crate::manifest::{ByteString, EXECUTABLE, FILE, SUBMODULE_MODE, TreeMetadata};
 use crate::repository::Repository;
 use crate::shared::{Check, PackDir, SharedHistory};
 use crate::state::RepositoryState;
-use crate::store::{Format, Store, list_tree_files};
+use crate::store::{Entry, Format, Store, list_tree_files};
 use crate::survey::Listing;
 use crate::tree_writer::{create_directory_atomically, temporary_sibling};
 use crate::{History, ReachableObjects};
@@ -49,6 +51,44 @@ pub struct Remote {
     pub login: Option<(String, String)>,
     /// An HTTP proxy in place of the one in the environment.
     pub proxy: Option<String>,
+    /// Set if no person has chosen the URL.
+    pub anonymous: Option<Anonymous>,
+}
+
+/// Git speaks only HTTP with such a remote, and uses nothing that this machine's user has, such as a key or a credential helper.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Anonymous {
+    AnyAddress,
+    /// Git connects only to these addresses of `server`, which is `HOST:PORT`, and follows no redirect. There are none if only a
+    /// proxy knows the name.
+    CheckedAddresses {
+        server: String,
+        addresses: Vec<IpAddr>,
+    },
+}
+
+impl Anonymous {
+    fn restrict(&self, git: Git) -> Git {
+        let git = git
+            .env("GIT_ALLOW_PROTOCOL", "https:http")
+            .env("GIT_CONFIG_GLOBAL", "/dev/null")
+            .env("GIT_CONFIG_NOSYSTEM", "1")
+            .env("GIT_ASKPASS", "")
+            .env("SSH_ASKPASS", "")
+            .env("HOME", "/nonexistent")
+            .env("NETRC", "/dev/null");
+        let Self::CheckedAddresses { server, addresses } = self else { return git };
+        let git = git.with_config("http.followRedirects", "false");
+        if addresses.is_empty() {
+            return git;
+        }
+        let write = |address: &IpAddr| match address {
+            IpAddr::V4(address) => address.to_string(),
+            IpAddr::V6(address) => format!("[{address}]"),
+        };
+        let addresses = Vec::from_iter(addresses.iter().map(write)).join(",");
+        git.with_config("http.curloptResolve", format!("{server}:{addresses}"))
+    }
 }
 
 impl std::fmt::Debug for Remote {
@@ -102,6 +142,9 @@ impl Remote {
             git = std::env::var_os(name).into_iter().fold(git, |git, value| git.env(name, value));
         }
         git = self.proxy.iter().fold(git, |git, proxy| git.with_config("http.proxy", proxy));
+        if let Some(anonymous) = &self.anonymous {
+            return anonymous.restrict(git);
+        }
         let Some((user, token)) = self.login.as_ref().filter(|_| self.url.starts_with("http")) else {
             return git;
         };
@@ -135,6 +178,42 @@ impl Remote {
         let listing = git.args([&self.url, "HEAD", "refs/heads/*", "refs/tags/*"]).run_to_string();
         listing.map(|listing| Refs::parse(&listing)).map_err(|error| self.explain(error))
     }
+
+    /// Reads the beginning of a regular file at the top of a branch, without fetching the history or the other files.
+    pub fn read_file(
+        &self,
+        refs: &Refs,
+        branch: &str,
+        name: &str,
+        bytes_max: u64,
+    ) -> Result<Option<Vec<u8>>> {
+        let scratch = tempfile::tempdir().with_path(&std::env::temp_dir())?;
+        let store = Store::open(scratch.path(), refs.format())?;
+        let fetch = |arguments: &[&str]| {
+            let git = store
+                .git("fetch -q --no-tags --no-write-fetch-head --no-recurse-submodules --filter=blob:none");
+            self.equip(git)
+                .with_config("remote.origin.url", &self.url)
+                .with_config("fetch.negotiationAlgorithm", "noop")
+                .with_timeout(ANSWER_TIMEOUT)
+                .args(arguments)
+                .run()
+                .map_err(|error| self.explain(error))
+        };
+        fetch(&["--depth=1", "origin", &format!("+refs/heads/{branch}:refs/heads/tip")])?;
+        let files = list_tree_files(store.git("ls-tree"), "refs/heads/tip")?;
+        let is_it = |file: &Entry| file.path == name.as_bytes() && matches!(file.mode, FILE | EXECUTABLE);
+        let Some(file) = files.into_iter().find(is_it) else { return Ok(None) };
+        // A server that knows no filters has sent the file already.
+        if store.git("cat-file -e").args([&file.id]).run().is_err() {
+            fetch(&["origin", &file.id])?;
+        }
+        let mut content = Vec::new();
+        store.read_contents(&[file], |_, blob| {
+            blob.take(bytes_max).read_to_end(&mut content).map(drop).with_path(&store.dir)
+        })?;
+        Ok(Some(content))
+    }
 }
 
 /// The directory with the copy of one remote. The caller lets one call at a time use it.
@@ -148,7 +227,7 @@ impl Mirror {
         Some((serde_json::from_slice(&fs::read(&file).ok()?).ok()?, file.metadata().ok()?.modified().ok()?))
     }
 
-    fn store(&self) -> Result<Store> {
+    pub(crate) fn store(&self) -> Result<Store> {
         Store::open(&self.0, self.refs().map_or(Format::Sha1, |(refs, _)| refs.format()))
     }
 
@@ -157,7 +236,8 @@ impl Mirror {
         let store = Store::open(&self.0, current.format())?;
         current.shallow = shallow_commits(&store);
         if !current.branches.is_empty() && self.refs().is_none_or(|(refs, _)| refs != current) {
-            fetch(&store, remote).map_err(|error| remote.explain(error))?;
+            fetch(&store, remote, &["+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*"])
+                .map_err(|error| remote.explain(error))?;
             // The remote may have moved on meanwhile.
             let listing = store.git("for-each-ref --format=%(objectname)%09%(refname)").run_to_string()?;
             let fetched = Refs::parse(&listing);
@@ -174,6 +254,12 @@ impl Mirror {
         }
         let json = serde_json::to_vec(&current).map_err(std::io::Error::from).with_path(&self.0)?;
         store.write(&format!("../{REFS_FILE}"), &json)
+    }
+
+    /// For a commit to which no branch or tag leads.
+    pub(crate) fn fetch_commit(&self, remote: &Remote, commit: &str) -> Result<()> {
+        fetch(&self.store()?, remote, &[&format!("+{commit}:refs/commits/{commit}")])
+            .map_err(|error| remote.explain(error))
     }
 
     /// Whether a branch that has moved from `old` to `new` has lost commits.
@@ -213,7 +299,7 @@ fn shallow_commits(store: &Store) -> Vec<String> {
     commits
 }
 
-fn fetch(store: &Store, remote: &Remote) -> Result<()> {
+fn fetch(store: &Store, remote: &Remote, refspecs: &[&str]) -> Result<()> {
     // What a killed fetch has left would stop every later one.
     crate::vault::remove_debris(store);
     for file in Listing::scan(&store.dir, [Path::new("")]).files {
@@ -226,7 +312,7 @@ fn fetch(store: &Store, remote: &Remote) -> Result<()> {
     let git = store
         .git("fetch -q --prune --update-shallow --no-tags --update-head-ok --no-write-fetch-head --no-recurse-submodules --");
     let git = remote.equip(git).with_config("fetch.unpackLimit", "1");
-    let fetched = git.args([&remote.url, "+refs/heads/*:refs/heads/*", "+refs/tags/*:refs/tags/*"]).run();
+    let fetched = git.args([&remote.url]).args(refspecs).run();
     fetched.inspect_err(|_| crate::vault::remove_debris(store))?;
     if before.len() >= PACKS_MAX {
         store.git("repack -d -n -q --geometric=2 --no-write-bitmap-index").run().ok();
@@ -245,8 +331,11 @@ fn fetch(store: &Store, remote: &Remote) -> Result<()> {
 impl SharedHistory {
     /// Gives the packs of a later fetch to the repository of `tree`, which keeps what it borrows from elsewhere.
     pub fn add_to(&self, tree: &Path) -> Result<()> {
-        let objects = tree.join(".git/objects");
-        let Some(dir) = &self.seen_at else { return self.give_to(&objects) };
+        self.add_to_objects(&tree.join(".git/objects"))
+    }
+
+    pub(crate) fn add_to_objects(&self, objects: &Path) -> Result<()> {
+        let Some(dir) = &self.seen_at else { return self.give_to(objects) };
         let (file, line) = (objects.join("info/alternates"), crate::git::path_to_bytes(dir));
         let known = crate::repository::read_regular_file(&file).unwrap_or_default();
         if known.split(|byte| *byte == b'\n').any(|known| known == line) {
@@ -270,70 +359,95 @@ impl RemoteBranch {
         self.refs.branches.get(&self.name)
     }
 
-    /// The state of a clone that is on `new_branch`.
-    pub(crate) fn state(&self, new_branch: &str) -> RepositoryState {
-        let Self { url, name, refs } = self;
-        let full = |prefix: &str, name: &str| ByteString([prefix, name].concat().into_bytes());
-        let remote = refs.branches.iter().map(|(name, id)| (full("refs/remotes/origin/", name), id.clone()));
-        let tags = refs.tags.iter().map(|(name, id)| (full("refs/tags/", name), id.clone()));
-        // Git cannot have both the branches `a` and `a/b`.
-        let clashes = Path::new(new_branch).starts_with(name) || Path::new(name).starts_with(new_branch);
-        let local = self.commit().filter(|_| !clashes).map(|id| (full("refs/heads/", name), id.clone()));
+    /// The state of a clone that has no branch of its own.
+    fn detached_state(&self, head: Option<String>) -> RepositoryState {
+        let Self { url, refs, .. } = self;
+        let remote =
+            refs.branches.iter().map(|(name, id)| (full_ref("refs/remotes/origin/", name), id.clone()));
+        let tags = refs.tags.iter().map(|(name, id)| (full_ref("refs/tags/", name), id.clone()));
         let default = refs.branches.contains_key(&refs.default_branch).then(|| {
-            (full("refs/remotes/origin/", "HEAD"), full("refs/remotes/origin/", &refs.default_branch))
+            (full_ref("refs/remotes/origin/", "HEAD"), full_ref("refs/remotes/origin/", &refs.default_branch))
         });
-        let mut state = RepositoryState {
+        RepositoryState {
             prefix: ByteString::default(),
             format: refs.format(),
-            head: self.commit().cloned(),
-            refs: remote.chain(tags).chain(local).collect(),
+            head,
+            refs: remote.chain(tags).collect(),
             symbolic: default.into_iter().collect(),
             files: BTreeMap::new(),
             config: vec![
                 ("remote.origin.url".into(), url.clone()),
                 ("remote.origin.fetch".into(), "+refs/heads/*:refs/remotes/origin/*".into()),
-                (format!("branch.{name}.remote"), "origin".into()),
-                (format!("branch.{name}.merge"), format!("refs/heads/{name}")),
             ],
             index: Default::default(),
             lfs: false,
             reach: ReachableObjects { shallow: refs.shallow.clone(), ..ReachableObjects::default() },
             link: None,
-        };
-        state.set_branch(&full("refs/heads/", new_branch).0);
+        }
+    }
+
+    /// The state of a clone that is on `new_branch`.
+    pub(crate) fn state(&self, new_branch: &str) -> RepositoryState {
+        let name = &self.name;
+        let mut state = self.detached_state(self.commit().cloned());
+        // Git cannot have both the branches `a` and `a/b`.
+        let clashes = Path::new(new_branch).starts_with(name) || Path::new(name).starts_with(new_branch);
+        if let Some(commit) = self.commit().filter(|_| !clashes) {
+            state.refs.insert(full_ref("refs/heads/", name), commit.clone());
+        }
+        state.config.push((format!("branch.{name}.remote"), "origin".into()));
+        state.config.push((format!("branch.{name}.merge"), format!("refs/heads/{name}")));
+        state.set_branch(&full_ref("refs/heads/", new_branch).0);
         state
     }
 
-    /// Makes what `git clone` would, but on `new_branch`. `shared` must have the mirror's packs.
+    /// Makes what `git clone` would, but on `new_branch`, and still without submodules and Git LFS files. `shared` must have the
+    /// mirror's packs.
     pub fn check_out(
         &self,
         destination: impl Into<Destination>,
         new_branch: &str,
         shared: &SharedHistory,
     ) -> Result<()> {
-        let destination = &destination.into();
-        let state = self.state(new_branch);
-        create_directory_atomically(&destination.tree, |root| {
-            let scratch = temporary_sibling(root)?;
-            let store = Store::open(scratch.path(), state.format)?;
-            store.add_alternate(&shared.packs.0)?;
-            let listed =
-                state.head.as_ref().map(|head| list_tree_files(store.git("ls-tree"), head)).transpose()?;
-            let (submodules, files): (Vec<_>, Vec<_>) =
-                listed.into_iter().flatten().partition(|file| file.mode == SUBMODULE_MODE);
-            let mut metadata = TreeMetadata::with_default_permissions();
-            metadata.empty.extend(submodules.into_iter().map(|submodule| ByteString(submodule.path)));
-            let (writer, written) = Checkout { root, destination, files: &files, metadata: &metadata }
-                .write_from(&store, &|_| ())?;
-            let repository = state.create_repository(root, &state.config)?;
-            shared.give_to(&repository.objects_dir())?;
-            state.index.write(&repository, state.head.as_deref(), &written, b"")?;
-            if files.iter().any(|file| file.path.ends_with(b".gitattributes")) {
-                convert_files(&repository)?;
-            }
-            writer.finish(&metadata)
-        })
+        write_clone(&self.state(new_branch), &destination.into(), shared)
     }
+
+    /// Like [`Self::check_out`], with a detached HEAD.
+    pub(crate) fn check_out_commit(
+        &self,
+        destination: &Destination,
+        commit: &str,
+        shared: &SharedHistory,
+    ) -> Result<()> {
+        write_clone(&self.detached_state(Some(commit.into())), destination, shared)
+    }
+}
+
+fn full_ref(prefix: &str, name: &str) -> ByteString {
+    ByteString([prefix, name].concat().into_bytes())
+}
+
+fn write_clone(state: &RepositoryState, destination: &Destination, shared: &SharedHistory) -> Result<()> {
+    create_directory_atomically(&destination.tree, |root| {
+        let scratch = temporary_sibling(root)?;
+        let store = Store::open(scratch.path(), state.format)?;
+        store.add_alternate(&shared.packs.0)?;
+        let listed =
+            state.head.as_ref().map(|head| list_tree_files(store.git("ls-tree"), head)).transpose()?;
+        let (submodules, files): (Vec<_>, Vec<_>) =
+            listed.into_iter().flatten().partition(|file| file.mode == SUBMODULE_MODE);
+        let mut metadata = TreeMetadata::with_default_permissions();
+        metadata.empty.extend(submodules.into_iter().map(|submodule| ByteString(submodule.path)));
+        let (writer, written) =
+            Checkout { root, destination, files: &files, metadata: &metadata }.write_from(&store, &|_| ())?;
+        let repository = state.create_repository(root, &state.config)?;
+        shared.give_to(&repository.objects_dir())?;
+        state.index.write(&repository, state.head.as_deref(), &written, b"")?;
+        if files.iter().any(|file| file.path.ends_with(b".gitattributes")) {
+            convert_files(&repository)?;
+        }
+        writer.finish(&metadata)
+    })
 }
 
 /// Lets git write those files again whose attributes make them differ from their blobs.

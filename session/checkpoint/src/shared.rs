@@ -250,13 +250,13 @@ fn read_description(file: &Path) -> Option<History> {
     serde_json::from_slice(&fs::read(file).ok()?).ok()
 }
 
-fn create_readable_dir(dir: &Path) -> Result<()> {
+pub(crate) fn create_readable_dir(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir)
         .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(0o755)))
         .with_path(dir)
 }
 
-fn write_readable(content: &mut impl Read, to: &Path) -> io::Result<()> {
+pub(crate) fn write_readable(content: &mut impl Read, to: &Path) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(to.parent().unwrap_or(to))?;
     io::copy(content, file.as_file_mut())?;
     file.as_file().set_permissions(Permissions::from_mode(0o444))?;
@@ -264,7 +264,7 @@ fn write_readable(content: &mut impl Read, to: &Path) -> io::Result<()> {
 }
 
 /// Copies where a link is impossible, or could not be read by a session's user.
-fn link(from: &Path, to: &Path) -> Result<()> {
+pub(crate) fn link(from: &Path, to: &Path) -> Result<()> {
     let is_readable = from.metadata().with_path(from)?.mode() & 0o004 != 0;
     if to.exists() || (is_readable && fs::hard_link(from, to).is_ok()) {
         return Ok(());

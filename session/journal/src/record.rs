@@ -142,6 +142,9 @@ pub struct Terms {
     /// What else the merge of its predecessors has found, for the briefing.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub merge_notes: Vec<String>,
+    /// Which submodules and Git LFS files its host could not fetch, and why.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unfetched: Vec<String>,
     /// Tells where the session has worked. `None` if it began under an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,

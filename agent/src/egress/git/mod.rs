@@ -6,6 +6,7 @@
 mod certificate;
 mod lfs;
 pub(crate) mod push;
+pub(crate) mod reach;
 mod relay;
 mod remote;
 mod server;

@@ -95,6 +95,11 @@ impl Remote {
         format!("{}/{}", self.origin, self.path)
     }
 
+    /// Forges ignore the case of letters.
+    pub(super) fn is_same_repository(&self, other: &Self) -> bool {
+        self.origin == other.origin && self.path.eq_ignore_ascii_case(&other.path)
+    }
+
     /// What follows this repository in a request's path. Forges ignore the case of letters.
     pub(super) fn call_in<'a>(&self, path: &'a str) -> Option<&'a str> {
         let (repository, rest) = path.trim_start_matches('/').split_at_checked(self.path.len())?;

@@ -9,6 +9,7 @@
 //! The host agent can be killed in the middle of a preparation. It then repeats the whole preparation when it restarts, so each
 //! step must be safe to repeat.
 
+mod contents;
 mod opening;
 mod predecessors;
 mod sandbox_files;
@@ -27,7 +28,7 @@ use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
 
 use super::journal::{self, Journal};
-use super::owner::{Access, RestoreTarget};
+use super::owner::{Access, RestoreTarget, RestoredFiles};
 use super::repository::{Fetch, Repository};
 use super::spare_trees::{FileTime, TreeMaker};
 use super::start_log::{Phase, Progress};
@@ -305,26 +306,25 @@ impl Preparation<'_> {
                 let clone = move || {
                     maker.write(|destination| {
                         let destination = Destination { owner: owner.uid(), ..destination };
-                        stratavore_checkpoint::clone_for_sandbox(
+                        let notice = stratavore_checkpoint::clone_for_sandbox(
                             &project_dir,
                             &destination,
                             &branch,
                             &shared,
                         )?;
-                        Ok(sandbox.hand_over(&session_tree)?)
+                        sandbox.hand_over(&session_tree)?;
+                        Ok(notice)
                     })
                 };
-                self.progress.time(Phase::Files, self.sessions.run_tree_job(clone)).await?;
+                self.clone_project_dir(clone).await?;
             }
             // Work directly in the project's directory if `workspace` says so, or if a copy of the directory would contain credentials.
             None if uses_project_dir || self.sessions.check_excludes_credentials(&project_dir).is_err() => {
                 self.plan.start.tree = project_dir;
             }
             None => {
-                let clone = self
-                    .sessions
-                    .run_tree_job(move || maker.write(|tree| owner.worktree(project_dir, tree, branch)));
-                let clone_result = self.progress.time(Phase::Files, clone).await;
+                let clone = move || maker.write(|tree| owner.worktree(project_dir, tree, branch));
+                let clone_result = self.clone_project_dir(clone).await;
                 clone_result.map_err(|error| match &self.plan.account {
                     Some(account) => Error::Failed(format!(
                         "{error}; next: let uid {} read the project's directory, or launch with --from to upload the files",
@@ -333,6 +333,17 @@ impl Preparation<'_> {
                     None => error,
                 })?;
             }
+        }
+        Ok(())
+    }
+
+    /// `clone` can return a note for the person.
+    async fn clone_project_dir(
+        &mut self,
+        clone: impl FnOnce() -> Result<Option<String>, Error> + Send + 'static,
+    ) -> Result<(), Error> {
+        if let Some(note) = self.progress.time(Phase::Files, self.sessions.run_tree_job(clone)).await? {
+            self.show_and_record_note(note);
         }
         Ok(())
     }
@@ -426,6 +437,8 @@ impl Preparation<'_> {
             (self.session_dir.clone(), Arc::clone(&self.gateway.status_writer));
         // The vault is the local repository that holds the checkpoints' git objects. They are downloaded as git packs.
         let maker = self.tree_maker();
+        let files =
+            if self.plan.preview.is_some() { RestoredFiles::Delivered } else { RestoredFiles::AsSaved };
         let restore = move |checkpoint| {
             maker.write(|destination| {
                 let target = RestoreTarget {
@@ -434,6 +447,7 @@ impl Preparation<'_> {
                     agent: session_dir.coding_agent_home(),
                     branch,
                     shared: session_dir.shared_history(),
+                    files,
                 };
                 session_dir.owner.restore(target, checkpoint, status_writer.clone_for_file_operation())
             })

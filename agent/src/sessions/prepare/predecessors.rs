@@ -14,6 +14,8 @@ use crate::sessions::start_log::Phase;
 pub(super) struct MergeReport {
     pub(super) conflicts: Vec<String>,
     pub(super) notes: Vec<String>,
+    /// The tip of the repository's branch, if that was merged too.
+    pub(super) branch_tip: Option<String>,
 }
 
 /// The handover from which a new tree is to be made. Until a checkpoint has the merge, each new tree is merged again.
@@ -35,7 +37,7 @@ impl Preparation<'_> {
         first: Checkpoint,
         branch: String,
     ) -> Result<(), Error> {
-        let Merged { checkpoint, conflicts, notes } =
+        let (Merged { checkpoint, conflicts, notes }, branch_tip) =
             match Box::pin(self.merge_predecessors(handover, &first)).await {
                 // The files of one predecessor are enough, also if the store has lost those that it began with.
                 Err(error) if !handover.needs_merge() => {
@@ -43,18 +45,24 @@ impl Preparation<'_> {
                         "it is not known whether {} has left work on other branches: {error}",
                         handover.first
                     );
-                    Merged { checkpoint: first, conflicts: Vec::new(), notes: vec![note] }
+                    (Merged { checkpoint: first, conflicts: Vec::new(), notes: vec![note] }, None)
                 }
                 merged => merged?,
             };
         self.restore(checkpoint, Some(branch)).await?;
         let dir = self.session_dir.clone();
         let record = move || dir.owner.record_conflicts(dir.tree_dir(), conflicts);
-        self.merge = Some(MergeReport { conflicts: self.sessions.run_tree_job(record).await?, notes });
+        self.merge =
+            Some(MergeReport { conflicts: self.sessions.run_tree_job(record).await?, notes, branch_tip });
         Ok(())
     }
 
-    async fn merge_predecessors(&self, handover: &Handover, first: &Checkpoint) -> Result<Merged, Error> {
+    /// Also returns [`MergeReport::branch_tip`].
+    async fn merge_predecessors(
+        &self,
+        handover: &Handover,
+        first: &Checkpoint,
+    ) -> Result<(Merged, Option<String>), Error> {
         let plan = handover
             .plan
             .clone()
@@ -67,6 +75,7 @@ impl Preparation<'_> {
                 .await?;
         }
         let branch = if handover.merges_branch { Some(Box::pin(self.fetch_branch()).await?) } else { None };
+        let branch_tip = branch.as_ref().and_then(RemoteBranch::commit).cloned();
         let dir = self.session_dir.clone();
         let first = first.clone();
         let merge = move || {
@@ -77,6 +86,7 @@ impl Preparation<'_> {
         };
         let merged = self.progress.time(Phase::Files, self.sessions.run_tree_job(merge)).await;
         merged
+            .map(|merged| (merged, branch_tip))
             .map_err(|error| Error::Failed(format!("the work of its predecessors cannot be merged: {error}")))
     }
 

@@ -14,11 +14,13 @@ impl Preparation<'_> {
     /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
     /// that no program has worked in the tree. The project's own directory is never set up.
     pub(super) async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
+        let checked_out = self.plan.work.target.as_ref().map(|target| target.tip.clone());
         let work = terms::settle(
             Receiver { progress: self.progress, dir: self.session_dir, plan: &self.plan },
             journal,
         );
         self.plan.work = Box::pin(work).await?;
+        Box::pin(self.provide_contents(journal, checked_out)).await?;
         self.plan.work.settle_mode(&mut self.plan.start);
         Box::pin(preview::prepare(self.session_dir, &mut self.plan)).await?;
         if (journal.previous_run.is_none() || self.merge.is_some()) && self.plan.preview.is_none() {
@@ -39,6 +41,9 @@ impl Preparation<'_> {
         let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
         if !self.session_dir.owns_tree(&tree) {
             return Ok(());
+        }
+        if journal.previous_run.is_none() {
+            self.note_start().await;
         }
         let sandbox = self.plan.sandbox.as_ref();
         let has_docker = sandbox.is_some_and(|sandbox| sandbox.docker.is_some());
@@ -86,5 +91,14 @@ impl Preparation<'_> {
             self.plan.recipe.retry = self.plan.start.retry;
         }
         Ok(())
+    }
+
+    async fn note_start(&mut self) {
+        let (tree, owner) = (self.plan.start.tree.clone(), self.session_dir.owner.clone());
+        if let Err(error) = run_blocking(move || owner.note_start(tree)).await {
+            self.show_and_record_note(format!(
+                "nested repositories that are there already may count as the session's: {error}"
+            ));
+        }
     }
 }

@@ -1,12 +1,25 @@
-//! Finds out before the model starts whether changes to Git LFS files could be published.
+//! Finds out before the model starts whether git can handle Git LFS files here, and whether changes to them could be published.
 
 use super::git::Git;
 
 const NO_FILTER: &str = "changes to Git LFS files cannot be published, because this session has no LFS filter; next: \
-    install git-lfs on the host, and add `git lfs install --local` to workspace.setup";
+    install git-lfs on every host";
+const NO_PROGRAM: &str = "the Git LFS files are only pointers and must not be edited, because git-lfs is missing in here; next: \
+    install it in the session's image";
 const OWN_SERVER: &str = "this repository names a Git LFS server, and changes to LFS files cannot be published unless that is \
     the forge's own; next: fetch such work with `stratavore pull`, and push it from there";
 const SERVER_KEYS: &str = r"^(lfs\.|remote\.origin\.lfs)(push)?url$";
+
+/// A host configures the filter if it has git-lfs itself, but a container can lack it, and git would then fail on every command that
+/// reads such a file. Returns what the person and the model should know.
+pub(super) fn withdraw_unusable_filter(git: Git<'_>) -> std::io::Result<Option<&'static str>> {
+    let may_have_filter = git.0.join(".git/lfs").is_dir() || git.0.join(".gitmodules").is_file();
+    if !may_have_filter || git.run("version", &[]).is_err() || stratavore_checkpoint::has_git_lfs() {
+        return Ok(None);
+    }
+    let had_filter = stratavore_checkpoint::withdraw_lfs(git.0).map_err(std::io::Error::other)?;
+    Ok(had_filter.then_some(NO_PROGRAM))
+}
 
 /// What the person and the model should know.
 pub(super) fn warning(git: Git<'_>) -> Option<&'static str> {

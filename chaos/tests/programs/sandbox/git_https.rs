@@ -86,7 +86,7 @@ fn x5_urls_are_real_and_submodules_neighbours_and_lfs_work_without_a_token_insid
         .attempt("a", "echo late >late.bin; git add late.bin; git commit -qm late; git lfs push origin HEAD");
     assert!(late.contains("does not run on this host any more"), "{late}");
 
-    // A launch from the repository has only pointers, until its setup fetches the files.
+    // A launch from the repository has the files already, and a setup that fetches them still works.
     farm.cli(&words("resume a -d")).ok();
     farm.await_session("a", "running", |session| session["state"] == "running");
     farm.beside("a", "echo 'workspace: {setup: git lfs pull && git submodule update --init}' >.stratavore.yaml; git add .; git commit -qm setup; git push -q origin HEAD");

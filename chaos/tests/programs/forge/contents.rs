@@ -1,0 +1,49 @@
+//! An issue's task starts from the real repository: with its Git LFS files, its submodules and its settings.
+
+use std::path::Path;
+use std::process::Command;
+
+use stratavore_chaos::ran::run;
+use stratavore_test_forge::Kind;
+
+use super::farm;
+
+/// Runs a script as a person with a home of their own, and returns what it prints.
+#[track_caller]
+fn in_home(home: &Path, script: &str) -> String {
+    let mut shell = Command::new("sh");
+    shell.env_clear().env("PATH", std::env::var_os("PATH").unwrap()).env("HOME", home);
+    run(shell.env("GIT_CONFIG_NOSYSTEM", "1").current_dir(home).args(["-ec", script])).ok().stdout
+}
+
+#[test]
+fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
+    stratavore_needs::require_programs(&["git-lfs"]);
+    let farm = farm(Kind::Gitea);
+    let library = farm.forge.create_repo("library", &[("check.sh", "grep -q Oslo cities.csv\n")]);
+    let payroll = farm.forge.create_repo("payroll", &[("salaries", "none of its business\n")]);
+    farm.line(&format!("projects set web --remote {}", library.git_url()));
+    let home = tempfile::tempdir().unwrap();
+    let settings =
+        r#"checks: sh library/check.sh && test ! -e payroll/salaries\nclaude: {model: claude-opus-4-5}\n"#;
+    let prepare = format!(
+        "git config --global user.name Owner; git config --global user.email owner@example.invalid; git lfs install --skip-repo
+        git clone -q {} web; cd web; git lfs install --local; git lfs track '*.csv'; echo Oslo >cities.csv
+        git submodule add -q ../library.git; git submodule add -q ../payroll.git
+        printf '{settings}' >.stratavore.yaml; git add .; git commit -qm Cities; git push -q",
+        farm.repo.git_url_as("owner")
+    );
+    in_home(home.path(), &prepare);
+
+    let (_, name) = farm.assign("Add Bergen", "run: echo Bergen >>cities.csv ;; say: It is added.");
+    let pull = farm.await_ready(&name);
+    assert!(farm.repo.file(&pull.branch, "cities.csv").unwrap().ends_with("size 12\n"));
+    let fetch = format!("cd web; git fetch -q; git checkout -q {}; cat cities.csv", pull.branch);
+    assert_eq!(in_home(home.path(), &fetch), "Oslo\nBergen\n");
+
+    // The login opens no repository that a person has not given to the project.
+    let missing = "the submodule payroll is not fetched";
+    assert!(pull.body.contains(missing), "{}", pull.body);
+    assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
+    assert!(farm.has_model_read(r#""model":"claude-opus-4-5"#));
+}

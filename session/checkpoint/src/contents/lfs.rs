@@ -1,0 +1,185 @@
+//! Lists the Git LFS files of a commit, and downloads their objects.
+
+use std::fs;
+use std::io::Read;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use super::submodules::read_settings;
+use crate::config::{self, Config};
+use crate::delivery::{object_path, parse_pointer};
+use crate::error::{Result, WithPath};
+use crate::git::{Git, join_terminated, path_to_bytes, quote_for_git};
+use crate::manifest::{EXECUTABLE, FILE};
+use crate::mirror::Remote;
+use crate::store::{Entry, Store, list_tree_files};
+
+pub(super) const POINTER_BYTES_MAX: u64 = 1024;
+
+/// A file that its commit holds as a pointer.
+#[derive(Clone)]
+pub(super) struct LfsFile {
+    /// Its blob is the pointer.
+    pub(super) entry: Entry,
+    pub(super) pointer: Pointer,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Pointer {
+    sha256: String,
+    size: u64,
+}
+
+impl Pointer {
+    pub(super) fn parse(content: &[u8]) -> Option<Self> {
+        let sha256 = parse_pointer(content)?.into();
+        let size = str::from_utf8(content)
+            .ok()?
+            .lines()
+            .find_map(|line| line.strip_prefix("size "))?
+            .parse()
+            .ok()?;
+        Some(Self { sha256, size })
+    }
+
+    /// The path of the object in a directory of objects.
+    pub(super) fn object_name(&self) -> String {
+        object_path(&self.sha256)
+    }
+
+    /// Whether `file` is a regular file with the content that this points to.
+    pub(super) fn matches(&self, file: &Path) -> bool {
+        file.symlink_metadata().is_ok_and(|found| found.is_file() && found.len() == self.size)
+            && crate::file_hash(file).is_ok_and(|hash| hash == self.sha256)
+    }
+}
+
+fn is_regular(file: &Entry) -> bool {
+    matches!(file.mode, FILE | EXECUTABLE)
+}
+
+pub(super) fn is_used(store: &Store, files: &[Entry]) -> Result<bool> {
+    let is_attributes = |file: &&Entry| {
+        is_regular(file) && (file.path == b".gitattributes" || file.path.ends_with(b"/.gitattributes"))
+    };
+    let mut is_used = false;
+    store.read_contents(&Vec::from_iter(files.iter().filter(is_attributes).cloned()), |_, content| {
+        let mut text = Vec::new();
+        content.read_to_end(&mut text).with_path(&store.dir)?;
+        let text = String::from_utf8_lossy(&text);
+        let mut rules = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+        is_used |= rules.any(|rule| rule.split_whitespace().any(|word| word == "filter=lfs"));
+        Ok(())
+    })?;
+    Ok(is_used)
+}
+
+/// `files` are those of `commit`.
+pub(super) fn list(store: &Store, commit: &str, files: &[Entry]) -> Result<Vec<LfsFile>> {
+    let scratch = tempfile::tempdir_in(&store.scratch).with_path(&store.scratch)?;
+    let git = |arguments| store.git(arguments).env("GIT_INDEX_FILE", scratch.path().join("index"));
+    git("read-tree").args([commit]).run()?;
+    let regular = Vec::from_iter(files.iter().filter(|file| is_regular(file)));
+    let paths = join_terminated(regular.iter().map(|file| &file.path), 0);
+    let answer = git("check-attr --cached -z --stdin filter").run_with_input(&paths)?;
+    // For each path, git prints the path, the attribute and its value.
+    let filters = answer.split(|byte| *byte == 0).skip(2).step_by(3);
+    let mut filtered = Vec::new();
+    for (file, filter) in regular.into_iter().zip(filters) {
+        if filter == b"lfs" {
+            filtered.push(file.clone());
+        }
+    }
+    let mut found = Vec::new();
+    store.read_contents(&filtered, |entry, content| {
+        let mut start = Vec::new();
+        content.take(POINTER_BYTES_MAX).read_to_end(&mut start).with_path(&store.dir)?;
+        if let Some(pointer) = Pointer::parse(&start) {
+            found.push(LfsFile { entry: entry.clone(), pointer });
+        }
+        Ok(())
+    })?;
+    Ok(found)
+}
+
+/// What the host heeds of a commit's `.lfsconfig`. Git LFS itself never sees that file.
+#[derive(Default)]
+pub(super) struct LfsSettings {
+    pub(super) server: Option<String>,
+    include: String,
+    exclude: String,
+}
+
+impl LfsSettings {
+    pub(super) fn read(store: &Store, commit: &str) -> Result<Self> {
+        let files = list_tree_files(store.git("ls-tree"), commit)?;
+        let settings: Config = read_settings(store, &files, ".lfsconfig")?.unwrap_or_default();
+        let get = |key| config::get(&settings, key).map(String::from);
+        Ok(Self {
+            server: get("lfs.url").or_else(|| get("remote.origin.lfsurl")),
+            include: get("lfs.fetchinclude").unwrap_or_default(),
+            exclude: get("lfs.fetchexclude").unwrap_or_default(),
+        })
+    }
+}
+
+/// One download into a host's directory of objects.
+pub(super) struct Download<'a> {
+    /// Has the pointers, and is on the same file system as `cache`.
+    pub(super) store: &'a Store,
+    pub(super) cache: PathBuf,
+    pub(super) remote: &'a Remote,
+    /// Whether the remote's URL is that of a Git LFS server, and not that of a repository.
+    pub(super) is_endpoint: bool,
+    pub(super) settings: &'a LfsSettings,
+}
+
+impl Download<'_> {
+    /// Keeps the objects that have arrived, also after an error.
+    pub(super) fn run(&self, files: &[&LfsFile]) -> Result<()> {
+        let Self { store, remote, settings, .. } = *self;
+        let scratch = tempfile::tempdir_in(&store.scratch).with_path(&store.scratch)?;
+        let dir = scratch.path();
+        let commit = self.commit_in_empty_repository(dir, files)?;
+        let mut git = remote
+            .equip(Git::new(dir, "lfs fetch"))
+            .with_config("remote.origin.url", &remote.url)
+            .with_config("lfs.storage", "lfs")
+            .with_config("lfs.fetchrecentalways", "false")
+            .with_config("lfs.transfer.maxretries", "3");
+        if self.is_endpoint {
+            git = git.with_config("lfs.url", &remote.url);
+        }
+        let filters = [format!("--include={}", settings.include), format!("--exclude={}", settings.exclude)];
+        let fetched = git.args(filters).args(["origin", &commit]).run();
+        for file in files {
+            let name = file.pointer.object_name();
+            let (from, to) = (dir.join(".git/lfs/objects").join(&name), self.cache.join(&name));
+            if from.is_file() {
+                fs::create_dir_all(to.with_file_name("")).with_path(&to)?;
+                fs::set_permissions(&from, fs::Permissions::from_mode(0o444)).with_path(&from)?;
+                fs::rename(&from, &to).with_path(&to)?;
+            }
+        }
+        fetched.map(drop).map_err(|error| remote.explain(error))
+    }
+
+    /// Git LFS fetches the files of a commit. It finds no settings here, because the repository has no HEAD and no index.
+    fn commit_in_empty_repository(&self, dir: &Path, files: &[&LfsFile]) -> Result<String> {
+        Git::new(dir, "init -q --template= --object-format").args([self.store.format.name()]).run()?;
+        let objects = quote_for_git(path_to_bytes(&self.store.dir.join("objects")));
+        let alternates = dir.join(".git/objects/info/alternates");
+        fs::write(&alternates, join_terminated([objects], b'\n')).with_path(&alternates)?;
+        let git = |arguments| Git::new(dir, arguments).env("GIT_INDEX_FILE", dir.join(".git/wanted"));
+        let records = files.iter().map(|LfsFile { entry, .. }| {
+            [format!("{:o} {}\t", entry.mode, entry.id).as_bytes(), &entry.path].concat()
+        });
+        git("update-index -z --index-info").run_with_input(&join_terminated(records, 0))?;
+        let tree = git("write-tree").run_to_string()?;
+        git("commit-tree -m Files")
+            .args([tree])
+            .with_config("user.name", "Stratavore")
+            .with_config("user.email", "stratavore@localhost")
+            .run_to_string()
+    }
+}
