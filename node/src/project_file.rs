@@ -46,6 +46,11 @@ pub(crate) struct FetchedProjectFile {
     pub(crate) warnings: Vec<String>,
 }
 
+/// Whether a launch begins with the files of the project's repository.
+pub(crate) fn starts_from_repository(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {
+    state.project(project).is_some_and(|project| project.repository_for(spec).is_some())
+}
+
 /// Whether a launch uses the project's directory on the hosts, rather than its repository, an empty directory or files that
 /// were uploaded or copied for the launch.
 pub(crate) fn uses_project_dir_on_hosts(state: &State, project: &ProjectName, spec: &RunnerSpec) -> bool {

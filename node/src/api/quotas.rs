@@ -11,11 +11,11 @@ use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::convert;
 use crate::error::ApiError;
-use crate::project_file::{FetchedProjectFile, uses_project_dir_on_hosts};
+use crate::project_file::{FetchedProjectFile, starts_from_repository, uses_project_dir_on_hosts};
 
 impl Api {
-    /// Fetches the project's file from the project's directory on the hosts, and adds it to the spec in `request`. If no host
-    /// replies, the last known content is used. Returns warnings for the user.
+    /// Fetches the project's file from its repository or its directory on the hosts, and adds it to the spec in `request`. Without
+    /// an answer, the last known content is used. Returns warnings for the user.
     pub(super) async fn read_project_file(
         &self,
         caller: &Authorized<Operate>,
@@ -36,6 +36,14 @@ impl Api {
             return Ok(Vec::new());
         }
         let spec = convert::runner::spec_from_proto(requested_spec.clone())?;
+        if self.raft.read(|state| starts_from_repository(state, &project, &spec)) {
+            let FetchedProjectFile { file, warnings } =
+                Box::pin(self.sessions.repository_file(&project)).await;
+            if let Some(file) = file {
+                requested_spec.file = Some(convert::project::file_to_proto(&file));
+            }
+            return Ok(warnings.into_iter().map(|warning| format!("warning: {warning}")).collect());
+        }
         // A launch in an empty directory, or with uploaded or copied files, does not use the project's directory on the hosts.
         if !self.raft.read(|state| uses_project_dir_on_hosts(state, &project, &spec)) {
             return Ok(Vec::new());

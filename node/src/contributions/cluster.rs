@@ -16,12 +16,13 @@ use stratavore_model::command::{
 use stratavore_model::forge::{ContributionRecord, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
 use stratavore_model::spending::{Action, Period, Unit, Window};
-use stratavore_model::{Actor, Command, Entry, ProjectName, Rejected, SessionRecord};
+use stratavore_model::{Actor, Command, Entry, ProjectFile, ProjectName, Rejected, SessionRecord};
 
 use super::secrets::Secrets;
 use super::{facts, launch};
 use crate::convert::{credentials, id};
 use crate::error::ApiError;
+use crate::project_file::starts_from_repository;
 use crate::sessions::Sessions;
 use crate::sessions::check_runs::Files;
 use crate::sessions::merged::merged_pull;
@@ -109,7 +110,20 @@ impl ProjectCluster {
         let forge =
             self.term.raft.read(|state| state.forge(&self.project).cloned()).ok_or(Failure::Outdated)?;
         let login = self.sessions.forges.client(&forge)?.git_login(writes).await?;
-        Ok(Remote { url: forge.login.git_url, login: Some(login), proxy: None })
+        Ok(Remote { url: forge.login.git_url, login: Some(login), ..Remote::default() })
+    }
+
+    /// Gives a session's first run the quotas and the `claude` section of the repository's file. Its later runs keep them.
+    async fn with_project_file(&self, mut pull: PullLaunch) -> PullLaunch {
+        let spec = &mut pull.launch.spec;
+        if self.term.raft.read(|state| starts_from_repository(state, &self.project, spec)) {
+            let fetched = self.sessions.repository_file(&self.project).await;
+            for warning in &fetched.warnings {
+                tracing::warn!(project = %self.project, warning, "an issue's task starts without the current project file");
+            }
+            spec.file = fetched.file.filter(|file| *file != ProjectFile::default()).map(Box::new);
+        }
+        pull
     }
 
     async fn signer(&self) -> Result<Option<Arc<dyn Signer>>> {
@@ -243,7 +257,7 @@ impl Cluster for ProjectCluster {
         let launch = match run {
             Some(run) => match Box::pin(self.check_run_for(contribution, &run)).await? {
                 Some(check_run) => Some(check_run),
-                None => Some(build(run).map_err(refused)?),
+                None => Some(Box::pin(self.with_project_file(build(run).map_err(refused)?)).await),
             },
             None => None,
         };

@@ -142,7 +142,7 @@ impl Leader {
         );
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,
-            schedules::run(term.clone(), self.project_files.clone(), stop.clone()),
+            schedules::run(term.clone(), self.project_files.clone(), self.sessions.clone(), stop.clone()),
         );
         tasks.spawn_infallible(
             TaskKind::LeaderLoop,

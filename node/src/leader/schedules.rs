@@ -10,20 +10,22 @@ use tokio_util::sync::CancellationToken;
 
 use crate::convert::id;
 use crate::cron;
-use crate::project_file::{ProjectFiles, uses_project_dir_on_hosts};
+use crate::project_file::{ProjectFiles, starts_from_repository, uses_project_dir_on_hosts};
+use crate::sessions::Sessions;
 use crate::term::Term;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until this node's term as leader ends.
-pub(crate) async fn run(term: Term, files: ProjectFiles, stop: CancellationToken) {
+pub(crate) async fn run(term: Term, files: ProjectFiles, sessions: Sessions, stop: CancellationToken) {
     let work = async {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = term.now();
             let new_runner_id = || id::random().ok().map(RunnerId::from_random);
             let commands = term.raft.read(|state| due_schedule_commands(state, now, new_runner_id));
-            let file_reads = commands.into_iter().map(|command| Box::pin(with_project_file(&files, command)));
+            let file_reads =
+                commands.into_iter().map(|command| Box::pin(with_project_file(&files, &sessions, command)));
             for command in futures::future::join_all(file_reads).await {
                 if let Err(error) = term.propose(command).await {
                     tracing::info!(%error, "a scheduled action was not committed; retrying");
@@ -58,18 +60,24 @@ pub fn due_schedule_commands(
 /// launch. If the file is unreadable or invalid, the launch still goes ahead, because no user is waiting to see the error. The
 /// launch then uses the copy of the file that was stored when the schedule was created.
 ///
-/// The file lies in the project's directory on the hosts. It is not read if the runners work elsewhere, such as in an empty
-/// directory or on uploaded files.
-async fn with_project_file(files: &ProjectFiles, mut command: Command) -> Command {
-    if let Command::FireSchedule(fire) = &mut command
-        && let Some(schedule) = files.raft.read(|state| {
-            state
-                .schedule(&fire.id)
-                .filter(|schedule| uses_project_dir_on_hosts(state, &schedule.project, &schedule.spec))
-                .cloned()
-        })
-    {
-        match files.read(&schedule.created_by, &schedule.project, &schedule.spec).await {
+/// The file lies in the project's repository or in its directory on the hosts. It is not read if the runners work elsewhere, such
+/// as in an empty directory or on uploaded files.
+async fn with_project_file(files: &ProjectFiles, sessions: &Sessions, mut command: Command) -> Command {
+    let Command::FireSchedule(fire) = &mut command else { return command };
+    let Some(schedule) = files.raft.read(|state| state.schedule(&fire.id).cloned()) else { return command };
+    let (project, spec) = (&schedule.project, &schedule.spec);
+    if files.raft.read(|state| starts_from_repository(state, project, spec)) {
+        let fetched = Box::pin(sessions.repository_file(project)).await;
+        for warning in &fetched.warnings {
+            tracing::warn!(
+                schedule = schedule.id,
+                warning,
+                "the schedule fires with an earlier version of the project file"
+            );
+        }
+        fire.file = fetched.file.map(Box::new);
+    } else if files.raft.read(|state| uses_project_dir_on_hosts(state, project, spec)) {
+        match files.read(&schedule.created_by, project, spec).await {
             Ok(loaded) => fire.file = loaded.file.map(Box::new),
             Err(error) => {
                 tracing::warn!(

@@ -24,6 +24,7 @@ mod prune;
 mod publishing;
 pub(crate) mod questions;
 pub(crate) mod repositories;
+mod repository_file;
 mod resend;
 mod restored;
 mod share;
@@ -90,6 +91,7 @@ pub(crate) struct Sessions {
     repositories: Arc<repositories::Repositories>,
     diffs: Arc<diffs::Diffs>,
     overlap_problems: Arc<overlaps::Problems>,
+    file_readings: Arc<repository_file::Readings>,
     started_at: Instant,
 }
 
@@ -136,6 +138,7 @@ impl Sessions {
             repositories: Arc::new(repositories::Repositories::new(data_dir)),
             diffs: Arc::new(diffs::Diffs::new(data_dir)),
             overlap_problems: Arc::default(),
+            file_readings: Arc::default(),
         })
     }
 
