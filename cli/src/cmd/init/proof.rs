@@ -156,7 +156,7 @@ impl<'a> Prover<'a> {
         });
         let (copy, notice) = cloned.await.map_err(failed_to(action))?.map_err(failed_to(action))?;
         if let Some(notice) = notice {
-            crate::view::print_message(&crate::filter::one_line(&notice));
+            view::print_message(&crate::filter::one_line(&notice));
         }
         draft.write_into(&copy).map_err(failed_to(action))?;
         let mut all = Box::pin(launch_to_follow(self.app, &launch)).await?;
