@@ -300,6 +300,9 @@ impl SessionRun {
     pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
         let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
         let _guard = self.checkpoint_lock.lock().await;
+        if reason == CheckpointReason::End {
+            Box::pin(self.settle_files()).await?;
+        }
         let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
         if reason == CheckpointReason::End {
             Box::pin(self.record_added_preview()).await?;
@@ -370,6 +373,7 @@ impl SessionRun {
             return Ok(record.checkpoint.clone());
         }
         let at_ms = now_ms();
+        let keeps_last = base.is_some() && self.may_have_planning_edits(reason).await;
         let checkpoint_source = CheckpointSource {
             vault: self.session_dir.vault_dir(),
             tree: self.work_tree().into(),
@@ -384,15 +388,12 @@ impl SessionRun {
         let on_read = |duration: Duration| {
             self.observe(Event::FilesRead(duration.as_millis().try_into().unwrap_or(u64::MAX)))
         };
-        let new_checkpoint = self
-            .sessions
-            .take_and_upload(
-                &self.gateway,
-                (&self.session_dir, self.store_location()),
-                checkpoint_source,
-                on_read,
-            )
-            .await?;
+        let place = (&self.session_dir, self.store_location());
+        let new_checkpoint = if keeps_last {
+            None
+        } else {
+            self.sessions.take_and_upload(&self.gateway, place, checkpoint_source, on_read).await?
+        };
         // A changed work tree always needs a new journal record. An unchanged work tree needs one only to make the checkpoint
         // permanent for this turn, or to mark a rewind.
         let is_already_recorded = |record: &CheckpointRecord| {

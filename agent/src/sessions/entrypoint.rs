@@ -26,7 +26,7 @@ use stratavore_settings::project::{ProjectFile, Services};
 use super::core::NOT_STARTED;
 use super::session_dir::{self, RunPlan, SessionDir};
 use super::start_log::{Phase, StartLog};
-use super::work::{Build, Compose, Purpose, Steward, Work, strays};
+use super::work::{Build, Compose, Purpose, Steward, Work, setup_edits, strays};
 use crate::isolation::SESSION;
 use crate::isolation::exec_socket::STARTING_FILE;
 use crate::isolation::setup::Recipe;
@@ -114,6 +114,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let mut log = plan.start_log.clone().kept_in(&plan.start.dir);
     plan.provide_tools(&mut log);
+    let records_edits = plan.leaves_out_setup_edits();
     let RunPlan { mut start, project, setup, recipe, steps, work, public_values, preview, .. } = plan;
     std::env::set_current_dir(&start.tree).map_err(|error| format!("{}: {error}", start.tree.display()))?;
     keep_hidden_secrets(&mut start.secrets, &public_values);
@@ -124,14 +125,7 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     }
     let updates_build = updates_build(&work, &log);
     let setup = setup.or_else(|| recipe.settings.setup.clone().filter(|_| updates_build));
-    let prepares = recipe.settings.refresh.is_some() || recipe.settings.services.is_some();
-    let has_setup = !steps.commands.is_empty() || setup.is_some() || prepares;
-    let untracked = strays::take_untracked_before_delivery(&start.dir)
-        .or_else(|| (work.is_task && has_setup).then(|| strays::untracked(&start.tree)));
-    let commands = steps.commands.iter().map(|command| (command, "a command of the setup"));
-    let setup = setup_commands(&setup, &recipe)
-        .iter()
-        .map(|command| (command, "the `workspace.setup` command in .stratavore.yaml"));
+    let steps_here = setup_steps(&steps.commands, &setup, &recipe);
     let refresh = recipe.settings.refresh.iter().zip(["the `workspace.refresh` command in .stratavore.yaml"]);
     let secrets = super::work::secret_values(&start);
     let stays =
@@ -148,9 +142,10 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     {
         start.subdirectory = dir;
     }
-    let steps_here = Vec::from_iter(commands.chain(setup));
     let watcher = (follows_build(&work, &recipe) && !steps_here.is_empty()).then(|| Watcher::start(&tree));
-    steps_here.into_iter().for_each(|step| set_up(&mut log, step));
+    record_edits(&tree, records_edits && (recipe.is_due || !steps_here.is_empty()), &mut log, |log| {
+        steps_here.into_iter().for_each(|step| set_up(log, step));
+    });
     if recipe.is_due {
         record_build(&work, &recipe, &start, watcher, &mut log);
     }
@@ -165,15 +160,17 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     if preview.is_none() {
         steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
     }
-    match &recipe.settings.services {
-        Some(services) if steps.has_docker => running.push(start_services(&mut log, services)),
-        Some(_) => log.warn(services_without_docker(&project)),
-        None => {}
-    }
-    steward.services = running;
-    let may_refresh = steward.start_servers(&recipe, &mut log);
-    refresh.filter(|_| may_refresh).for_each(|step| set_up(&mut log, step));
-    untracked.iter().filter(|_| work.is_task).for_each(|before| steward.note_by_products(before));
+    let prepares = recipe.settings.refresh.is_some() || recipe.settings.services.is_some();
+    record_edits(&tree, records_edits && prepares, &mut log, |log| {
+        match &recipe.settings.services {
+            Some(services) if steps.has_docker => running.push(start_services(log, services)),
+            Some(_) => log.warn(services_without_docker(&project)),
+            None => {}
+        }
+        steward.services = running;
+        let may_refresh = steward.start_servers(&recipe, log);
+        refresh.filter(|_| may_refresh).for_each(|step| set_up(log, step));
+    });
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
     steps.description.is_some().then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     if let Some(preview) = preview {
@@ -190,6 +187,19 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     work.add_notices(&mut start);
     log.complete(&mut start);
     run_program(steward, &work, start, steps.description)
+}
+
+/// Runs a part of the setup. If it `is_recorded`, its edits are left out of the session's work.
+fn record_edits(tree: &Path, is_recorded: bool, log: &mut StartLog, setup: impl FnOnce(&mut StartLog)) {
+    if !is_recorded {
+        return setup(log);
+    }
+    match setup_edits::watch(tree, || setup(log)).1 {
+        Ok(files) if files.is_empty() => {}
+        // The result names them for the person.
+        Ok(files) => log.warnings.push(setup_edits::describe(&files)),
+        Err(problem) => log.warn(problem),
+    }
 }
 
 /// Whether the setup runs again on top of the environment. A check must not pass on the build of other files (rule G8).
@@ -250,9 +260,23 @@ fn keep_hidden_secrets(names: &mut Vec<String>, public_values: &[String]) {
     });
 }
 
-/// `due` is the whole setup as one script, if it has to run.
-fn setup_commands<'a>(due: &'a Option<String>, recipe: &'a Recipe) -> &'a [String] {
-    if due.is_some() && !recipe.settings.steps.is_empty() { &recipe.settings.steps } else { due.as_slice() }
+/// Each command with its source. `due` is the project's whole setup as one script, if it has to run.
+fn setup_steps<'a>(
+    of_sandbox: &'a [String],
+    due: &'a Option<String>,
+    recipe: &'a Recipe,
+) -> Vec<(&'a String, &'static str)> {
+    let of_project = if due.is_some() && !recipe.settings.steps.is_empty() {
+        &recipe.settings.steps
+    } else {
+        due.as_slice()
+    };
+    let first = of_sandbox.iter().map(|command| (command, "a command of the setup"));
+    first
+        .chain(
+            of_project.iter().map(|command| (command, "the `workspace.setup` command in .stratavore.yaml")),
+        )
+        .collect()
 }
 
 fn read_cost_limit(tree: &Path, log: &mut StartLog) {

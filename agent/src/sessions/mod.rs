@@ -32,6 +32,7 @@ mod notes;
 mod outage;
 mod owner;
 pub(crate) mod pacing;
+mod planning;
 mod prepare;
 mod pressure;
 mod preview;

@@ -37,9 +37,11 @@ use super::assessment::{TreeSource, changed_lines, compare, write_trial_tree};
 use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
+use super::planning::{end_planning, has_planning_edits, pause_planning, resume_planning};
 use super::preview::prepare_preview_tree;
+use super::repository::contents::{Commits, receive_contents};
 use super::target::{has_ref, import_commits};
-use super::task_files::{end_base_trial, test_changes};
+use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
 use super::worker::{Confinement, Outcome, Workers};
 use crate::isolation::account::Account;
@@ -116,8 +118,9 @@ jobs! {
     SHORT_TIMEOUT remove_packs(vault: PathBuf, packs: Vec<Pack>) -> ();
     LONG_TIMEOUT remove(dir: PathBuf) -> ();
     LONG_TIMEOUT remove_tree(tree: PathBuf) -> ();
-    LONG_TIMEOUT worktree(source: PathBuf, tree: Destination, branch: String) -> ();
-    LONG_TIMEOUT check_out(source: RemoteBranch, destination: Destination, branch: String, shared: SharedHistory) -> Vec<String>;
+    LONG_TIMEOUT worktree(source: PathBuf, tree: Destination, branch: String) -> Option<String>;
+    LONG_TIMEOUT check_out(source: RemoteBranch, destination: Destination, branch: String, shared: SharedHistory) -> ();
+    LONG_TIMEOUT receive_contents(tree: PathBuf, shared: SharedHistory, commits: Commits) -> Vec<String>;
     LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>, searches: Searches) -> (Vec<String>, Searches);
     LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
     LONG_TIMEOUT setup_differences(tree: PathBuf, read: Fingerprints) -> Vec<String>;
@@ -136,6 +139,12 @@ jobs! {
     LONG_TIMEOUT changed_lines(vault: PathBuf, sides: Sides) -> stratavore_test_report::ChangedLines;
     LONG_TIMEOUT write_trial_tree(vault: PathBuf, source: TreeSource, tree: Destination, shared: SharedHistory) -> ();
     LONG_TIMEOUT end_base_trial(tree: PathBuf) -> ();
+    LONG_TIMEOUT has_planning_edits(tree: PathBuf, home: PathBuf) -> bool;
+    LONG_TIMEOUT pause_planning(tree: PathBuf, home: PathBuf) -> ();
+    LONG_TIMEOUT resume_planning(tree: PathBuf, home: PathBuf) -> ();
+    LONG_TIMEOUT end_planning(tree: PathBuf, home: PathBuf) -> Vec<String>;
+    LONG_TIMEOUT note_start(tree: PathBuf) -> ();
+    LONG_TIMEOUT record_setup_edits(tree: PathBuf) -> ();
     LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: Vec<Checkpoint>) -> ();
 }
@@ -221,6 +230,15 @@ pub(super) struct RestoreTarget {
     /// The new git branch on which the restored tree is put, if any.
     pub(super) branch: Option<String>,
     pub(super) shared: SharedHistory,
+    pub(super) files: RestoredFiles,
+}
+
+/// Which of a checkpoint's files are restored.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) enum RestoredFiles {
+    AsSaved,
+    /// What a clone of the session's commit has, and the carried files.
+    Delivered,
 }
 
 fn open(path: &Path, access: Access) -> io::Result<File> {
@@ -342,19 +360,18 @@ fn remove_tree(tree: PathBuf) -> Result<(), Error> {
 }
 
 /// Creates the work tree `tree` as a clone of the repository `source`, on a new branch.
-fn worktree(source: PathBuf, tree: Destination, branch: String) -> Result<(), Error> {
+/// Returns a note for the person.
+fn worktree(source: PathBuf, tree: Destination, branch: String) -> Result<Option<String>, Error> {
     Ok(stratavore_checkpoint::clone_work_tree(&source, tree, &branch)?)
 }
 
-/// Returns notes for the person.
 fn check_out(
     source: RemoteBranch,
     destination: Destination,
     branch: String,
     shared: SharedHistory,
-) -> Result<Vec<String>, Error> {
-    source.check_out(destination.clone(), &branch, &shared)?;
-    Ok(super::repository::unmet_wishes(&destination.tree))
+) -> Result<(), Error> {
+    Ok(source.check_out(destination, &branch, &shared)?)
 }
 
 fn inputs_hash(tree: PathBuf) -> Result<String, Error> {
@@ -430,11 +447,15 @@ fn missing(vault: PathBuf, checkpoint: Checkpoint) -> Result<Vec<Pack>, Error> {
 }
 
 fn restore(
-    RestoreTarget { vault, destination, agent: agent_dir, branch, shared }: RestoreTarget,
+    RestoreTarget { vault, destination, agent: agent_dir, branch, shared, files }: RestoreTarget,
     checkpoint: Checkpoint,
     status_writer: StatusWriter,
 ) -> Result<(), Error> {
     let vault = Vault::open(&vault)?;
+    let checkpoint = match files {
+        RestoredFiles::AsSaved => checkpoint,
+        RestoredFiles::Delivered => vault.as_delivered(&checkpoint)?,
+    };
     let tree = destination.tree.clone();
     vault.restore_sharing(&checkpoint, destination, Some(&shared), &|step| {
         status_writer.report_checkpoint_step(step)

@@ -10,11 +10,13 @@ use stratavore_checkpoint::{CheckSettings, Checkpoint, TestChanges, Vault};
 use stratavore_journal::change::Event;
 use stratavore_journal::inheritance::ChainChanges;
 use stratavore_journal::{CheckpointReason, Record};
+use tracing::warn;
 
 use super::owner::Access;
 use super::start_log::Progress;
 use super::work::{Git, base_trial};
 use super::{Error, SessionRun, run_blocking};
+use crate::isolation::setup::edits;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a person's command waits for a trial on the base.
@@ -35,7 +37,34 @@ pub(super) fn end_base_trial(tree: PathBuf) -> Result<(), Error> {
     Ok(base_trial::recover(Git(&tree))?)
 }
 
+/// A job.
+pub(super) fn note_start(tree: PathBuf) -> Result<(), Error> {
+    Ok(stratavore_checkpoint::note_start(&tree)?)
+}
+
+/// A job.
+pub(super) fn record_setup_edits(tree: PathBuf) -> Result<(), Error> {
+    Ok(edits::record(&tree).map(drop)?)
+}
+
 impl SessionRun {
+    /// Does what the entry point may have been killed before. Call it before the last checkpoint of a run.
+    pub(super) async fn settle_files(self: &Arc<Self>) -> Result<(), Error> {
+        let recipe = &self.plan.recipe;
+        let settings = &recipe.settings;
+        let has_setup = recipe.is_due
+            || settings.has_setup()
+            || settings.refresh.is_some()
+            || settings.services.is_some();
+        if has_setup && self.plan.leaves_out_setup_edits() {
+            let recorded = self.in_tree(|owner, tree, _| owner.record_setup_edits(tree)).await;
+            if let Err(error) = recorded {
+                warn!(%error, "the edits of an interrupted setup cannot be recorded");
+            }
+        }
+        self.discard_planning_edits().await
+    }
+
     /// Returns when the tree has the session's own files. It keeps them until the returned file is closed.
     pub(super) async fn exclude_base_trial(
         self: &Arc<Self>,

@@ -96,7 +96,7 @@ pub(super) async fn serve(
         }
         Some(Purpose::Checkpoint(_)) => session_run.checkpoint_now().await?,
         // Restores the files as they were at the end of `turn`.
-        Some(Purpose::Rewind(turn)) => session_run.rewind(turn).await?,
+        Some(Purpose::Rewind(turn)) => session_run.as_person(Box::pin(session_run.rewind(turn))).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);
             let stream = session_run.connect(u16::try_from(port).unwrap_or(0)).await?;
@@ -120,7 +120,8 @@ pub(super) async fn serve(
             // command has ended.
             let Exec { command, uid, proxy_route_lock: _proxy_route_lock } =
                 session_run.prepare_exec(exec.command, tunnel).await?;
-            exit = run_command((command, uid), exec.size, writer, Some(reader)).await?;
+            let running = Box::pin(run_command((command, uid), exec.size, writer, Some(reader)));
+            exit = session_run.as_person(running).await?;
         }
         Some(Purpose::Commit(publishing)) => {
             exit = Box::pin(commit(&session_run, publishing, tunnel, writer)).await?

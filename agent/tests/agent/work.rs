@@ -1,6 +1,7 @@
 //! Merges, commits and masks with the real git. `person` is the remote, and `tree` the session's clone.
 
 mod merged;
+mod setup_edits;
 
 use std::fs;
 use std::process::Command;
@@ -107,8 +108,11 @@ impl World {
 
 #[test]
 fn g2_commits_name_the_session_and_leave_private_files_out() {
-    let world = World::new("printf '.env\\n*.pem\\n' >.gitignore");
+    let world = World::new(
+        "printf '.env\\n*.pem\\n' >.gitignore; echo 'workspace: {carry: [.env, keys/*]}' >.stratavore.yaml",
+    );
     world.session("mkdir keys; touch .env keys/x.pem");
+    stratavore_checkpoint::note_start(&world.start.tree).unwrap();
     world.begin();
     world.session(
         "echo 2 >a; save own; rm .gitignore; git add -f .env; mkdir -p .claude .git/hooks; touch keys/new .claude/settings.local.json
@@ -118,7 +122,7 @@ fn g2_commits_name_the_session_and_leave_private_files_out() {
     world.publish();
     let trailers = "Requested-by: ann Stratavore-Session: web-1";
     assert_eq!(world.session("git log --format=%B"), format!("Fix {trailers} own {trailers} pushed first"));
-    assert_eq!(world.session("git ls-files"), "a b keys/new");
+    assert_eq!(world.session("git ls-files"), ".stratavore.yaml a b keys/new");
 }
 
 #[test]
@@ -411,5 +415,31 @@ fn g2_hooks_may_mend_files_and_messages_and_one_that_refuses_or_hangs_stops_the_
                 assert_eq!(world.session("git log -1 --format=%s; cat a"), "pushed 2");
             }
         }
+    }
+}
+
+#[test]
+fn g2_a_nested_repository_stops_the_commit_until_it_is_repaired_unless_it_was_there_before() {
+    let nested = "git init -q gen; (cd gen; touch code; save gen)";
+    for (before, turn, added) in [
+        (":", nested.to_owned(), Some("gen/code")),
+        (":", format!("{nested}; save own"), Some("gen/code")),
+        (nested, "echo 2 >a".into(), None),
+        (nested, "echo 2 >a; save own".into(), None),
+    ] {
+        let world = World::new(":");
+        world.session(before);
+        stratavore_checkpoint::note_start(&world.start.tree).unwrap();
+        world.session(&turn);
+        if added.is_some() {
+            world.refuses("rm -rf gen/.git");
+            world.session("rm -rf gen/.git && git rm -r -q --cached --ignore-unmatch gen");
+        }
+        assert_eq!(world.run(), (0, Verdict::default()), "{turn}");
+        assert_eq!(
+            world.session("git log --format= --name-only origin/pr.."),
+            added.unwrap_or("a"),
+            "{turn}"
+        );
     }
 }

@@ -43,6 +43,19 @@ impl Commit {
         self.headers.iter().any(|header| header.starts_with(b"gpgsig"))
     }
 
+    /// The id of its files.
+    #[must_use]
+    pub fn tree(&self) -> String {
+        let id = self.headers.iter().find_map(|header| header.strip_prefix(b"tree "));
+        String::from_utf8_lossy(id.unwrap_or_default().trim_ascii()).into()
+    }
+
+    pub fn set_tree(&mut self, id: &str) {
+        for header in self.headers.iter_mut().filter(|header| header.starts_with(b"tree ")) {
+            *header = format!("tree {id}\n").into();
+        }
+    }
+
     /// `new_ids` is by the old ones.
     pub fn replace_parents(&mut self, new_ids: &BTreeMap<String, String>) {
         for header in &mut self.headers {

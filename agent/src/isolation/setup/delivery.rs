@@ -20,10 +20,6 @@ use crate::isolation::workspace_dir;
 
 /// In the coding agent's home, from the creation of a tree until its setup has ended.
 pub(crate) const SETUP_MARKER: &str = "setup-unfinished";
-/// Beside it: the paths that git neither tracked nor ignored before the delivery, as JSON. The entry point removes it.
-pub(crate) const UNTRACKED_FILE: &str = "untracked-before-setup.json";
-/// The arguments with which git lists those. A folder stands for all that is in it.
-pub(crate) const LIST_UNTRACKED: &str = "ls-files -zo --directory --no-empty-directory --exclude-standard";
 
 /// The entry point. It starts in the tree, its arguments are the mounted layers, and it prints a `Result<Option<String>, String>`.
 #[must_use]
@@ -57,7 +53,8 @@ fn deliver(tree: &Path, mut layers: Vec<String>) -> io::Result<Option<String>> {
         result.map_err(io::Error::other)?;
     let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
     if Path::new(AGENT_HOME).join(SETUP_MARKER).exists() {
-        note_untracked(tree, &layers)?;
+        // The entry point records the edits, and reports a tree that cannot be read.
+        super::edits::begin(tree).ok();
         // An environment of an earlier release has no times, so all files count as changed.
         let times = fs::read(result_file.with_file_name(TIMES_FILE)).unwrap_or_default();
         Sources::read(tree, &Vec::from_iter(layers.iter().filter_map(in_tree)))
@@ -90,19 +87,6 @@ fn deliver(tree: &Path, mut layers: Vec<String>) -> io::Result<Option<String>> {
     Ok((!kept.is_empty()).then(|| {
         format!("the setup changes or removes {}, and this session keeps its own version", some_of(&kept))
     }))
-}
-
-/// What the environment adds to the tree, such as a first lock file, is not the task's work.
-fn note_untracked(tree: &Path, layers: &[String]) -> io::Result<()> {
-    let file = Path::new(AGENT_HOME).join(UNTRACKED_FILE);
-    let listed = Command::new("git").current_dir(tree).args(LIST_UNTRACKED.split(' ')).output();
-    // An interrupted delivery has already added files.
-    let Some(listed) = listed.ok().filter(|listed| listed.status.success() && !file.exists()) else {
-        return Ok(());
-    };
-    let text = String::from_utf8_lossy(&listed.stdout);
-    let is_own = |path: &&str| !layers.contains(&format!("tree/{}", path.trim_end_matches('/')));
-    fs::write(file, serde_json::to_vec(&Vec::from_iter(text.split_terminator('\0').filter(is_own)))?)
 }
 
 /// Makes git compare the contents of the files that the setup has changed. It takes another size for an edit, even where a filter

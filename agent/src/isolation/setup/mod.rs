@@ -11,6 +11,7 @@ pub(crate) mod command;
 pub mod delivery;
 mod download_error;
 mod downloads;
+pub(crate) mod edits;
 mod fitness;
 mod git_settings;
 pub(crate) mod packages;

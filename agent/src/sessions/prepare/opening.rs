@@ -8,7 +8,7 @@ use stratavore_proto::v1::MailCall;
 use super::Preparation;
 use crate::sessions::core::opening::Circumstances;
 use crate::sessions::journal::{self, Journal};
-use crate::sessions::work::planning::ask_for_plan;
+use crate::sessions::work::planning::{ask_for_plan, describe_discarded};
 use crate::sessions::{Error, images, mail, now_ms, run_blocking};
 
 impl Preparation<'_> {
@@ -85,6 +85,9 @@ impl Preparation<'_> {
             (start.new_conversation, start.session) = (true, uuid::Uuid::new_v4().to_string());
         }
         self.brief(journal, begins);
+        if let Some(note) = describe_discarded(&journal.discarded) {
+            self.progress.warn(note);
+        }
         if self.plan.work.is_planning {
             ask_for_plan(&mut self.plan.start, begins);
         }

@@ -28,6 +28,11 @@ pub(super) fn run<T>(git: Git<'_>, home: &Path, base: &str, trial: impl FnOnce()
     recover(git).and(outcome)
 }
 
+/// Whether the tree may have the base's files.
+pub(super) fn is_running(git: Git<'_>) -> bool {
+    git.0.join(FOLDER).join(WORK).is_file()
+}
+
 fn switch_to(git: Git<'_>, base: &str) -> io::Result<()> {
     let changes = git.run("diff --raw --no-renames --ignore-submodules=untracked", &[base, "--"])?;
     if changes.lines().any(|line| line.split('\t').next().is_some_and(|modes| modes.contains("160000 "))) {
@@ -58,7 +63,7 @@ fn switch_to(git: Git<'_>, base: &str) -> io::Result<()> {
 /// Brings the session's files back, unless the tree has them. It can be repeated wherever it is interrupted.
 pub(crate) fn recover(git: Git<'_>) -> io::Result<()> {
     let folder = git.0.join(FOLDER);
-    if !folder.join(WORK).is_file() {
+    if !is_running(git) {
         return Ok(());
     }
     fs::remove_file(git.0.join(".git/index.lock")).ok();

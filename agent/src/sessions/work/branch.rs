@@ -6,14 +6,14 @@ use std::io;
 use std::path::PathBuf;
 
 use stratavore_checkpoint::commit::SEEN_REF as SEEN;
-use stratavore_checkpoint::{BaseRule, LAYER_MARKER};
+use stratavore_checkpoint::{BaseRule, LAYER_MARKER, Route, follow_submodules};
 use stratavore_journal::publishing::STATEMENT_FILE;
 
-use super::Publishing;
 use super::git::{Git, names, rule_for, split};
 use super::guard::{self, Guard};
 use super::hooks::Hooks;
 use super::rewrite::{ACKNOWLEDGED, COMMITTED};
+use super::{Publishing, setup_edits};
 use crate::sessions::core::verdict::harmless_subject;
 
 /// What is being merged. Conflict markers carry this name, which tells them from those that a file has on purpose.
@@ -32,6 +32,7 @@ const NEVER_COMMITTED: [&str; 4] =
 pub(super) struct Branch<'a> {
     pub(super) git: Git<'a>,
     pub(super) publishing: &'a Publishing,
+    pub(super) route: Route,
     pub(super) session: &'a str,
     /// Commits up to this one are not the session's.
     pub(super) first_commit: Option<&'a str>,
@@ -71,7 +72,7 @@ pub(super) fn recover(git: Git<'_>) -> io::Result<()> {
         git.run("reset -q --hard", &[&before])?;
         git.run("update-ref -d", &[BEFORE_MERGE])?;
     }
-    Ok(())
+    setup_edits::put_back(git)
 }
 
 impl Branch<'_> {
@@ -109,8 +110,7 @@ impl Branch<'_> {
     }
 
     pub(super) fn has_changes(&self) -> bool {
-        self.fork_point() != self.git.commit_of("HEAD")
-            || !self.git.run("status --porcelain -unormal", &[]).is_ok_and(|text| text.is_empty())
+        self.fork_point() != self.git.commit_of("HEAD") || self.has_uncommitted().unwrap_or(true)
     }
 
     /// The files whose conflict is not resolved. A text without markers counts as resolved, since a model may be unable to run git.
@@ -205,7 +205,13 @@ impl Branch<'_> {
         guard::unmask(git)?;
         // A death in between must not look like a rewrite.
         git.run("update-ref -d", &[SEEN])?;
-        let has_moved = git.run("reset -q --keep", &[tip]).is_ok();
+        let before = git.run("rev-parse HEAD", &[])?;
+        let mut has_moved = git.run("reset -q --keep", &[tip]).is_ok();
+        if has_moved && follow_submodules(git.0, &before, tip).is_err() {
+            // The merge that is tried instead reports the cause.
+            git.run("reset -q --keep", &[&before])?;
+            has_moved = false;
+        }
         git.run("update-ref", &[SEEN, "HEAD"]).map(|_| has_moved)
     }
 
@@ -238,6 +244,9 @@ impl Branch<'_> {
             )?;
         } else {
             guard::unmask(git)?;
+        }
+        setup_edits::set_aside(git, &self.read_files()?, tip)?;
+        if !self.is_beside_program {
             git.run("update-ref", &[BEFORE_MERGE, &before])?;
         }
         let apply = || {
@@ -264,13 +273,17 @@ impl Branch<'_> {
                     "conflict with the base branch; next: a person has to merge it",
                 )?;
             }
-            self.guard.map_or_else(|| Ok(Vec::new()), Guard::take_incoming)
+            let overruled = self.guard.map_or_else(|| Ok(Vec::new()), Guard::take_incoming)?;
+            // Git leaves a submodule behind, and the next commit would revert its update.
+            follow_submodules(git.0, &before, tip).map_err(io::Error::other)?;
+            io::Result::Ok(overruled)
         };
         let outcome = apply();
         if outcome.is_err() {
             git.run("reset -q --hard", &[&before])?;
         }
         git.run("update-ref -d", &[BEFORE_MERGE])?;
+        setup_edits::put_back(git)?;
         if outcome.is_ok() && !is_base {
             git.run("update-ref", &[SEEN, tip])?;
         }

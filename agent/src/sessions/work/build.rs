@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use stratavore_adapter::Start;
 
 use super::git::{Git, names};
-use super::{Steward, checks, committed_view};
+use super::{Steward, base_trial, checks, committed_view, setup_edits};
 use crate::isolation::say;
 use crate::isolation::setup::Recipe;
 use crate::sessions::core::verdict::end_of;
@@ -57,7 +57,7 @@ impl Build {
             timeout: recipe.timeout(),
             secrets: recipe.settings.secrets.clone(),
             read,
-            sources: Some(committed_view::tree_id(Git(&start.tree), &start.dir).ok()?),
+            sources: Some(committed_view::tree_on_disk(Git(&start.tree), &start.dir).ok()?),
         })
     }
 
@@ -111,7 +111,7 @@ impl Steward<'_> {
 
     fn rebuild(&self, build: &mut Build) -> Result<(), Outdated> {
         let git = Git(&self.start.tree);
-        let current = || committed_view::tree_id(git, &self.start.dir);
+        let current = || committed_view::tree_on_disk(git, &self.start.dir);
         let changed = match &build.sources {
             Some(sources) => build.changed_inputs(git, [sources, &current()?]).ok(),
             None => None,
@@ -128,7 +128,17 @@ impl Steward<'_> {
         say(&format!("running the setup again, because {inputs} changed"));
         build.sources = None;
         // As at the start, only the script's last command decides.
-        let found = checks::run(&format!("set +e\n{}", build.setup), git.0, build.timeout, &self.secrets);
+        let run = || checks::run(&format!("set +e\n{}", build.setup), git.0, build.timeout, &self.secrets);
+        // What it does to the base's files is undone with them.
+        let found = if base_trial::is_running(git) {
+            run()
+        } else {
+            let (found, recorded) = setup_edits::watch(git.0, run);
+            if let Err(problem) = recorded {
+                say(&problem);
+            }
+            found
+        };
         if found.has_failed() {
             let lines = found.output.as_deref().and_then(end_of).unwrap_or_default();
             lines.lines().for_each(|line| say(&format!("  {line}")));

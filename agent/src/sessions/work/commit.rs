@@ -1,20 +1,19 @@
 //! Commits the work of a session that publishes (rule G2).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 
 use stratavore_checkpoint::commit::{SEEN_REF as SEEN, SESSION_TRAILER};
 use stratavore_journal::publishing::Author;
 
 use super::branch::{Branch, INCOMING, refuse};
-use super::git::{bytes_of, output_of, split};
+use super::git::output_of;
 use super::rewrite::COMMITTED;
 use super::{guard, hooks};
 use crate::sessions::core::verdict::Finding;
 
 impl Branch<'_> {
-    /// Commits all that is not ignored, and concludes a merge.
+    /// Commits the delivered files, and concludes a merge.
     pub(super) fn commit(&self, message: &str) -> io::Result<()> {
         self.stage()?;
         let message =
@@ -51,19 +50,11 @@ impl Branch<'_> {
         }
         refuse(&self.conflicts()?, |names| format!("conflicts are left in {names}"))?;
         guard::stage_proposals(git)?;
-        let mut unstaged = git.paths("ls-files -zmo --exclude-standard", &[])?;
-        let masked = guard::masked(git);
-        // A rule in `.gitignore` can undo the one that hides a masked file.
-        let exposed = Vec::from_iter(unstaged.extract_if(.., |path| masked.contains(path)));
-        let nested = Vec::from_iter(unstaged.iter().filter(|path| bytes_of(path).ends_with(b"/")).cloned());
-        refuse(&nested, |names| {
-            format!("{names} is a repository of its own; next: remove its .git, or ignore it")
-        })?;
-        self.check_filters(unstaged)?;
-        git.run("add -A", &[])?;
-        let (added, mut ignored) = (self.staged("A")?, git.paths("ls-files -zci --exclude-standard", &[])?);
-        ignored.retain(|path| added.contains(path) && !self.guard.is_some_and(|guard| guard.covers(path)));
-        git.with_paths("update-index -z --force-remove --stdin", &[ignored, exposed].concat()).map(drop)
+        let live = self.clean_and_read_files()?;
+        if let Some(refusal) = live.refusals(self.route).first() {
+            return Err(io::Error::other(refusal.to_string()));
+        }
+        live.stage().map_err(io::Error::other)
     }
 
     /// Also gives the model's own commits their trailers.
@@ -85,55 +76,17 @@ impl Branch<'_> {
         self.git.run("update-ref", &[COMMITTED, "HEAD"]).map(drop)
     }
 
-    /// The staged paths with this kind of change, without what a merge has brought.
-    fn staged(&self, kind: &str) -> io::Result<BTreeSet<PathBuf>> {
-        let list = format!("diff --cached -z --name-only --no-renames --diff-filter={kind}");
-        let own = BTreeSet::from_iter(self.git.paths(&list, &[])?);
-        if !self.is_merging() {
-            return Ok(own);
-        }
-        Ok(self
-            .git
-            .paths(&list, &["MERGE_HEAD", "--"])?
-            .into_iter()
-            .filter(|path| own.contains(path))
-            .collect())
-    }
-
-    /// Git ignores a filter that is not configured, and would commit in clear what git-crypt should encrypt.
-    fn check_filters(&self, mut changed: Vec<PathBuf>) -> io::Result<()> {
-        let git = self.git;
-        changed.retain(|path| git.0.join(path).is_file());
-        changed.extend(self.staged("d")?);
-        let list =
-            "log -z --format= --name-only --no-merges --no-renames --no-show-signature --diff-filter=d";
-        changed.extend(git.paths(list, &self.own_commits())?);
-        let (answer, mut filtered) =
-            (git.with_paths("check-attr -z --stdin filter", &changed)?, BTreeMap::<_, BTreeSet<_>>::new());
-        for [path, _, filter] in Vec::from_iter(answer.split(|byte| *byte == 0)).as_chunks().0 {
-            filtered.entry(String::from_utf8_lossy(filter)).or_default().extend(split(path));
-        }
-        for (filter, paths) in filtered {
-            let has = |key| {
-                git.run("config", &[&format!("filter.{filter}.{key}")]).is_ok_and(|value| !value.is_empty())
-            };
-            if !["unspecified", "unset", "set", ""].contains(&&*filter) && !has("clean") && !has("process") {
-                refuse(&Vec::from_iter(paths), |names| {
-                    format!(
-                        "the git filter {filter:.40} is not configured, and {names} needs it; next: set it up in workspace.setup"
-                    )
-                })?;
-            }
-        }
-        Ok(())
+    /// The commits that others have, beginning with the session's first. Some may be empty or missing.
+    pub(super) fn known_commits(&self) -> [&str; 4] {
+        [self.first_commit.unwrap_or_default(), &self.publishing.pushed, SEEN, INCOMING]
     }
 
     /// The arguments that select the session's commits which nobody else has.
-    fn own_commits(&self) -> Vec<&str> {
-        let known = [self.first_commit.unwrap_or_default(), &self.publishing.pushed, SEEN, INCOMING, "--"];
+    pub(super) fn own_commits(&self) -> Vec<&str> {
         ["--ignore-missing", "HEAD", "--not", "--remotes"]
             .into_iter()
-            .chain(known)
+            .chain(self.known_commits())
+            .chain(["--"])
             .filter(|word| !word.is_empty())
             .collect()
     }

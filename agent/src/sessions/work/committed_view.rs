@@ -3,16 +3,18 @@
 //! The commit gets a git directory of its own, like that of a linked worktree. `GIT_DIR` would also redirect the repositories that tests
 //! create elsewhere, so a wrapper on `PATH` sets it only for calls that are about this tree.
 
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use stratavore_adapter::shell::quote;
+use stratavore_checkpoint::LiveTree;
 use stratavore_test_report::{ChangedLines, DIFF_OPTIONS};
 use tempfile::TempDir;
 
 use super::git::{Git, output_of, text_of};
+use super::snapshot;
 
 const WRAPPER: &str = r#"
 is_about_the_tree() {
@@ -34,32 +36,18 @@ fi
 exec "$git" "$@"
 "#;
 
-/// All files of a tree, in an index of their own.
-struct Snapshot {
-    dir: TempDir,
-    git_dir: PathBuf,
-    /// The id of a git tree.
-    files: String,
+/// Gives `dir` a copy of the tree's index, and returns its path.
+fn copy_index(git_dir: &Path, dir: &Path) -> io::Result<PathBuf> {
+    let index = dir.join("index");
+    snapshot::copy_with_time(&git_dir.join("index"), &index)?;
+    Ok(index)
 }
 
-impl Snapshot {
-    /// `home` is the session's private home.
-    fn take(git: Git<'_>, home: &Path) -> io::Result<Self> {
-        let parent = home.join("run");
-        fs::create_dir_all(&parent)?;
-        let dir = tempfile::tempdir_in(parent)?;
-        let git_dir = PathBuf::from(git.run("rev-parse --absolute-git-dir", &[])?);
-        let index = dir.path().join("index");
-        if let Ok(own) = git_dir.join("index").metadata() {
-            fs::copy(git_dir.join("index"), &index)?;
-            // Git distrusts the entries that are as new as their index.
-            File::options().write(true).open(&index)?.set_modified(own.modified()?)?;
-        }
-        let run = |words: &str| text_of(git.command(words).env("GIT_INDEX_FILE", &index), b"");
-        run("-c core.splitIndex=false -c core.safecrlf=false add -A")?;
-        let files = run("-c core.splitIndex=false write-tree")?;
-        Ok(Self { dir, git_dir, files })
-    }
+/// `home` is the session's private home.
+fn scratch_dir(home: &Path) -> io::Result<TempDir> {
+    let parent = home.join("run");
+    fs::create_dir_all(&parent)?;
+    tempfile::tempdir_in(parent)
 }
 
 /// It lasts until it is dropped.
@@ -80,7 +68,14 @@ impl CommittedView {
         if git.run("--no-optional-locks status --porcelain --untracked-files=normal", &[])?.is_empty() {
             return Ok(None);
         }
-        let Snapshot { dir, git_dir, files } = Snapshot::take(git, home)?;
+        let files = delivered_tree(git)?;
+        let dir = scratch_dir(home)?;
+        let git_dir = PathBuf::from(git.run("rev-parse --absolute-git-dir", &[])?);
+        let index = copy_index(&git_dir, dir.path())?;
+        let run = |words: &str| text_of(git.command(words).env("GIT_INDEX_FILE", &index), b"");
+        run(&format!("-c core.splitIndex=false read-tree --reset {files}"))?;
+        // This fails for the setup's edits, which stay uncommitted.
+        run("-c core.splitIndex=false update-index -q --refresh").ok();
         let parents =
             Vec::from_iter(["HEAD", "MERGE_HEAD"].into_iter().filter_map(|name| git.commit_of(name)));
         let message =
@@ -102,14 +97,30 @@ impl CommittedView {
     }
 }
 
-/// The id of a git tree with all files that are not ignored.
-pub(super) fn tree_id(git: Git<'_>, home: &Path) -> io::Result<String> {
-    Ok(Snapshot::take(git, home)?.files)
+/// The id of a git tree with the files that would be delivered.
+pub(super) fn delivered_tree(git: Git<'_>) -> io::Result<String> {
+    let live = LiveTree::read(git.0, &[]).map_err(io::Error::other)?;
+    live.ok_or_else(|| io::Error::other("the files are not a git repository"))?
+        .tree()
+        .map_err(io::Error::other)
+}
+
+/// The id of a git tree with all files that are not ignored, including the setup's. `home` gets a temporary directory.
+pub(super) fn tree_on_disk(git: Git<'_>, home: &Path) -> io::Result<String> {
+    let dir = scratch_dir(home)?;
+    let index = copy_index(Path::new(&git.run("rev-parse --absolute-git-dir", &[])?), dir.path())?;
+    let mut add = git.command("-c core.splitIndex=false -c core.safecrlf=false add -A --ignore-errors");
+    let added = add.env("GIT_INDEX_FILE", &index).output()?;
+    // With 1, git has skipped a path, such as a nested repository without a commit.
+    if !matches!(added.status.code(), Some(0 | 1)) {
+        return Err(io::Error::other(format!("{:.300}", String::from_utf8_lossy(&added.stderr).trim())));
+    }
+    text_of(git.command("-c core.splitIndex=false write-tree").env("GIT_INDEX_FILE", &index), b"")
 }
 
 /// The lines that differ from the commit `base`, including those of untracked files.
-pub(super) fn changed_lines(git: Git<'_>, base: &str, home: &Path) -> io::Result<ChangedLines> {
-    let files = tree_id(git, home)?;
+pub(super) fn changed_lines(git: Git<'_>, base: &str) -> io::Result<ChangedLines> {
+    let files = delivered_tree(git)?;
     let patch = output_of(
         git.command("diff-tree -r").args(DIFF_OPTIONS.split_whitespace()).args([base, &files]),
         b"",

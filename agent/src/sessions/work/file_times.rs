@@ -49,7 +49,7 @@ impl<'a> Files<'a> {
 }
 
 /// For a tree without a repository. Nothing says there what is a product of the build, so the usual folders for those are left out.
-fn walk(top: &Path) -> Vec<PathBuf> {
+pub(super) fn walk(top: &Path) -> Vec<PathBuf> {
     const PRODUCTS: [&str; 5] = ["node_modules", "target", "build", "dist", "__pycache__"];
     let mut files = Vec::new();
     let mut folders = vec![PathBuf::new()];

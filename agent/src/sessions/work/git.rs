@@ -84,8 +84,7 @@ impl Git<'_> {
 
     /// For a command with `-z --stdin`.
     pub(super) fn with_paths(self, words: &str, paths: &[PathBuf]) -> io::Result<Vec<u8>> {
-        let input = Vec::from_iter(paths.iter().flat_map(|path| bytes_of(path).iter().copied().chain([0])));
-        if paths.is_empty() { Ok(Vec::new()) } else { output_of(&mut self.command(words), &input) }
+        if paths.is_empty() { Ok(Vec::new()) } else { output_of(&mut self.command(words), &join(paths)) }
     }
 
     /// For a listing whose records are words, a tab and a path.
@@ -166,6 +165,11 @@ pub(super) fn text_of(command: &mut Command, input: &[u8]) -> io::Result<String>
 
 pub(super) fn split(output: &[u8]) -> Vec<PathBuf> {
     output.split(|byte| *byte == 0).filter(|record| !record.is_empty()).map(path_of).collect()
+}
+
+/// The opposite of [`split`].
+pub(super) fn join<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Vec<u8> {
+    paths.into_iter().flat_map(|path| bytes_of(path).iter().copied().chain([0])).collect()
 }
 
 pub(super) fn path_of(bytes: &[u8]) -> PathBuf {

@@ -10,13 +10,13 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use stratavore_checkpoint::MASK_MARK;
 
 use super::git::{Git, bytes_of, output_of, path_of, rule_for, text_of};
 
 /// Files and folders that coding agents read by themselves, at any depth.
 const SETTINGS: &str = ".claude .claude-plugin CLAUDE.md CLAUDE.local.md .mcp.json .agents AGENTS.md AGENTS.override.md .codex \
     .opencode opencode.json opencode.jsonc CONTEXT.md .gemini GEMINI.md .cursor .cursorrules .goosehints .kiro";
-const LIST_MARK: &str = "# masked by Stratavore: ";
 /// A file with this suffix replaces the branch's version of a masked one at the next commit.
 pub(super) const PROPOSED: &str = ".proposed";
 const LINK_MODE: &str = "120000";
@@ -134,7 +134,7 @@ fn among(paths: &[PathBuf], files: &Files) -> Vec<PathBuf> {
 }
 
 fn lines_for(path: &Path) -> [String; 2] {
-    [format!("{LIST_MARK}{}", HEXLOWER.encode(bytes_of(path))), rule_for(path)]
+    [format!("{MASK_MARK}{}", HEXLOWER.encode(bytes_of(path))), rule_for(path)]
 }
 
 fn proposal_for(path: &Path) -> PathBuf {
@@ -142,7 +142,7 @@ fn proposal_for(path: &Path) -> PathBuf {
 }
 
 pub(super) fn masked(git: Git<'_>) -> Vec<PathBuf> {
-    let decode = |line: &String| HEXLOWER.decode(line.strip_prefix(LIST_MARK)?.as_bytes()).ok();
+    let decode = |line: &String| HEXLOWER.decode(line.strip_prefix(MASK_MARK)?.as_bytes()).ok();
     git.excluded().iter().filter_map(decode).map(|bytes| path_of(&bytes)).collect()
 }
 
@@ -158,7 +158,7 @@ pub(crate) fn unmask(git: Git<'_>) -> io::Result<()> {
     git.with_paths("update-index -z --no-skip-worktree --stdin", &among(&paths, &index))?;
     git.run("update-index -q --unmerged --refresh", &[]).ok();
     let (mut lines, mut is_rule) = (git.excluded(), false);
-    lines.retain(|line| !std::mem::replace(&mut is_rule, line.starts_with(LIST_MARK)) && !is_rule);
+    lines.retain(|line| !std::mem::replace(&mut is_rule, line.starts_with(MASK_MARK)) && !is_rule);
     git.set_excluded(&lines)
 }
 

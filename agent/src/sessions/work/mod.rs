@@ -10,6 +10,7 @@ mod commit;
 mod committed_view;
 mod conflicts;
 mod conventions;
+mod delivered;
 mod draft;
 mod file_times;
 mod git;
@@ -28,6 +29,8 @@ mod rounds;
 mod run_checks;
 mod servers;
 mod services;
+pub(super) mod setup_edits;
+mod snapshot;
 mod statement;
 pub(super) mod strays;
 mod test_history;
@@ -95,6 +98,8 @@ pub struct Steward<'a> {
     secrets: Vec<String>,
     /// Why the last merge has failed.
     merge_problem: Option<io::Error>,
+    /// What the model has still to repair before its work can be committed.
+    refusal: Option<String>,
     /// By commit, for the first of the project's checks.
     base_runs: BTreeMap<String, Vec<Finding>>,
     /// `None` if what the program leaves running is meant to run.
@@ -139,6 +144,7 @@ impl<'a> Steward<'a> {
             guard,
             secrets: secret_values(start),
             merge_problem: None,
+            refusal: None,
             base_runs: BTreeMap::new(),
             skipped: Vec::new(),
             unchecked: Vec::new(),
@@ -186,6 +192,7 @@ impl<'a> Steward<'a> {
         Branch {
             git: Git(&self.start.tree),
             publishing: self.work.publishing.as_ref().unwrap_or(&self.unpublished),
+            route: self.route(),
             session: &self.start.name,
             first_commit: self.work.terms.first_commit.as_deref(),
             base_rule: self.work.base_rule.as_ref(),
@@ -201,6 +208,8 @@ impl<'a> Steward<'a> {
 
     /// Makes the tree ready for the program, and returns what the model should know. After an error the program must not start.
     pub fn begin(&mut self, carry: &[String]) -> io::Result<Vec<String>> {
+        let uses_git = self.work.owns_tree && (self.work.target.is_some() || self.work.publishing.is_some());
+        let withdrawn = if uses_git { lfs::withdraw_unusable_filter(Git(&self.start.tree))? } else { None };
         let merges = self.work.publishing.is_some()
             || self.work.is_update()
             || self.work.merged.is_some()
@@ -222,7 +231,8 @@ impl<'a> Steward<'a> {
         self.take_statement();
         self.report.statement.kind = None;
         let mut notes = self.merge_and_mask()?;
-        if let Some(warning) = self.branch().and_then(|branch| lfs::warning(branch.git)) {
+        if let Some(warning) = withdrawn.or_else(|| self.branch().and_then(|branch| lfs::warning(branch.git)))
+        {
             notes.push(warning.into());
         }
         Ok(notes)
@@ -270,8 +280,9 @@ impl<'a> Steward<'a> {
         if self.work.is_planning {
             return self.run_planning(&start);
         }
-        if self.work.follows(self.start) || (start.mode == Mode::Task && self.work.prepares_pull(self.start))
-        {
+        // Even without checks, the model may have to repair what keeps its work from being delivered.
+        let delivers = start.mode == Mode::Task && start.kind != Kind::Command && self.delivers_commit();
+        if self.work.follows(self.start) || delivers {
             return self.run_rounds(Task::new(start));
         }
         let earlier = self.suspend_message();
@@ -295,7 +306,7 @@ impl<'a> Steward<'a> {
     fn watch(&mut self, program: impl FnOnce() -> stratavore_adapter::Result<u8>) -> io::Result<u8> {
         let before = (self.program_mark.is_some() && self.work.owns_tree)
             .then(|| strays::Listing::of(&self.start.tree));
-        let code = program().map_err(io::Error::other)?;
+        let code = leftovers::run_marked(self.program_mark.as_deref(), program).map_err(io::Error::other)?;
         if self.program_mark.is_some() {
             self.stop_leftovers();
             before.iter().for_each(|before| before.update(&self.start.tree, &mut self.strays));
@@ -305,8 +316,8 @@ impl<'a> Steward<'a> {
         Ok(code)
     }
 
-    /// `before` is from [`strays::untracked`], and only the setup or the checks have run since.
-    pub(super) fn note_by_products(&mut self, before: &BTreeSet<String>) {
+    /// `before` is from [`strays::untracked`], and only the checks have run since.
+    fn note_by_products(&mut self, before: &BTreeSet<String>) {
         let mut all = &strays::untracked(&self.start.tree) - before;
         all.extend(self.strays.by_products.drain(..));
         self.strays.by_products = all.into_iter().collect();
@@ -334,6 +345,7 @@ impl<'a> Steward<'a> {
     /// All that stands between the work and its success. Conflicts come first, since no check could pass with them.
     /// Also returns the reviewer's message, if there is one.
     fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
+        self.refusal = None;
         self.skipped.clear();
         self.unchecked.clear();
         self.gaps = Gaps::default();
@@ -350,6 +362,7 @@ impl<'a> Steward<'a> {
         }
         self.gather_work()?
             .or_else(|| self.unmerged_predecessors())
+            .or_else(|| self.find_refusal())
             .or_else(|| self.branch()?.try_hooks(&|| self.commit_message()))
             .map_or_else(|| self.check(round), |finding| Ok((vec![finding], None)))
     }
@@ -373,6 +386,8 @@ impl<'a> Steward<'a> {
             .branch()
             .filter(|_| !self.holds_back())
             .and_then(commit)
+            .map(|error| error.to_string())
+            .or_else(|| self.refusal.clone())
             .map(|error| format!("{}: {error}", publishing::NOT_COMMITTED));
         self.report.statement.commit_message.take_if(|_| uncommitted.is_none());
         if !verdict.tests.is_empty()
@@ -383,7 +398,12 @@ impl<'a> Steward<'a> {
         {
             say(&format!("the list of tests is not stored: {error}"));
         }
+        self.note_left_out();
         self.finish_report();
+        if self.refusal.is_some() {
+            // No check has run. A result would also outlast a repair that changes no file.
+            verdict = Verdict::default();
+        }
         if let Some(problem) = uncommitted.or(unmerged) {
             (code, verdict.problem) = (NOT_COMMITTED, redact(&self.secrets, problem));
         }

@@ -6,23 +6,14 @@ use std::path::Path;
 use stratavore_journal::Strays;
 
 use super::git::Git;
-use crate::isolation::setup::delivery::{LIST_UNTRACKED, UNTRACKED_FILE};
 
 /// Nobody misses these. Most names that begin with a dot are caches too.
 const CACHES: [&str; 9] =
     ["__pycache__", "node_modules", "target", "venv", ".pyc", ".egg-info", ".log", ".o", ".class"];
 
 /// The paths that git neither tracks nor ignores. A folder stands for all that is in it.
-pub(crate) fn untracked(tree: &Path) -> BTreeSet<String> {
-    list(tree, LIST_UNTRACKED)
-}
-
-/// What [`untracked`] was before this run's environment was delivered, if it got one.
-pub(crate) fn take_untracked_before_delivery(home: &Path) -> Option<BTreeSet<String>> {
-    let file = home.join(UNTRACKED_FILE);
-    let content = std::fs::read(&file).ok()?;
-    std::fs::remove_file(file).ok();
-    serde_json::from_slice(&content).ok()
+pub(super) fn untracked(tree: &Path) -> BTreeSet<String> {
+    list(tree, "ls-files -zo --directory --no-empty-directory --exclude-standard")
 }
 
 pub(super) fn list(tree: &Path, command: &str) -> BTreeSet<String> {
@@ -85,7 +76,7 @@ fn is_on_a_remote(tree: &Path, commit: &str) -> bool {
         || Git(tree).run("rev-list -1", &[commit, "--not", "--remotes"]).is_ok_and(|own| own.is_empty())
 }
 
-/// What to say if a setup seems to have left its dependencies among the session's work.
+/// What to say if a setup seems to have left its dependencies where git does not ignore them.
 pub(crate) fn warn_of_many(tree: &Path) -> Option<String> {
     const FILES_MIN: usize = 1000;
     let files = Git(tree)
@@ -93,7 +84,7 @@ pub(crate) fn warn_of_many(tree: &Path) -> Option<String> {
         .ok()
         .filter(|files| files.len() >= FILES_MIN)?;
     Some(format!(
-        "after the setup, git neither tracks nor ignores {} files, such as {:.200}; they count as the session's work until .gitignore has them",
+        "after the setup, git neither tracks nor ignores {} files, such as {:.200}; every checkpoint stores them until .gitignore has them",
         files.len(),
         files[files.len() / 2].to_string_lossy()
     ))

@@ -112,9 +112,7 @@ impl Steward<'_> {
         let has_merged =
             work.is_update() && !branch.is_updating() && branch.begin_update(target, &message)?;
         // The message describes uncommitted work.
-        if branch.git.run("status --porcelain -unormal", &[])?.is_empty()
-            && self.report.statement.commit_message.take().is_some()
-        {
+        if !branch.has_uncommitted()? && self.report.statement.commit_message.take().is_some() {
             self.save_report();
         }
         Ok(has_merged.then(|| format!("new commits of {} were merged into your branch", target.branch)))

@@ -12,7 +12,7 @@ fn nothing_is_pushed_until_a_plan_is_approved() {
     let issue = repo.open_issue("writer", "It is slow", "");
     mention(&farm, issue, "plan a cache", "run: touch early ;; say: Add a list.");
     let shown = farm.await_comment(issue, "Add a list.");
-    assert!(shown.contains("`@bot approve`") && shown.contains("changed files while it planned"), "{shown}");
+    assert!(shown.contains("`@bot approve`") && shown.contains("were discarded: early"), "{shown}");
     farm.cli(&["pr", name]).refused(5, &["no approved plan"]);
 
     farm.stub.teach("Fine, but with a map", "say: Add a map.");
@@ -25,13 +25,14 @@ fn nothing_is_pushed_until_a_plan_is_approved() {
     repo.comment("writer", issue, "@bot approve");
     let pull = farm.await_ready(name);
     assert_eq!(repo.file(&pull.branch, "cache").unwrap(), "map\n");
+    assert!(repo.file(&pull.branch, "early").is_none());
 
     mention(&farm, pull.number, "plan a second cache", "run: echo early >>cache ;; say: Add another map.");
     farm.await_comment(pull.number, "Add another map.");
     assert_eq!(repo.file(&pull.branch, "cache").unwrap(), "map\n");
     repo.comment("writer", pull.number, "@bot approve");
     farm.await_comment(pull.number, "Pushed ");
-    assert_eq!(repo.file(&pull.branch, "cache").unwrap(), "map\nearly\nmap\n");
+    assert_eq!(repo.file(&pull.branch, "cache").unwrap(), "map\nmap\n");
     assert_eq!(farm.session_names(), [name]);
 }
 

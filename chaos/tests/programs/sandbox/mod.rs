@@ -19,6 +19,7 @@ mod init;
 mod inside;
 mod languages;
 mod large_trees;
+mod left_out;
 mod nginx;
 mod pause;
 mod plain;

@@ -11,14 +11,13 @@ fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
     let Some(farm) = Farm::start_with(SessionFarm::real_when_long, 1, &[]) else { return };
     farm.laptop("printf 'project: {name: web}\nchecks: {commands: test -e made}' >.stratavore.yaml");
     farm.stub.teach("I approve your last plan", "run: touch made ;; say: It is made.");
-    farm.stub.teach("You may have left scratch files", "run: rm repro.py ;; say: Removed it.");
     let plan_id = || farm.session("job")["result"]["plan"].as_str().unwrap().to_owned();
     let approve = |id: &str| farm.cli(&["run", "--continue", "job", "--approve", id]);
 
     let task = format!("run: touch repro.py ;; say: {}The last step.", "One more step. ".repeat(400));
     let shown = farm.cli(&["run", "--plan", "--name", "job", &task]).exits(12);
     let first = plan_id();
-    for part in ["The last step.", "changed files already", &format!("--approve {first}")] {
+    for part in ["The last step.", "were discarded: repro.py", &format!("--approve {first}")] {
         assert!(shown.stdout.contains(part), "{part}: {shown}");
     }
     let session = farm.session("job");
@@ -34,9 +33,9 @@ fn a_plan_holds_everything_back_until_its_newest_version_is_approved() {
 
     let second = plan_id();
     let done = approve(&second).ok();
-    assert!(done.stdout.contains("passed: test -e made") && done.stdout.contains("Removed it."), "{done}");
+    assert!(done.stdout.contains("passed: test -e made") && !done.stdout.contains("repro.py"), "{done}");
     let request: Value = serde_json::from_str(&farm.request_with("I approve your last plan")).unwrap();
-    for part in ["wants a plan first", "The last step.", "A shorter plan."] {
+    for part in ["wants a plan first", "were discarded: repro.py", "The last step.", "A shorter plan."] {
         assert!(request["messages"].to_string().contains(part), "{part}");
     }
     farm.cli(&words("wait next --propagate-exit")).ok();
@@ -66,4 +65,27 @@ fn a_terminal_sends_the_whole_of_a_pasted_correction_and_approves() {
         request.contains(r"first line\nsecond line\nlast line") && !request.contains("chek"),
         "{request}"
     );
+}
+
+#[test]
+fn a_killed_plan_loses_its_own_edits_and_keeps_earlier_work_and_a_persons() {
+    let Some(farm) = Farm::start_with(SessionFarm::start, 1, &[]) else { return };
+    farm.cli(&["run", "--project", "web", "--name", "job", "run: echo earlier >work ;; say: Done."]).ok();
+    let discarded = "were discarded: commits or branches, new, work";
+    for (number, person, status) in [(1, None, "?? work\n"), (2, Some("touch mine"), "?? mine\n?? work\n")] {
+        let turn = format!(
+            "run: echo plan >work; touch new; git add -A; git commit -qm own; echo $(({number} + 40))-edited ;; wait: 300"
+        );
+        farm.cli(&["run", "-d", "--continue", "job", "--plan", &turn]).ok();
+        farm.request_with(&format!("4{number}-edited"));
+        if let Some(script) = person {
+            farm.beside("job", script);
+        }
+        farm.rest("job");
+        let remarks = farm.session("job")["result"]["remarks"].to_string();
+        assert!(remarks.contains(discarded), "{remarks}");
+        let state = farm.beside("job", "cat work; git log --format=%s; git status -s");
+        assert_eq!(state, format!("earlier\nfirst\n{status}"));
+    }
+    assert!(farm.request_with("42-edited").contains(discarded));
 }

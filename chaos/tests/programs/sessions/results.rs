@@ -203,7 +203,8 @@ fn what_setup_and_checks_make_is_no_work_and_ignored_work_is_named() {
         ends(&farm, "job", "succeeded")["remarks"],
         json!([
             "git ignores these new files, so they are not handed on: dist/",
-            "these files change whenever the checks run: report.xml"
+            "these files change whenever the checks run: report.xml",
+            "the setup's edits to these files are left out: uv.lock"
         ])
     );
 }

@@ -1,0 +1,96 @@
+//! Records the setup's edits, and keeps them out of the way of a session's merges.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use stratavore_checkpoint::{LiveTree, Reason, forget_setup_edits};
+use stratavore_settings::remove::force_remove_dir;
+
+use super::git::{Git, join, names, path_of, split};
+use super::{Purpose, snapshot};
+use crate::isolation::setup::edits;
+use crate::sessions::RunPlan;
+
+/// Exists while a merge has taken the setup's edits out of the tree. It has the following.
+const ASIDE: &str = ".git/stratavore/aside";
+const COPIES: &str = "files";
+/// The commit that was checked out.
+const HEAD_FILE: &str = "head";
+/// It is written last, and removed first.
+const PATHS_FILE: &str = "paths";
+
+impl RunPlan {
+    /// A proof of a project's file has to show what its setup changes, and the files of a trial or a preview go nowhere.
+    pub(in crate::sessions) fn leaves_out_setup_edits(&self) -> bool {
+        self.work.owns_tree
+            && self.work.purpose == Purpose::Session
+            && self.preview.is_none()
+            && !self.recipe.is_proof
+    }
+}
+
+/// Runs a part of the setup, and records its edits. Also returns them, or why they cannot be recorded.
+pub(in crate::sessions) fn watch<T>(
+    tree: &Path,
+    setup: impl FnOnce() -> T,
+) -> (T, Result<Vec<PathBuf>, String>) {
+    let begun = edits::begin(tree);
+    let outcome = setup();
+    let recorded = begun.and_then(|()| edits::record(tree)).map_err(|error| {
+        format!("the setup's edits count as the session's work, because they cannot be recorded ({error})")
+    });
+    (outcome, recorded)
+}
+
+/// For the model, to which git shows these `files` as changed.
+pub(in crate::sessions) fn describe(files: &[PathBuf]) -> String {
+    format!("the setup has changed {}; such a file is left out of your work unless you edit it", names(files))
+}
+
+/// The files that still are as the setup has left them.
+pub(super) fn paths(live: &LiveTree) -> BTreeSet<PathBuf> {
+    let of_setup = live.left_out().iter().filter(|left| matches!(left.reason, Reason::Setup));
+    of_setup.map(|left| path_of(&left.path)).collect()
+}
+
+/// Takes the edits out of the tree that a merge of `tip` would refuse or destroy. All work must be committed.
+pub(super) fn set_aside(git: Git<'_>, live: &LiveTree, tip: &str) -> io::Result<()> {
+    let mut paths = paths(live);
+    if paths.is_empty() {
+        return Ok(());
+    }
+    let tracked = BTreeSet::from_iter(git.paths("ls-files -z", &[])?);
+    let incoming = BTreeSet::from_iter(git.paths("ls-tree -rz --name-only", &[tip])?);
+    paths.retain(|path| (tracked.contains(path) || incoming.contains(path)) && !git.0.join(path).is_dir());
+    let folder = git.0.join(ASIDE);
+    force_remove_dir(&folder)?;
+    fs::create_dir_all(&folder)?;
+    for path in &paths {
+        snapshot::copy(git.0, &folder.join(COPIES), path)?;
+    }
+    fs::write(folder.join(HEAD_FILE), git.run("rev-parse HEAD", &[])?)?;
+    fs::write(folder.join(PATHS_FILE), join(&paths))?;
+    for path in &paths {
+        snapshot::remove(&git.0.join(path))?;
+    }
+    git.with_paths("checkout-index -f -u -z --stdin", &Vec::from_iter(&paths & &tracked)).map(drop)
+}
+
+/// Undoes [`set_aside`], except that a file which the merge has changed stays as it is. It can be repeated wherever it is interrupted.
+pub(super) fn put_back(git: Git<'_>) -> io::Result<()> {
+    let folder = git.0.join(ASIDE);
+    let Ok(list) = fs::read(folder.join(PATHS_FILE)) else { return Ok(()) };
+    let head = fs::read_to_string(folder.join(HEAD_FILE))?;
+    let merged = BTreeSet::from_iter(git.paths("diff --cached -z --name-only --no-renames", &[&head, "--"])?);
+    let (replaced, untouched): (Vec<_>, Vec<_>) =
+        split(&list).into_iter().partition(|path| merged.contains(path));
+    for path in &untouched {
+        snapshot::remove(&git.0.join(path))?;
+        snapshot::copy(&folder.join(COPIES), git.0, path)?;
+    }
+    forget_setup_edits(git.0, &replaced).map_err(io::Error::other)?;
+    fs::remove_file(folder.join(PATHS_FILE))?;
+    force_remove_dir(&folder)
+}
