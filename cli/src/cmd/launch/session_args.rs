@@ -165,12 +165,7 @@ pub(super) async fn expected_specs(
 }
 
 /// Asks about the uncommitted work in the files that a launch with a pull request starts from.
-async fn confirm_publishing(
-    app: &App,
-    launch: &LaunchArgs,
-    from: Option<&Path>,
-    project: &v1::Project,
-) -> Result<()> {
+async fn confirm_publishing(app: &App, launch: &LaunchArgs, from: Option<&Path>) -> Result<()> {
     let on_uncommitted = OnUncommitted::from_option(launch.session.include_uncommitted);
     for name in &launch.workflow.after {
         // The node reports a task that is missing. A published one was asked about already.
@@ -220,7 +215,7 @@ pub(super) async fn prepare_session(
     // A profile can ask for the pull request too.
     let publishes = specs.iter().filter_map(|spec| spec.session.as_ref()).any(|own| own.publishing.is_some());
     if publishes {
-        Box::pin(confirm_publishing(app, launch, from.as_deref(), &project)).await?;
+        Box::pin(confirm_publishing(app, launch, from.as_deref())).await?;
     }
     for (number, of_attempt) in specs.iter().enumerate().filter(|(_, spec)| spec.session.is_some()) {
         let local = match from.clone() {
