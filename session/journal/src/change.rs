@@ -55,6 +55,9 @@ pub struct Run {
     pub is_task: bool,
     /// It runs a plain command, which leaves no trace in a conversation.
     pub runs_command: bool,
+    /// It merges the target branch. Resolving conflicts finishes no request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_update: bool,
     /// The tip of the pull request's branch, if somebody else has pushed it. The run merges it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub foreign_tip: Option<String>,

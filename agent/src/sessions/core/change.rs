@@ -151,7 +151,11 @@ impl ChangeLog {
     }
 
     fn has_worked(&self) -> bool {
-        self.runner.has_model_worked || self.run.as_ref().is_some_and(|run| run.runs_command)
+        self.has_model_worked_on_request() || self.run.as_ref().is_some_and(|run| run.runs_command)
+    }
+
+    fn has_model_worked_on_request(&self) -> bool {
+        self.runner.has_model_worked && self.run.as_ref().is_none_or(|run| !run.is_update)
     }
 
     /// Why an earlier request is unfinished, unless the current runner has taken up the work again.
@@ -331,7 +335,7 @@ impl History {
     fn inherited_warnings(&self) -> Vec<Inherited> {
         let mut warnings = Vec::from_iter(self.change.inheritance.unresolved().cloned());
         // A plain command finishes no other task's request.
-        let has_finished_request = self.change.runner.has_model_worked
+        let has_finished_request = self.change.has_model_worked_on_request()
             && self.change.run.as_ref().is_some_and(|run| run.is_task)
             && self.current_run().ending.is_some()
             && self.reason_unfinished().is_none();

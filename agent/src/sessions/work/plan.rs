@@ -215,6 +215,7 @@ impl Work {
         Run {
             checks: self.has_check_commands().then(digest),
             is_task: self.is_task,
+            is_update: self.is_update(),
             runs_command: start.kind == Kind::Command && !start.is_woken,
             foreign_tip: self
                 .publishing

@@ -236,6 +236,17 @@ fn g9_every_warning_follows_the_work_until_its_own_rule_resolves_it() {
 }
 
 #[test]
+fn g9_resolving_the_conflicts_of_an_update_finishes_no_request() {
+    let mut first = Task::first("a", |task| task.record(Event::Unfinished(Some("it failed".into())).into()));
+    let mut heir = successor(&first);
+    for task in [&mut first, &mut heir] {
+        let update = stratavore_journal::change::Run { is_update: true, ..Default::default() };
+        task.run_with(update, Task::call_model);
+        assert_eq!(task.kinds(), ["unfinished"]);
+    }
+}
+
+#[test]
 fn g9_a_dismissed_warning_stays_dismissed_wherever_the_work_goes() {
     for (kind, cause, _) in KINDS {
         let mut first = Task::first("a", cause);

@@ -174,10 +174,14 @@ impl Task {
     }
 
     pub(super) fn run_as(&mut self, runs_command: bool, work: impl FnOnce(&mut Self)) {
+        self.run_with(Run { runs_command, ..Run::default() }, work);
+    }
+
+    pub(super) fn run_with(&mut self, run: Run, work: impl FnOnce(&mut Self)) {
         let runner = format!("{}-{}", self.name, self.records.len());
         self.history.begin_journal(self.records.len() as u64 + 1);
         self.record(Record::Begin(Begin { runner, ..Begin::default() }.into()));
-        let run = Run { checks: Some("checks".into()), is_task: true, runs_command, ..Run::default() };
+        let run = Run { checks: Some("checks".into()), is_task: true, ..run };
         self.record(Event::Run(run).into());
         work(self);
         let ending = Ending { code: Some(0), was_asking: false };
