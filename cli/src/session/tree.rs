@@ -134,7 +134,7 @@ pub(crate) async fn upload_first_checkpoint(
     let (ready, packs) = futures::channel::mpsc::unbounded();
     let take_checkpoint = move |vault: &Vault, progress: Progress<'_>| {
         let early = ready.clone();
-        let taken = vault.take_announcing(
+        let taken = vault.take_upload(
             &CheckpointRequest {
                 tree: &tree,
                 // The coding agent's own files are not included.
@@ -179,6 +179,9 @@ pub(crate) async fn upload_first_checkpoint(
             .advise("try again in two minutes"));
     }
     warn_about_omitted_files(&new_checkpoint.checkpoint);
+    if let Some(notice) = &new_checkpoint.notice {
+        view::print_message(&filter::one_line(notice));
+    }
     Ok(CheckpointRecord {
         turn,
         why: CheckpointReason::Start,

@@ -42,6 +42,13 @@ pub(crate) fn get<'a>(config: &'a Config, key: &str) -> Option<&'a str> {
     config.iter().rfind(|entry| entry.0 == key).map(|entry| entry.1.as_str())
 }
 
+/// Whether `git add` would run a command for a file with this filter.
+pub(crate) fn has_clean_filter(config: &Config, filter: &str) -> bool {
+    let is_set =
+        |name: &&str| get(config, &format!("filter.{filter}.{name}")).is_some_and(|value| !value.is_empty());
+    ["clean", "process"].iter().any(is_set)
+}
+
 /// Splits a key into section, subsection and name.
 fn split_key(key: &str) -> (&str, Option<&str>, &str) {
     let (section, rest) = key.split_once('.').unwrap_or((key, ""));

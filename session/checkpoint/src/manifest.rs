@@ -63,11 +63,15 @@ pub(crate) struct Manifest {
     pub(crate) tree: TreeMetadata,
     /// The metadata of the files that the coding agent keeps for itself, in a directory of its own.
     pub(crate) agent: TreeMetadata,
-    /// Files that git ignores but that the checkpoint includes anyway. They must not be committed to the user's repository.
+    /// Files that the checkpoint includes although the user's git would not commit them as they are: it ignores them, or it
+    /// [encrypts them or hides their edits](crate::as_committed). So some can be tracked. They must never be delivered.
     pub(crate) carried: BTreeSet<ByteString>,
     /// Files whose current content was left out, for example because it holds a secret or is too large. If such a file is
     /// committed in its repository, the checkpoint has the committed version.
     pub(crate) withheld: BTreeSet<ByteString>,
+    /// Files that were in clear in the session, and that the checkpoint has encrypted, as they are committed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) encrypted: BTreeSet<ByteString>,
 }
 
 impl Manifest {

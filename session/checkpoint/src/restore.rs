@@ -15,6 +15,7 @@ use std::path::Path;
 
 use crate::beside::on_disk;
 use crate::checkout::{Checkout, Destination};
+use crate::delivery::Start;
 use crate::error::{Result, WithPath};
 use crate::git::{bytes_to_path, is_object_id, lossy_string};
 use crate::manifest::{DIRECTORY, LINK, TreeMetadata};
@@ -93,6 +94,9 @@ impl Vault {
                 state.index.write(&repository, state.head.as_deref(), &written, &state.prefix.0)?;
                 created.push((state, repository));
             }
+            if let Some((_, top)) = created.iter().find(|(state, _)| state.prefix.0.is_empty()) {
+                Start::of(&store, checkpoint)?.write(top)?;
+            }
             writer.finish(&manifest.tree)
         })
     }
@@ -119,6 +123,8 @@ impl Vault {
         let tree = &tree.canonicalize().with_path(tree)?;
         let current_manifest = self.load(current, Need::Files)?.1;
         let (store, mut target_manifest) = self.load(target, Need::Files)?;
+        let mut left_alone = &current_manifest.withheld | &target_manifest.withheld;
+        left_alone.extend(current_manifest.encrypted.union(&target_manifest.encrypted).cloned());
         let current_files = store.list_folder(&current.commit, "tree")?;
         // The sparse checkout stays as it is, so what it has gained since must not be deleted.
         let target_tree = Side { tree: &target.tree, repositories: &target_manifest.repositories }
@@ -134,11 +140,9 @@ impl Vault {
         let is_dir_or_absent = |name: &[u8]| metadata_on_disk(name).is_none_or(|found| found.is_dir());
         let is_changeable = |name: &[u8]| {
             // A path is withheld if its content was left out when the checkpoint was taken. Such a path is left alone, and so
-            // is a path below a file or a symlink.
-            let is_withheld = |name: &[u8]| {
-                current_manifest.withheld.contains(name) || target_manifest.withheld.contains(name)
-            };
-            !ancestors(name).chain([name]).any(is_withheld) && ancestors(name).all(is_dir_or_absent)
+            // are a path below a file or a symlink, and a file whose plain text no checkpoint has.
+            !ancestors(name).chain([name]).any(|name| left_alone.contains(name))
+                && ancestors(name).all(is_dir_or_absent)
         };
         let mut to_delete: HashMap<_, _> = current_files.iter().map(|entry| (&entry.path, entry)).collect();
         // Pair each target file with its current version, if any. This leaves in `to_delete` only the files that `target` lacks.

@@ -74,8 +74,13 @@ impl IndexEntry<'_> {
 
     /// Whether the file is still the one that git has read. Unlike git, this also compares the nanoseconds, and heeds no setting.
     pub(crate) fn is_current(&self, found: &Stat) -> bool {
+        !self.is_racy && self.has_stat(found)
+    }
+
+    /// Like [`Self::is_current`], but misses a write that keeps the size and comes in the same tick of the kernel's clock as git's.
+    pub(crate) fn has_stat(&self, found: &Stat) -> bool {
         // Git sets the size to 0 where it has doubts.
-        !self.is_racy && self.stat.size() > 0 && self.stat.version() == found.version()
+        self.stat.size() > 0 && self.stat.version() == found.version()
     }
 }
 

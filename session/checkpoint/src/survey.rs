@@ -244,6 +244,10 @@ pub(crate) struct Survey {
     pub(crate) carried: BTreeSet<ByteString>,
     /// The tree's location in an enclosing repository. It is set only if that repository tracks files in the tree.
     pub(crate) within: Option<SubtreeLocation>,
+    /// The enclosing repository and its index, if its rules apply to the tree.
+    pub(crate) outer: Option<(Repository, Index)>,
+    /// The paths that a pattern of `carry` matches, whether or not they are ignored.
+    pub(crate) named_by_carry: HashSet<Vec<u8>>,
     carry_patterns: Vec<String>,
     /// A session's linked worktrees hold its work, so they are included even where they are ignored. A person's are not.
     is_session: bool,
@@ -336,6 +340,8 @@ impl Survey {
             repositories: Vec::new(),
             carried: BTreeSet::new(),
             within: None,
+            outer: None,
+            named_by_carry: HashSet::new(),
             carry_patterns,
             is_session,
             beside: Vec::new(),
@@ -355,7 +361,7 @@ impl Survey {
             Some(outer_repository) => {
                 let (prefix, head) =
                     (outer_repository.relative_prefix(tree), outer_repository.resolve("HEAD")?);
-                let (_, tracked_in_repository) = Index::read(&outer_repository, head.as_deref(), store)?;
+                let (index, tracked_in_repository) = Index::read(&outer_repository, head.as_deref(), store)?;
                 let tracked_in_tree: TrackedPaths = tracked_in_repository
                     .into_iter()
                     .filter_map(|(name, committed)| Some((name.strip_prefix(&prefix[..])?.into(), committed)))
@@ -375,6 +381,7 @@ impl Survey {
                     || outer_region.find_ignored(ancestors(&prefix).take(1))?.is_empty()
                 {
                     region.repository = outer_region.repository;
+                    survey.outer = region.repository.clone().map(|repository| (repository, index));
                 }
                 if !tracked_in_tree.is_empty() {
                     survey.listing.left_out.insert((LeftOutReason::RepositoryAboveTree, b".git".into()));
@@ -480,6 +487,7 @@ impl Survey {
                 .collect::<Vec<_>>(),
         );
         let carried = region.find_carried(&self.carry_patterns)?;
+        self.named_by_carry.extend(carried.iter().map(|name| [&region.prefix[..], name].concat()));
         let mut unvisited = self.listing.read_children(&region.prefix);
         if region.repository.as_ref().is_some_and(|repository| repository.top == region.dir) {
             unvisited.retain(|entry| &entry.path[prefix_len..] != b".git");

@@ -12,6 +12,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
+use crate::as_committed::{self, TreeKind};
+use crate::delivery::count_changed_files;
 use crate::error::{Error, Result, WithPath};
 use crate::git::{is_object_id, join_thread, lossy_string, printable_tail};
 use crate::hash::{HASH_CACHE, Hasher};
@@ -20,14 +22,13 @@ use crate::manifest::{ByteString, DIRECTORY, FILE, Manifest, TreeMetadata, VERSI
 use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
 use crate::secrets::Secrets;
-use crate::sparse::Side;
 use crate::state::RepositoryState;
 use crate::store::{Entry, Format, Store, list_tree_files};
-use crate::survey::{LeftOutReason, Listing, Survey};
-use crate::vault::{changed_files, remove_debris};
+use crate::survey::{DiskEntry, LeftOutReason, Listing, Survey};
+use crate::vault::remove_debris;
 use crate::{
     Checkpoint, CheckpointRequest, FILE_BYTES_MAX, History, NewCheckpoint, Progress, ReachableObjects, Vault,
-    WorkLocation, databases, linked, personal,
+    WorkLocation, databases, personal,
 };
 
 /// The maximum number of lines in the summary of paths that were left out of a checkpoint.
@@ -43,12 +44,24 @@ impl Vault {
         request: &CheckpointRequest<'_>,
         progress: Progress<'_>,
     ) -> Result<Option<NewCheckpoint>> {
-        self.take_announcing(request, progress, None)
+        let kind = if request.agent_dir.is_some() { TreeKind::Session } else { TreeKind::HostDirectory };
+        self.take_as(kind, request, progress, None)
     }
 
-    /// Like [`Self::take`]. `on_pack` learns of the parts of a large history early, so that they can be stored meanwhile.
-    pub fn take_announcing(
+    /// Like [`Self::take`], for the command of a person who starts a session from their own directory. It can run their `clean`
+    /// filters. `on_pack` learns of the parts of a large history early, so that they can be stored meanwhile.
+    pub fn take_upload(
         &self,
+        request: &CheckpointRequest<'_>,
+        progress: Progress<'_>,
+        on_pack: Option<crate::OnPack>,
+    ) -> Result<Option<NewCheckpoint>> {
+        self.take_as(TreeKind::Upload, request, progress, on_pack)
+    }
+
+    fn take_as(
+        &self,
+        kind: TreeKind,
         request: &CheckpointRequest<'_>,
         progress: Progress<'_>,
         on_pack: Option<crate::OnPack>,
@@ -65,7 +78,7 @@ impl Vault {
         let request = CheckpointRequest { tree: &tree, ..*request };
         // A failed attempt can leave half-written files in the store, which `remove_debris` deletes.
         let try_take = || {
-            take_consistently(&store, &request, enclosing_repository.clone(), progress)
+            take_consistently(&store, kind, &request, enclosing_repository.clone(), progress)
                 .inspect_err(|_| remove_debris(&store))
         };
         match try_take() {
@@ -86,6 +99,7 @@ impl Vault {
 /// git command in between could make the checkpoint inconsistent.
 fn take_consistently(
     store: &Store,
+    kind: TreeKind,
     request: &CheckpointRequest<'_>,
     enclosing_repository: Option<Repository>,
     progress: Progress<'_>,
@@ -97,24 +111,26 @@ fn take_consistently(
         || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
     for _ in 1..ATTEMPTS_MAX {
         let before = git_dir_modified_at();
-        let new_checkpoint = take_once(store, request, enclosing_repository.clone(), progress)?;
+        let new_checkpoint = take_once(store, kind, request, enclosing_repository.clone(), progress)?;
         if git_dir_modified_at() == before {
             return Ok(new_checkpoint);
         }
         remove_packs(store, new_checkpoint.as_ref());
     }
-    take_once(store, request, enclosing_repository, progress)
+    take_once(store, kind, request, enclosing_repository, progress)
 }
 
 fn take_once(
     store: &Store,
+    kind: TreeKind,
     request: &CheckpointRequest<'_>,
     enclosing_repository: Option<Repository>,
     progress: Progress<'_>,
 ) -> Result<Option<NewCheckpoint>> {
     loop {
         let secrets = Secrets::new(store, request.secrets);
-        let new_checkpoint = take_without(&secrets, store, request, enclosing_repository.clone(), progress)?;
+        let new_checkpoint =
+            take_without(&secrets, store, kind, request, enclosing_repository.clone(), progress)?;
         if !secrets.remember(store, enclosing_repository.as_ref())? {
             return Ok(new_checkpoint);
         }
@@ -131,6 +147,7 @@ fn remove_packs(store: &Store, discarded: Option<&NewCheckpoint>) {
 fn take_without(
     secrets: &Secrets,
     store: &Store,
+    kind: TreeKind,
     request: &CheckpointRequest<'_>,
     enclosing_repository: Option<Repository>,
     progress: Progress<'_>,
@@ -139,21 +156,11 @@ fn take_without(
     // against which changes are counted, normally that of the first checkpoint. `within` is set if the work tree was only a
     // subdirectory of a repository.
     let lineage = request.base.or(request.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
-    // Such a subdirectory is restored without `.git`, so git cannot say which files are tracked. The files of the first
-    // checkpoint count as tracked instead, which keeps them in the checkpoint even if they match an ignore rule.
-    let origin_files = (lineage.within.is_some() && is_object_id(&lineage.origin))
-        .then(|| list_tree_files(store.git("ls-tree"), &lineage.origin));
-    let tracked = origin_files.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
-    // The survey lists the files to record, and the repositories in the work tree.
-    let is_session = request.agent_dir.is_some();
+    let is_session = kind == TreeKind::Session;
     let location = locate_work(request, enclosing_repository.as_ref());
-    let outer_rules = lineage.within.as_ref().map_or(&[][..], |within| &within.ignore_rules);
-    let mut survey =
-        Survey::scan(request.tree, enclosing_repository, tracked, outer_rules, store, is_session)?;
-    for (repository, state) in survey.repositories.iter_mut().filter(|_| !is_session) {
-        personal::add_global_ignore_rules(repository, state)?;
-        personal::add_global_line_endings(repository, state)?;
-    }
+    let mut survey = survey_tree(store, request, &lineage, enclosing_repository)?;
+    let replaced = as_committed::replace_files(&mut survey, store, kind)?;
+    let notice = replaced.notice().filter(|_| !is_session);
     // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
     // if there is no base, or if the chosen checkpoint is not on this machine.
     let base_checkpoint = request.base.and_then(|base| BaseCheckpoint::choose(store, base));
@@ -168,7 +175,10 @@ fn take_without(
     let (commit_result, early_shared_packs) = thread::scope(|scope| {
         // Hashing all files and packing all history take about equally long, so a first checkpoint does both at once.
         let pack_thread = request.last.is_none().then(|| scope.spawn(prepare_shared_packs));
-        (create_commit(store, request, survey, commit_entries, hasher), pack_thread.map(join_thread))
+        (
+            create_commit(store, request, survey, replaced.files, commit_entries, hasher),
+            pack_thread.map(join_thread),
+        )
     });
     let (mut checkpoint, states) = commit_result?;
     if let Some(last) = request.last.filter(|last| request.base.is_some() && last.commit == checkpoint.commit)
@@ -185,6 +195,7 @@ fn take_without(
             checkpoint,
             new_packs: Vec::new(),
             history: None,
+            notice: None,
         }));
     }
     let (shared_packs, new_history) = early_shared_packs.unwrap_or_else(prepare_shared_packs)?;
@@ -229,7 +240,37 @@ fn take_without(
     }
     follow_base(store, request, &states, &mut checkpoint);
     count_changed_files(store, request, &states, &mut checkpoint);
-    Ok(Some(NewCheckpoint { checkpoint, new_packs, history: new_history }))
+    Ok(Some(NewCheckpoint { checkpoint, new_packs, history: new_history, notice }))
+}
+
+/// Lists the files to record, and the repositories in the work tree.
+fn survey_tree(
+    store: &Store,
+    request: &CheckpointRequest<'_>,
+    lineage: &crate::Lineage,
+    enclosing_repository: Option<Repository>,
+) -> Result<Survey> {
+    // A subdirectory of a repository is restored without `.git`, so git cannot say which files are tracked. The files of the first
+    // checkpoint count as tracked instead, which keeps them in the checkpoint even if they match an ignore rule.
+    let origin_files = (lineage.within.is_some() && is_object_id(&lineage.origin))
+        .then(|| list_tree_files(store.git("ls-tree"), &lineage.origin));
+    let tracked = origin_files.into_iter().flatten().flatten().map(|entry| (entry.path, None)).collect();
+    let is_session = request.agent_dir.is_some();
+    let outer_rules = lineage.within.as_ref().map_or(&[][..], |within| &within.ignore_rules);
+    let mut survey =
+        Survey::scan(request.tree, enclosing_repository, tracked, outer_rules, store, is_session)?;
+    // Nor can git say which of them are only carried.
+    if lineage.within.is_some()
+        && let Some(earlier) = request.base.or(request.last).filter(|earlier| is_object_id(&earlier.commit))
+        && let Ok(manifest) = store.read_manifest(&earlier.commit)
+    {
+        survey.carried.extend(manifest.carried);
+    }
+    for (repository, state) in survey.repositories.iter_mut().filter(|_| !is_session) {
+        personal::add_global_ignore_rules(repository, state)?;
+        personal::add_global_line_endings(repository, state)?;
+    }
+    Ok(survey)
 }
 
 /// A broken worktree must not keep the files from being stored.
@@ -260,46 +301,6 @@ fn follow_base(
     let origin = if is_object_id(&line.origin) { &line.origin } else { &checkpoint.tree };
     if let Some(base) = request.base_rule.and_then(|rule| rule.for_checkpoint(store, states, origin)) {
         line.base = Some(base.into());
-    }
-}
-
-fn count_changed_files(
-    store: &Store,
-    request: &CheckpointRequest<'_>,
-    states: &[RepositoryState],
-    checkpoint: &mut Checkpoint,
-) {
-    let origin = linked::with_fresh_worktrees(store, &checkpoint.line.origin, states);
-    let mut changes = changed_files(store, &origin, &checkpoint.tree).unwrap_or_else(|_| {
-        // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
-        // origin, and `changed_before` keeps the count of files that had changed up to now.
-        checkpoint.line.origin.clone_from(&checkpoint.tree);
-        checkpoint.line.changed_before =
-            request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
-        Vec::new()
-    });
-    if changes.iter().any(|change| change.kind != "modified")
-        && is_object_id(&checkpoint.line.floor)
-        && let Ok(first) = store.read_manifest(&checkpoint.line.floor)
-        && let old = (Side { tree: &origin, repositories: &first.repositories })
-        && let new = (Side { tree: &checkpoint.tree, repositories: states })
-        && let [Ok(from), Ok(to)] = [old.widened_to(new, store), new.widened_to(old, store)]
-        && (from != old.tree || to != new.tree)
-    {
-        changes = changed_files(store, &from, &to).unwrap_or(changes);
-    }
-    if checkpoint.line.location.is_some() {
-        let work = checkpoint.worktree().unwrap_or_default().as_bytes();
-        changes.retain(|change| linked::worktree_of(states, change.path.as_bytes()) == work);
-    }
-    checkpoint.files_changed = checkpoint.line.changed_before.saturating_add(changes.len() as u32);
-    // A session that has done nothing has no change, whatever it began with. One that is back at its first files can differ from its base.
-    let had_change = request.last.or(request.base).is_some_and(|earlier| earlier.files_changed > 0);
-    if (checkpoint.files_changed > 0 || had_change)
-        && let Ok(Some([base, work])) = checkpoint.trees_since_base(store)
-        && let Ok(changes) = changed_files(store, &base, &work)
-    {
-        checkpoint.files_changed = changes.len() as u32;
     }
 }
 
@@ -438,6 +439,7 @@ fn create_commit(
     store: &Store,
     request: &CheckpointRequest<'_>,
     survey: Survey,
+    replaced: Vec<DiskEntry>,
     mut commit_entries: Vec<Entry>,
     mut hasher: Hasher<'_>,
 ) -> Result<(Checkpoint, Vec<RepositoryState>)> {
@@ -449,6 +451,12 @@ fn create_commit(
         request.agent_files.iter().filter(|_| request.agent_dir.is_some()).map(PathBuf::as_path);
     let mut agent_listing = Listing::scan(request.agent_dir.unwrap_or(request.tree), agent_paths);
     databases::store_files(&mut hasher, &mut work_listing, &store.scratch)?;
+    let mut encrypted = BTreeSet::new();
+    if request.agent_dir.is_some() {
+        encrypted.extend(replaced.iter().map(|file| ByteString(file.path.clone())));
+    }
+    work_listing.files.extend(replaced);
+    work_listing.sort();
     hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
     // A path is *withheld* if leaving it out loses work, for example because the file holds a secret or is too large. These
     // reasons are the variants of `LeftOutReason` up to and including `BrokenRepository`.
@@ -458,7 +466,7 @@ fn create_commit(
         repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
         tree: TreeMetadata::from_entries(&work_listing.files, &work_listing.directories),
         agent: TreeMetadata::from_entries(&agent_listing.files, &agent_listing.directories),
-        // Files that git ignores, but that the project has asked to include.
+        encrypted,
         carried: survey.carried,
         withheld: withheld
             .map(|(_, name)| ByteString(name.strip_suffix(b"/").unwrap_or(name).into()))

@@ -5,6 +5,7 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use crate::as_committed::{self, TreeKind};
 use crate::checkout::{Checkout, Destination, Written};
 use crate::config;
 use crate::error::{Error, Result, WithPath};
@@ -21,8 +22,8 @@ use crate::tree_writer::{TreeWriter, create_directory_atomically};
 
 /// Makes `dest` a clone of `source` on a new branch. The clone includes uncommitted work. Of the files that git ignores, it
 /// includes only those that match the `carry` setting in `.stratavore.yaml`. If git is not installed or `source` is not in a
-/// repository, `dest` is a plain copy.
-pub fn clone_work_tree(source: &Path, dest: impl Into<Destination>, branch: &str) -> Result<()> {
+/// repository, `dest` is a plain copy. Returns a [notice](crate::NewCheckpoint::notice) for the person.
+pub fn clone_work_tree(source: &Path, dest: impl Into<Destination>, branch: &str) -> Result<Option<String>> {
     clone_as(source, &dest.into(), branch, Sharing::WithSource)
 }
 
@@ -33,7 +34,7 @@ pub fn clone_for_sandbox(
     dest: &Destination,
     branch: &str,
     shared: &SharedHistory,
-) -> Result<()> {
+) -> Result<Option<String>> {
     clone_as(source, dest, branch, Sharing::ReadOnly(shared))
 }
 
@@ -66,7 +67,12 @@ enum Sharing<'a> {
     ReadOnly(&'a SharedHistory),
 }
 
-fn clone_as(source: &Path, destination: &Destination, branch: &str, sharing: Sharing<'_>) -> Result<()> {
+fn clone_as(
+    source: &Path,
+    destination: &Destination,
+    branch: &str,
+    sharing: Sharing<'_>,
+) -> Result<Option<String>> {
     let dest = &destination.tree;
     let source = source.canonicalize().with_path(source)?;
     let enclosing = match Repository::find_enclosing(&source) {
@@ -74,11 +80,13 @@ fn clone_as(source: &Path, destination: &Destination, branch: &str, sharing: Sha
         other => other?,
     };
     let Some(repository) = enclosing else {
-        return create_directory_atomically(dest, |dir| {
+        create_directory_atomically(dest, |dir| {
             copy_directory(&source, dir, &dir.canonicalize().with_path(dir)?)
-        });
+        })?;
+        return Ok(None);
     };
     let branch_ref = repository.branch_ref(branch)?;
+    let mut notice = None;
     create_directory_atomically(dest, |dir| {
         // Reading a repository's state needs a `Store`, a private git directory for objects. A temporary one is enough here.
         let scratch = crate::tree_writer::temporary_sibling(dir)?;
@@ -96,8 +104,13 @@ fn clone_as(source: &Path, destination: &Destination, branch: &str, sharing: Sha
             return clone.git("checkout-index -a -u").run().map(drop);
         }
         // List the files to copy, and find the repositories: the outer one and any that are nested in it.
-        let Survey { mut listing, repositories, .. } =
+        let mut survey =
             Survey::scan(&source, Some(repository), TrackedPaths::new(), &[], &scratch_store, false)?;
+        let replaced = as_committed::replace_files(&mut survey, &scratch_store, TreeKind::HostDirectory)?;
+        notice = replaced.notice();
+        let Survey { mut listing, repositories, .. } = survey;
+        listing.files.extend(replaced.files);
+        listing.sort();
         // The destination might lie inside the source, and must not be copied into itself.
         let canonical_dir = dir.canonicalize().with_path(dir)?;
         listing.directories.retain(|directory| source.join(bytes_to_path(&directory.path)) != canonical_dir);
@@ -128,7 +141,8 @@ fn clone_as(source: &Path, destination: &Destination, branch: &str, sharing: Sha
         }
         // Set the directories' permissions last, because they might forbid writing.
         writer.finish(metadata)
-    })
+    })?;
+    Ok(notice)
 }
 
 fn copy_file(source: &Path, file: &DiskEntry, writer: &mut TreeWriter) -> Result<()> {

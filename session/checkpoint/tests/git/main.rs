@@ -3,10 +3,13 @@
 #![allow(clippy::unwrap_used, reason = "the lint's exemption for tests misses their builders")]
 
 mod bad_input;
+mod contents;
+mod delivery;
 mod inputs;
 mod large_clones;
 mod merge;
 mod mirror;
+mod oracle;
 mod overlaps;
 mod publish;
 mod pull;
@@ -16,6 +19,7 @@ mod speed;
 mod states;
 mod storage;
 mod times;
+mod upload;
 mod variants;
 mod workflow;
 mod worktree;

@@ -17,7 +17,7 @@ fn only_changed_files_are_read_on_the_laptop_and_in_a_new_tree() {
         ));
         assert_eq!(world.opened_by("a", |world| drop(world.take("a"))), ["ab"], "{index}");
         assert_eq!(
-            world.opened_by("a", |world| clone_work_tree(&world.at("a"), &world.at("c"), "x").unwrap()),
+            world.opened_by("a", |world| drop(clone_work_tree(&world.at("a"), &world.at("c"), "x").unwrap())),
             ["ab"]
         );
         world.restore("b");

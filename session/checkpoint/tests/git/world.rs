@@ -13,6 +13,9 @@ use stratavore_checkpoint::{
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
 pub(crate) const SMALL: &str = "git init -q; mkdir d; echo 1 >f; echo 1 >d/g; save first";
+/// Configures a filter that behaves like git-crypt's in an unlocked clone, and gives it to the files `*.key`.
+pub(crate) const GIT_CRYPT: &str = r#"git config filter.git-crypt.clean 'c=$(cat); printf "\0GITCRYPT\0%.12s" "$(echo "$c" | md5sum)"; echo "$c" | tr a-z b-za'
+    git config filter.git-crypt.smudge 'tail -c +23 | tr b-za a-z'; echo '*.key filter=git-crypt' >>.gitattributes"#;
 
 pub(crate) struct World {
     dir: tempfile::TempDir,
@@ -83,6 +86,29 @@ impl World {
             .try_take(tree, self.base.as_ref())
             .unwrap()
             .expect("the tree has changed since the last checkpoint");
+        self.store(taken)
+    }
+
+    /// Takes the first checkpoint of a session from a person's directory, as the command line does.
+    #[track_caller]
+    pub(crate) fn upload(&mut self, tree: &str) -> NewCheckpoint {
+        let request = CheckpointRequest {
+            tree: &self.at(tree),
+            agent_dir: None,
+            agent_files: &[],
+            base: None,
+            last: None,
+            baseline: None,
+            base_rule: None,
+            histories: &self.histories,
+            secrets: &[],
+        };
+        let taken = self.vault.take_upload(&request, &|_| (), None).unwrap().unwrap();
+        self.root = Some(taken.checkpoint.clone());
+        self.store(taken)
+    }
+
+    fn store(&mut self, taken: NewCheckpoint) -> NewCheckpoint {
         for pack in &taken.new_packs {
             let (from, to) = (self.vault.pack_path(pack), self.at("store").join(&pack.name));
             fs::rename(&from, &to).or_else(|_| fs::copy(&from, &to).map(drop)).unwrap();
