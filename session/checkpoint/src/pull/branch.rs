@@ -17,6 +17,21 @@ fn owners(local: &Repository) -> Result<Vec<(String, String)>> {
     Ok(pairs.map(|(session, branch)| (session.into(), branch.into())).collect())
 }
 
+/// Git cannot have the branch `a/b` beside a branch `a`. Then this returns `a-b`.
+pub(super) fn possible_name(local: &Repository, wanted: &str, notes: &mut Vec<String>) -> Result<String> {
+    for (slash, _) in wanted.match_indices('/') {
+        let other = &wanted[..slash];
+        if local.resolve(&format!("refs/heads/{other}"))?.is_some() {
+            let name = wanted.replace('/', "-");
+            notes.push(format!(
+                "Git cannot have {wanted} beside your branch {other}, so the branch is called {name}."
+            ));
+            return Ok(name);
+        }
+    }
+    Ok(wanted.into())
+}
+
 impl Pull<'_> {
     /// The commits to which pulls of this session have last set their branches, whatever their names.
     pub(super) fn earlier_tips(&self, local: &Repository) -> Result<BTreeSet<String>> {

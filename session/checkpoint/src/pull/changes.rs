@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::{NAMES_MAX, Pull, name_first};
-use crate::Checkpoint;
+use crate::delivery::{Work, differences};
 use crate::error::Result;
 use crate::git::split_at_nul;
 use crate::manifest::SUBMODULE_MODE;
 use crate::repository::Repository;
 use crate::store::{Entry, Files, list_tree_files};
-use crate::workbench::differences;
 
 /// How a pulled commit differs from the commit that the session began with.
 #[derive(Debug, Default)]
@@ -73,17 +72,26 @@ impl Pull<'_> {
     pub(super) fn changes(
         &self,
         local: &Repository,
-        root: &Checkpoint,
+        root: &Work<'_>,
         place: &[u8],
         commit: &str,
     ) -> Result<Changes> {
+        // What git showed as uncommitted. A session that has rewritten its history can lack the commit to compare with.
+        let start = root.deliver(b"").ok().filter(|start| start.head.is_some());
+        let mut uncommitted = BTreeSet::new();
+        if let Some(start) = &start {
+            uncommitted.extend(start.changes.iter().map(|change| &change.new.path));
+            uncommitted.extend(start.unfiltered.iter().map(|file| &file.path));
+        }
+        let root = root.checkpoint;
         let within = root.line.within.as_ref();
-        let first_commit = within.map_or_else(|| self.at_start?.head.as_ref(), |within| within.head.as_ref());
+        let first_commit =
+            within.map_or_else(|| self.at_start()?.head.as_ref(), |within| within.head.as_ref());
         let first_commit = self.checkpoint.line.base.as_ref().map(|base| &base.commit).or(first_commit);
         let subdirectory = within.map_or(&[][..], |within| &within.prefix.0);
         let mut changes = Changes::default();
         let mut add = |file: &Entry, is_edited: bool| {
-            if is_edited {
+            if is_edited || (start.is_some() && !uncommitted.contains(&file.path)) {
                 changes.of_session += 1;
             } else {
                 changes.earlier.push([subdirectory, &file.path].concat());

@@ -1,7 +1,6 @@
 //! Makes the commit at the tip of a pulled branch.
 
-use std::collections::BTreeSet;
-
+use super::history::{History, independent_commits};
 use super::other_work::OwnTips;
 use super::{PULLED_REF_PREFIX, Pull};
 use crate::error::Result;
@@ -12,25 +11,26 @@ use crate::repository::Repository;
 const PULLED_TRAILER: &str = "Stratavore-Pulled: ";
 
 impl Pull<'_> {
-    /// Returns a commit with this tree that descends from `head`, the session's newest commit. It is a new one only if neither its
+    /// Returns a commit with this tree that descends from the heads of `history`. It is a new one only if neither its
     /// parent nor the last pulled commit will do.
     pub(super) fn commit_tree(
         &self,
         local: &Repository,
         tree: &str,
-        head: Option<String>,
+        history: &History,
         notes: &mut Vec<String>,
     ) -> Result<String> {
         let has_tree =
             |commit: &str| Result::Ok(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree));
         let last = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?;
-        let parents = self.parents(local, head.clone())?;
-        let message = self.full_message(parents.iter().find(|parent| Some(*parent) != head.as_ref()));
+        let parents = self.parents(local, &history.heads)?;
+        let message =
+            self.full_message(history, parents.iter().find(|parent| !history.heads.contains(parent)));
         if let [parent] = &parents[..]
             && has_tree(parent)?
         {
             let earlier_pull = self.pulled_parents(local, parent)?.pop();
-            if self.should_reword(local, parent, &self.full_message(earlier_pull.as_ref()))? {
+            if self.should_reword(local, parent, &self.full_message(history, earlier_pull.as_ref()))? {
                 notes.push(format!("The commit keeps its old message, because {} is checked out or merged. To get the new message, switch to a branch without that commit and pull again.", self.branch));
             }
             return Ok(parent.clone());
@@ -63,7 +63,7 @@ impl Pull<'_> {
     }
 
     /// `earlier_pull` is a parent that already has a part of the work which the message describes.
-    fn full_message(&self, earlier_pull: Option<&String>) -> String {
+    fn full_message(&self, history: &History, earlier_pull: Option<&String>) -> String {
         let text = self
             .further_worktree
             .map_or_else(|| self.message.trim_end(), |_| "Save the uncommitted work of a worktree");
@@ -73,8 +73,12 @@ impl Pull<'_> {
             text.rsplit_once("\n\n").filter(|(_, last)| last.lines().all(is_trailer)).unwrap_or((text, ""));
         let sequel =
             earlier_pull.map(|commit| format!("\n\nThe first part of this work is in {commit:.12}."));
+        let mut folded = String::new();
+        if !history.folded.is_empty() {
+            folded = format!("\n\nThis includes the session's commits:\n- {}", history.folded.join("\n- "));
+        }
         let trailers = format!("{trailers}\n{}", self.trailer());
-        format!("{body}{}\n\n{}\n", sequel.unwrap_or_default(), trailers.trim_start())
+        format!("{body}{folded}{}\n\n{}\n", sequel.unwrap_or_default(), trailers.trim_start())
     }
 
     /// It has no character with a meaning in a pattern.
@@ -103,23 +107,16 @@ impl Pull<'_> {
     }
 
     /// An earlier pull that the person has made their own stays in the history. Beside it, the same work would conflict with itself.
-    fn parents(&self, local: &Repository, head: Option<String>) -> Result<Vec<String>> {
-        let tips = self.earlier_tips(local)?;
+    fn parents(&self, local: &Repository, heads: &[String]) -> Result<Vec<String>> {
+        let (tips, mut parents) = (self.earlier_tips(local)?, heads.to_vec());
         if tips.is_empty() {
-            return Ok(Vec::from_iter(head));
-        }
-        let own = OwnTips::read(local)?;
-        let mut parents = Vec::from_iter(head.clone());
-        for tip in &tips {
-            parents.extend(self.newest_kept(local, &own, head.as_ref(), tip)?);
-        }
-        if parents.len() < 2 {
             return Ok(parents);
         }
-        let newest = local.git("merge-base --independent").args(&parents).run_to_string()?;
-        let mut newest = BTreeSet::from_iter(newest.lines());
-        parents.retain(|parent| newest.remove(parent.as_str()));
-        Ok(parents)
+        let own = OwnTips::read(local)?;
+        for tip in &tips {
+            parents.extend(self.newest_kept(local, &own, heads, tip)?);
+        }
+        independent_commits(local, parents)
     }
 
     /// The newest pulled commit up to `tip` that is in the person's own history.
@@ -127,7 +124,7 @@ impl Pull<'_> {
         &self,
         local: &Repository,
         own: &OwnTips,
-        head: Option<&String>,
+        heads: &[String],
         tip: &str,
     ) -> Result<Option<String>> {
         let beyond_head = |arguments: &str, filter: Option<String>| {
@@ -135,7 +132,7 @@ impl Pull<'_> {
                 .git(arguments)
                 .args(filter)
                 .args([tip])
-                .args(head.map(|head| format!("^{head}")))
+                .args(heads.iter().map(|head| format!("^{head}")))
                 .run_to_string()
         };
         // Other commits are of a further branch, or the session has left them. Merging a descendant would undo their work.

@@ -13,7 +13,7 @@ use crate::state::{RepositoryState, STASH_REF};
 const BRANCHES_MAX: usize = 20;
 
 /// The commits at which the person's own refs point. A pulled branch is theirs once they have checked it out or moved it.
-pub(super) struct OwnTips(BTreeSet<String>);
+pub(super) struct OwnTips(pub(super) BTreeSet<String>);
 
 impl OwnTips {
     pub(super) fn read(local: &Repository) -> Result<Self> {
@@ -47,6 +47,7 @@ impl Pull<'_> {
     /// Adds a note for each worktree of a nested repository: its files are in no commit, and it gets no branch.
     pub(super) fn name_inner_worktrees(&self, notes: &mut Vec<String>) {
         let of_inner = self
+            .work
             .manifest
             .repositories
             .iter()
@@ -61,7 +62,7 @@ impl Pull<'_> {
 
     /// The linked worktrees of the top repository, with their names.
     fn worktrees(&self) -> impl Iterator<Item = (&RepositoryState, String)> {
-        self.manifest.repositories.iter().filter(|_| self.checkpoint.line.within.is_none()).filter_map(
+        self.work.manifest.repositories.iter().filter(|_| self.checkpoint.line.within.is_none()).filter_map(
             |state| {
                 let link = state.link.as_ref().filter(|link| link.main.0.is_empty())?;
                 Some((state, lossy_string(&link.name.0)))
@@ -73,7 +74,7 @@ impl Pull<'_> {
     pub(super) fn find_work(&self, local: &Repository) -> Result<Vec<u8>> {
         if self.checkpoint.line.location.is_some() || self.worktrees().next().is_none() {
             let recorded = self.checkpoint.worktree().filter(|_| self.checkpoint.line.within.is_none());
-            return Ok(self.manifest.worktree_of(recorded.unwrap_or_default().as_bytes()).into());
+            return Ok(self.work.manifest.worktree_of(recorded.unwrap_or_default().as_bytes()).into());
         }
         // Earlier releases recorded no location. They pulled a worktree if nothing else had new files.
         let own = OwnTips::read(local)?;
@@ -88,7 +89,7 @@ impl Pull<'_> {
 
     /// Whether the session has left a ref as it came: with its files, or by a pull into the directory that it works in.
     fn is_unchanged(&self, local: &Repository, name: &[u8], id: &String) -> Result<bool> {
-        Ok(self.at_start.is_some_and(|state| state.refs.get(name) == Some(id))
+        Ok(self.at_start().is_some_and(|state| state.refs.get(name) == Some(id))
             || (name.starts_with(b"refs/") && local.resolve(&lossy_string(name))?.as_ref() == Some(id)))
     }
 
@@ -138,11 +139,16 @@ impl Pull<'_> {
                 continue;
             }
             if let Some(branch) = name.0.strip_prefix(b"refs/heads/").map(lossy_string) {
-                let at_branch = RepositoryState { head: Some(id.clone()), lfs: false, ..main.clone() };
-                if work.len() >= BRANCHES_MAX || self.copy_commits(local, position, &at_branch).is_err() {
-                    left.push(format!("the branch {branch}"));
-                } else if own.lack(local, id, Some(&pulled.commit))? {
-                    work.push(("branch", branch, id.clone()));
+                match (work.len() < BRANCHES_MAX).then(|| self.copy_branch(local, position, main, id)) {
+                    None | Some(Err(_)) => left.push(format!("the branch {branch}")),
+                    Some(Ok(Some(refusal))) => {
+                        let path = printable_tail(&refusal.path, 80);
+                        left.insert(0, format!("the branch {branch} (its {path} must not be committed so)"));
+                    }
+                    Some(Ok(None)) if own.lack(local, id, Some(&pulled.commit))? => {
+                        work.push(("branch", branch, id.clone()));
+                    }
+                    Some(Ok(None)) => {}
                 }
             } else if let Some(tag) = name.0.strip_prefix(b"refs/tags/") {
                 left.push(format!("the tag {}", lossy_string(tag)));

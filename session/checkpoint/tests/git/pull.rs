@@ -3,7 +3,7 @@
 use stratavore_checkpoint::{BranchName, Error, PullOptions};
 use stratavore_needs as needs;
 
-use crate::world::{SMALL, World, pull_to};
+use crate::world::{GIT_CRYPT, SMALL, World, pull_to};
 
 /// Sets up a repository with `script`, restores a checkpoint of `from` in `b`, runs the script `work` there and takes another
 /// checkpoint.
@@ -408,4 +408,75 @@ fn a_new_message_rewords_the_commit_unless_it_is_checked_out() {
         assert_eq!(world.sh("a", "git log --format=%s main..s"), subject);
         assert_eq!(pulled.notes.concat().contains("keeps its old message"), has_note, "{pulled:?}");
     }
+}
+
+#[test]
+fn a_branch_called_stratavore_does_not_block_the_default_name() {
+    let world = session_elsewhere(&format!("{SMALL}; git branch stratavore"), "a", "echo 2 >f");
+    let options = PullOptions { branch: BranchName::Preferred("stratavore/web-1".into()), ..pull_to("s") };
+    let pulled = world.pull_with("a", options).unwrap();
+    assert_eq!(
+        (pulled.branch.as_str(), world.sh("a", "git show stratavore-web-1:f").as_str()),
+        ("stratavore-web-1", "2")
+    );
+    assert!(pulled.notes.concat().contains("beside your branch stratavore"), "{pulled:?}");
+}
+
+/// A session whose first checkpoint has the bytes on the person's disk, as release 0.6.0 took it.
+fn session_with_plain_text(from: &str, work: &str) -> World {
+    let script = format!(
+        "{SMALL}; {GIT_CRYPT}; echo plain-text >d/a.key; echo port >d/app.ini; save second; git clone -q . ../locked
+        git update-index --skip-worktree d/app.ini; echo own-password >>d/app.ini
+        cp -a . ../old; git -C ../old config --remove-section filter.git-crypt"
+    );
+    let world = session_elsewhere(&script, from, work);
+    assert!(world.has_stored("plain-text") && world.has_stored("own-password"));
+    world
+}
+
+#[test]
+fn the_plain_text_in_an_old_checkpoint_never_reaches_a_repository() {
+    for (from, work, changed) in [
+        ("old", "echo 2 >f", "f"),
+        ("old", "echo 2 >f; git commit -qam mine", "f"),
+        ("old", "echo 2 >f; git commit -qam mine; git checkout -q HEAD^ d/a.key; git commit -qm undo", "f"),
+        ("old", "echo 2 >f; echo line >>d/app.ini; git commit -qam mine", "f"),
+        ("old", "echo 2 >f; git update-index --no-skip-worktree d/app.ini; git commit -qam mine", "f"),
+        ("old", "git switch -qc side; git commit -qam side; git switch -q main; echo 2 >f", "f"),
+        ("old", "git rm -q .gitattributes; git commit -qm drop", ".gitattributes"),
+        ("old/d", "echo 2 >g; echo line >>app.ini", "d/g"),
+    ] {
+        let world = session_with_plain_text(from, work);
+        for repository in ["a", "locked"] {
+            let notes = world.pull(repository).unwrap().notes.concat();
+            assert_eq!(world.sh(repository, "git diff --name-only main s"), changed, "{work}: {notes}");
+            let objects = world.sh(repository, "git cat-file --batch-all-objects --batch");
+            assert!(!objects.contains("plain-text") && !objects.contains("own-password"), "{work}: {notes}");
+            assert!(!notes.contains("when the session began"), "{work}: {notes}");
+        }
+    }
+}
+
+#[test]
+fn commits_with_plain_text_are_folded_into_one_that_the_persons_filter_encrypts() {
+    let work = "echo more >>d/a.key; git commit -qam 'Add a key'; echo 2 >f; git commit -qam 'Use it'";
+    let mut world = session_with_plain_text("old", work);
+    let pulled = world.pull("a").unwrap();
+    assert!(pulled.notes.concat().contains("folded into one, because d/a.key"), "{pulled:?}");
+    assert_eq!(
+        world.sh("a", "git rev-list --count main..s; git cat-file --filters s:d/a.key"),
+        "1\nplain-text\nmore"
+    );
+    assert!(world.sh("a", "git log -1 s --format=%b").contains("- Add a key\n- Use it"));
+    assert_eq!(world.pull("a").unwrap(), pulled);
+
+    let notes = world.pull("locked").unwrap().notes.concat();
+    assert!(notes.contains("git would not encrypt it here: d/a.key"), "{notes}");
+    assert_eq!(world.sh("locked", "git diff --name-only main s"), "f");
+
+    world.sh("a", "git merge -q s");
+    world.sh("b", "echo 3 >f; git commit -qam later");
+    world.take("b");
+    world.pull("a").unwrap();
+    assert_eq!(world.sh("a", "git merge -q --ff-only s; cat f"), "3");
 }
