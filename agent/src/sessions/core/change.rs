@@ -247,7 +247,8 @@ impl History {
             old_tests: evidence.map(OldTests::of).unwrap_or_default(),
         };
         let results = &self.change.results;
-        if let Some(earlier) = results.iter().rfind(|earlier| earlier.tree == checked.tree).or(results.back())
+        if let Some(earlier) =
+            results.iter().rfind(|earlier| earlier.tree == checked.tree).or_else(|| results.back())
         {
             checked.keep_old_failure(earlier, !self.test_changes.edited.is_empty());
         }
