@@ -100,7 +100,8 @@ impl<'a> Planning<'a> {
     pub(in crate::sessions) fn end(&self) -> io::Result<()> {
         let Some(_lock) = self.lock()? else { return Ok(()) };
         let discarded = self.discard();
-        discarded.and(File::create(self.path(ENDED_FILE)).map(drop))
+        File::create(self.path(ENDED_FILE))?;
+        discarded
     }
 
     pub(in crate::sessions) fn has_edits(&self) -> io::Result<bool> {
