@@ -59,8 +59,13 @@ fn a_checkpoint_has_the_bytes_on_the_disk_whatever_the_index_says() {
         let mut world = World::new(&format!("{FILES}; {before}; save first; {SETTLE}; {after}; sleep 0.1"));
         world.take("a");
         world.restore("b");
-        clone_work_tree(&world.at("a"), &world.at("c"), "x").unwrap();
-        assert!(["b", "c"].iter().all(|tree| world.files(tree) == world.files("a")), "{before}; {after}");
+        assert_eq!(world.files("b"), world.files("a"), "{before}; {after}");
+        // A clone of a person's directory has hidden and filtered files as they are committed, and says so.
+        let notice = clone_work_tree(&world.at("a"), &world.at("c"), "x").unwrap();
+        let is_replaced =
+            after.contains("-unchanged") || after.contains("-worktree") || before.contains("filter=");
+        assert_eq!(notice.is_some(), is_replaced, "{before}; {after}");
+        assert_eq!(world.files("c") != world.files("a"), is_replaced, "{before}; {after}");
     }
 }
 
