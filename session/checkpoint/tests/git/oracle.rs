@@ -111,7 +111,7 @@ static FEATURES: [Feature; 19] = [
     },
     Feature {
         afterwards: "git update-index --skip-worktree *; echo private >>other",
-        fates: &[(Append, HIDDEN), (Chmod, HIDDEN)],
+        fates: &[(Append, HIDDEN), (Delete, HIDDEN), (Chmod, HIDDEN)],
         ..feature("skipped", "")
     },
     Feature {
@@ -296,13 +296,13 @@ impl Case {
                 refusals.map(|refusal| format!("{} {:?}", refusal.path.escape_ascii(), refusal.cause));
             assert_eq!(BTreeSet::from_iter(refusals), self.expected_refusals());
 
-            // What is refused is missing from the branch, and named.
+            // What is refused is missing from the branch. The notes name its folder, if not every file.
             let notes = world.pull("a").unwrap().notes.concat();
             assert_eq!(world.sh("a", &format!("{LIST}; list s")), expected, "{notes}");
             assert!(!notes.contains("when the session began"), "{notes}");
             assert!(!world.sh("a", "git cat-file --batch-all-objects --batch").contains("private"));
             for refusal in self.expected_refusals() {
-                assert!(notes.contains(refusal.split(' ').next().unwrap()), "{refusal}: {notes}");
+                assert!(notes.contains(refusal.split_inclusive('/').next().unwrap()), "{refusal}: {notes}");
             }
 
             let sides = Sides { first: first.clone(), last, base_tip: None };
