@@ -5,12 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::delivery::Work;
 use crate::error::{Error, Result};
 use crate::git::{is_object_id, lossy_string};
 use crate::state::RepositoryState;
 use crate::store::Store;
 use crate::vault::{Need, Skipped};
-use crate::workbench::Work;
 use crate::{Checkpoint, Vault};
 
 /// The commit that a change builds on.
@@ -116,12 +116,14 @@ impl Checkpoint {
         self
     }
 
-    /// The trees of [`Self::moved_base`] and of a commit with all of the work.
+    /// The trees of [`Self::moved_base`] and of what is delivered.
     pub(crate) fn trees_since_base(&self, store: &Store) -> Result<Option<[String; 2]>> {
         let Some(base) = self.moved_base() else { return Ok(None) };
         let work = Work::read(store, self)?;
-        let Some((state, head)) = work.repository(b"") else { return Ok(None) };
-        Ok(Some([tree_of(store, base)?, work.tree_to_commit(state, head)?]))
+        if work.repository(b"").is_none() {
+            return Ok(None);
+        }
+        Ok(Some([tree_of(store, base)?, work.deliver(b"")?.tree(store)?]))
     }
 }
 

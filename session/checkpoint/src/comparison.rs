@@ -8,19 +8,19 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use stratavore_test_report::{ChangedLines, DIFF_OPTIONS, with_rust_tests};
 
+use crate::delivery::{ABSENT, Difference, Likeness, Work, differences, edited_tree};
 use crate::error::{Error, Result, WithPath};
 use crate::file_kinds::{FileKind, is_lock_file, lists_dependencies};
 use crate::git::{is_object_id, lossy_string};
-use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE, TreeMetadata};
+use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE};
 use crate::store::{Entry, Store};
 use crate::test_changes::{
     Role, directories, is_of_new_package, is_ordinary_test, is_test, only_adds, role_of, rust_tests,
     settings_for,
 };
-use crate::tree_writer::ancestors;
-use crate::variant::{Overlay, Variant};
-use crate::vault::Need;
-use crate::workbench::{ABSENT, Difference, Stage, Work, differences, merge_base};
+use crate::variant::{Form, Overlay, Variant};
+use crate::vault::{Need, Skipped};
+use crate::workbench::merge_base;
 use crate::{CheckSettings, Checkpoint, Vault, test_settings};
 
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -78,8 +78,7 @@ pub(crate) struct Diff {
     pub(crate) old: String,
     pub(crate) new: String,
     pub(crate) files: Vec<Difference>,
-    /// Undoes what the last checkpoint has, and a commit lacks.
-    pub(crate) unpublished: Vec<Entry>,
+    pub(crate) form: Form,
 }
 
 impl Vault {
@@ -89,15 +88,11 @@ impl Vault {
         if last.worktree().is_some() {
             return Err(Error::Incomparable("the work is in a linked worktree"));
         }
-        let (_, before) = self.load(first, Need::Files)?;
-        let (store, after) = self.load(last, Need::Heads)?;
-        let empty = new_empty_directories(&before.tree, &after.tree, last.tree.len());
-        let since_start = differences(&store, &[&first.tree, &last.tree])?;
+        let (store, _) = self.load(last, Need::Heads)?;
         let work = Work::read(&store, last)?;
-        let repository = work.repository(b"");
-        let (state, old, new) = if let Some(tip) = base_tip {
-            let (state, head) = repository.ok_or(Error::Incomparable("the tree has no commit"))?;
-            if work.has_uncommitted(state, head)? {
+        let (form, [old, new]) = if let Some(tip) = base_tip {
+            let (_, head) = work.repository(b"").ok_or(Error::Incomparable("the tree has no commit"))?;
+            if work.deliver(b"")?.has_uncommitted() {
                 return Err(Error::Incomparable("files have changed after the commit"));
             }
             let fork = match &last.line.base {
@@ -105,45 +100,37 @@ impl Vault {
                 None => is_object_id(tip).then(|| merge_base(&store, head, tip)).transpose()?.flatten(),
             };
             let fork = fork.ok_or(Error::Incomparable("the commit does not build on the base branch"))?;
-            (state, fork, head.to_owned())
-        } else if let Some(((state, _), [old, new])) = repository.zip(last.trees_since_base(&store)?) {
-            (state, old, new)
+            (Form::Committed, [fork, head.to_owned()])
+        } else if let Some(trees) = last.trees_since_base(&store)? {
+            (Form::Committed, trees)
         } else {
-            let [old, new] = [first, last].map(|side| side.tree.clone());
-            return Ok(Diff { store, old, new, files: since_start, unpublished: empty });
+            (Form::OnDisk, self.load_pair(first, last, Skipped::Kept)?.1)
         };
-        let committed = store.files(&new)?;
-        let carried = since_start
-            .into_iter()
-            .map(|file| file.old)
-            .filter(|file| work.is_carried(&file.path) && !committed.contains_key(&file.path));
-        let is_hidden =
-            |path: &[u8]| state.index.skipped.contains(path) || state.index.assumed.contains(path);
-        let hidden = differences(&store, &[&new, &last.tree])?
-            .into_iter()
-            .map(|file| file.old)
-            .filter(|file| is_hidden(&file.path) && file.mode != SUBMODULE_MODE);
-        let unpublished = empty.into_iter().chain(carried).chain(hidden).collect();
-        let files = differences(&store, &[&old, &new])?;
-        Ok(Diff { store, old, new, files, unpublished })
+        let mut files = differences(&store, &[&old, &new])?;
+        files.retain(|file| work.manifest.worktree_of(&file.new.path).is_empty());
+        Ok(Diff { store, old, new, files, form })
     }
 
     pub fn compare(&self, sides: &Sides, checks: &CheckSettings) -> Result<Comparison> {
         let _lock = self.lock()?;
-        let Diff { store, old, new, files, unpublished } = self.read_diff(sides)?;
+        let Diff { store, old, new, files, form } = self.read_diff(sides)?;
         let of_base = store.files(&old)?;
         let mut checks = checks.clone();
         for package in read_texts(&store, of_base.get(&b"package.json"[..]))?.values() {
             checks.commands.extend(test_settings::called_scripts(package, &checks.commands));
         }
-        let stage = Stage::of(&store, &sides.last.tree)?;
-        stage.set(unpublished.iter().chain(files.iter().map(|file| &file.old)))?;
+        let work = Work::read(&store, &sides.last)?;
+        let masked = work.masked_files()?;
+        let to_base = Vec::from_iter(masked.iter().chain(files.iter().map(|file| &file.old)).cloned());
+        let base_tree = edited_tree(&store, &work.derive(Likeness::Clone)?.tree, &to_base)?;
+        let mut unmasked = Overlay::of(Form::OnDisk, &masked);
+        unmasked.form = form;
         let mut comparison = Comparison {
             commit: sides.base_tip.as_ref().map(|_| new),
             base_commit: sides.base_tip.as_ref().map(|_| old),
-            base_tree: stage.git("write-tree --missing-ok").run_to_string()?,
+            base_tree,
             digest: (!files.is_empty()).then(|| digest(&files)),
-            overlays: Variant::ALL.map(|variant| (variant, Overlay::of(&unpublished))).into(),
+            overlays: Variant::ALL.map(|variant| (variant, unmasked.clone())).into(),
             has_test_files: of_base.keys().any(|path| is_test(&lossy_string(path), &checks)),
             ..Comparison::default()
         };
@@ -282,14 +269,6 @@ impl Comparison {
         }
         if file.old.mode == ABSENT { &mut self.added } else { &mut self.edited }.push(path);
     }
-}
-
-/// Entries that remove them. A checkpoint holds such directories, but neither a pull request nor a pulled branch does.
-fn new_empty_directories(before: &TreeMetadata, after: &TreeMetadata, id_length: usize) -> Vec<Entry> {
-    let old = BTreeSet::from_iter(before.empty.iter().map(|path| &path.0[..]));
-    let is_new = |path: &&[u8]| !ancestors(path).chain([*path]).any(|folder| old.contains(folder));
-    let removal = |path: &[u8]| Entry { path: path.into(), mode: ABSENT, id: "0".repeat(id_length) };
-    after.empty.iter().map(|path| &path.0[..]).filter(is_new).map(removal).collect()
 }
 
 /// The part of a source file that is tests.

@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use serde::{Deserialize, Serialize};
 
 use crate::checkout::Written;
+use crate::delivery::SetupEdits;
 use crate::error::{Result, WithPath};
 use crate::git::{join_terminated, lossy_string, split_at_nul, split_once};
 use crate::manifest::{ByteString, SUBMODULE_MODE};
@@ -36,6 +37,9 @@ pub(crate) struct Index {
     pub(crate) assumed: BTreeSet<ByteString>,
     /// Paths with the `skip-worktree` flag.
     pub(crate) skipped: BTreeSet<ByteString>,
+    /// Like the flags, they say which files are not committed as they are on the disk.
+    #[serde(default, skip_serializing_if = "SetupEdits::is_empty")]
+    pub(crate) setup_edits: SetupEdits,
 }
 
 /// Parses a record of `git ls-files --stage` into the path and its entry.
@@ -103,7 +107,7 @@ impl Index {
         );
         let output = output?;
         let changed = parse_raw_diff(&output);
-        let mut index = Self::default();
+        let mut index = Self { setup_edits: SetupEdits::read(repository), ..Self::default() };
         index.staged.extend(changed.keys().map(|path| (ByteString(path.to_vec()), Vec::new())));
         let listing = listing?;
         let mut tracked = TrackedPaths::with_capacity(listing.len() / 64);
@@ -141,10 +145,11 @@ impl Index {
 
     /// The blobs that the index needs besides those of HEAD.
     pub(crate) fn extra_blobs(&self) -> impl Iterator<Item = Entry> {
-        self.staged.iter().chain(&self.resolved).flat_map(|(path, entries)| {
+        let staged = self.staged.iter().chain(&self.resolved).flat_map(|(path, entries)| {
             let blobs = entries.iter().filter(|(mode, ..)| *mode != SUBMODULE_MODE);
             blobs.map(|(mode, id, _)| Entry { path: path.0.clone(), mode: *mode, id: id.clone() })
-        })
+        });
+        staged.chain(self.setup_edits.blobs())
     }
 
     /// Forgets the staged change of `path`, along with its resolve-undo data and its flags.
@@ -153,6 +158,7 @@ impl Index {
         self.resolved.remove(path);
         self.assumed.remove(path);
         self.skipped.remove(path);
+        self.setup_edits.forget(path);
     }
 
     /// Writes the index into a newly created repository whose work tree files are already in place. `prefix` is its
@@ -210,6 +216,7 @@ impl Index {
             join_terminated(&self.assumed, b'\0'),
         )?;
         run_if_any_input("update-index -z --skip-worktree --stdin", join_terminated(&self.skipped, b'\0'))?;
+        self.setup_edits.write(repository)?;
         record_times(repository, written, prefix)
     }
 }

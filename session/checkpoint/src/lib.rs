@@ -8,7 +8,7 @@
 //!
 //! To take a checkpoint, the module `survey` selects the files, and `state` reads the git state of each repository. `hash` stores
 //! the files as git objects. `history` then builds the packs that all sessions of a project share, and `pack` builds the
-//! session's own packs. To use a checkpoint on another machine, the caller first adds its packs to a vault there.
+//! session's own packs. `delivery` decides which of the files become a commit. To use a checkpoint on another machine, the caller first adds its packs to a vault there.
 //!
 //! A checkpoint usually builds on an earlier one, its *base*: it reuses the base's packs and adds only the objects that they
 //! lack. A *full* checkpoint has no base.
@@ -17,6 +17,7 @@
 //! files) and `manifest` (all metadata). For the Nth repository it also contains `lfs/N/` (git-lfs objects) and, if that
 //! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects).
 
+mod as_committed;
 mod base;
 mod beside;
 mod changed_texts;
@@ -24,7 +25,9 @@ mod checkout;
 pub mod commit;
 mod comparison;
 mod config;
+mod contents;
 mod databases;
+mod delivery;
 mod error;
 mod file_kinds;
 mod git;
@@ -77,6 +80,12 @@ pub use beside::{WORKSPACE_MARKER, place_worktrees, set_aside, worktree_label};
 pub use changed_texts::ChangedText;
 pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};
+pub use contents::tree::{complete_tree, follow_submodules, prepare_merge, withdraw_lfs};
+pub use contents::{Route as SupplyRoute, Supplier};
+pub use delivery::{
+    BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, Reason, Refusal, Route, forget_setup_edits,
+    note_start,
+};
 pub use error::{CheckoutObstacle, Error, Result};
 pub use file_kinds::FileKind;
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
@@ -85,7 +94,7 @@ pub use location::{Baseline, WorkLocation, locate_work, work_directory};
 pub use merge::{
     CONFLICT_LIST, Conflict, MergePlan, Merged, Side, TaskRun, Tip, record_conflicts, unresolved_conflicts,
 };
-pub use mirror::{Mirror, Refs, Remote, RemoteBranch};
+pub use mirror::{Anonymous, Mirror, Refs, Remote, RemoteBranch};
 pub use patches::{FileSummary, Patches};
 pub use pull::{BranchName, PullOptions};
 pub use secrets::Secrets;
@@ -166,7 +175,7 @@ pub struct Checkpoint {
     pub tree: String,
     /// All packs that a restore needs, in order.
     pub packs: Vec<Pack>,
-    /// How many files differ from the session's first checkpoint, or from [`Self::moved_base`].
+    /// How many delivered files differ from the session's first checkpoint, or from [`Self::moved_base`].
     pub files_changed: u32,
     /// Descriptions of at most 20 paths that were left out, the most unexpected first.
     pub left_out: Vec<String>,
@@ -190,6 +199,9 @@ impl Checkpoint {
 pub struct Lineage {
     /// The git tree against which changed files are counted. Normally this is the tree of the session's first checkpoint.
     origin: String,
+    /// The commit of the checkpoint that has the tree `origin`, if not all of that may be delivered.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    origin_commit: String,
     /// How many files had changed before `origin` was chosen. It is 0 unless the first checkpoint's tree was unavailable on some
     /// machine, so that a later tree had to become `origin`.
     changed_before: u32,
@@ -255,6 +267,9 @@ pub struct NewCheckpoint {
     pub new_packs: Vec<Pack>,
     /// The new shared pack, if one was needed. Of a large history it is the last part, and needs the others.
     pub history: Option<History>,
+    /// Tells a person which of their files the session gets from git instead of from the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub notice: Option<String>,
 }
 
 impl NewCheckpoint {

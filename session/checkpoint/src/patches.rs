@@ -3,11 +3,11 @@
 use std::io::Read;
 
 use crate::Checkpoint;
+use crate::delivery::Work;
 use crate::error::{Result, WithPath, damaged_error};
 use crate::git::{Git, bytes_to_path, lossy_string, split_at_nul};
 use crate::store::Store;
 use crate::vault::{Skipped, Vault, only_work};
-use crate::workbench::{Work, differences};
 
 /// What has happened to one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,9 +68,10 @@ impl Patches {
     /// The paths that a commit of all work in `checkpoint` would change. It must be one of the two.
     pub fn uncommitted_paths(&self, checkpoint: &Checkpoint) -> Result<Vec<String>> {
         let work = Work::read(&self.store, checkpoint)?;
-        let Some((state, head)) = work.repository(b"") else { return Ok(Vec::new()) };
-        let files = differences(&self.store, &[head, &work.tree_to_commit(state, head)?])?;
-        Ok(files.iter().map(|file| lossy_string(&file.new.path)).collect())
+        if work.repository(b"").is_none() {
+            return Ok(Vec::new());
+        }
+        Ok(work.deliver(b"")?.changes.iter().map(|file| lossy_string(&file.new.path)).collect())
     }
 
     /// In the order of the patch.

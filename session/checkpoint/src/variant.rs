@@ -1,5 +1,6 @@
-//! Writes a task's files with some of them as its base has them.
+//! Writes a task's files as a clone of its commit has them, with some of them as its base has them.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -7,13 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkout::Destination;
 use crate::comparison::{Diff, Sides};
+use crate::contents::tree::{git_with_lfs_filter, restore_lfs_files};
+use crate::delivery::{ABSENT, Work};
 use crate::error::Result;
 use crate::git::{bytes_to_path, is_object_id, join_terminated};
 use crate::manifest::{FILE, SUBMODULE_MODE, TreeMetadata};
 use crate::repository::Repository;
 use crate::store::Entry;
 use crate::tree_writer::{TreeWriter, ancestors, check_path_allowed};
-use crate::workbench::ABSENT;
 use crate::{Checkpoint, SharedHistory, Vault};
 
 /// In the reviewer's copy of the tree, like the next two.
@@ -37,39 +39,54 @@ impl Variant {
     pub const ALL: [Self; 4] = [Self::Change, Self::Base, Self::NewTests, Self::OldTests];
 }
 
-/// The paths in which a tree differs from a checkpoint. Of two entries for one path, the last counts.
+/// How the blobs of a comparison hold their files. Line endings and Git LFS make the two differ.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Form {
+    #[default]
+    OnDisk,
+    Committed,
+}
+
+/// The paths in which a tree differs from what a checkpoint delivers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overlay(Vec<(Vec<u8>, Content)>);
+pub struct Overlay {
+    /// Of two entries for one path, the last counts.
+    files: Vec<(Vec<u8>, Content)>,
+    /// That of the blobs which are put from now on.
+    pub(crate) form: Form,
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum Content {
     Absent,
-    Blob { mode: u32, id: String },
+    Blob { mode: u32, id: String, form: Form },
     Text(String),
 }
 
 impl Overlay {
-    pub(crate) fn of<'a>(files: impl IntoIterator<Item = &'a Entry>) -> Self {
-        let mut overlay = Self::default();
-        files.into_iter().for_each(|file| overlay.put(file));
+    pub(crate) fn of<'a>(form: Form, files: impl IntoIterator<Item = &'a Entry>) -> Self {
+        let mut overlay = Self { files: Vec::new(), form };
+        for file in files {
+            overlay.put(file);
+        }
         overlay
     }
 
     pub(crate) fn put(&mut self, file: &Entry) {
         let content = match file.mode {
             ABSENT | SUBMODULE_MODE => Content::Absent,
-            mode => Content::Blob { mode, id: file.id.clone() },
+            mode => Content::Blob { mode, id: file.id.clone(), form: self.form },
         };
-        self.0.push((file.path.clone(), content));
+        self.files.push((file.path.clone(), content));
     }
 
     pub fn put_text(&mut self, path: &[u8], text: String) {
-        self.0.push((path.into(), Content::Text(text)));
+        self.files.push((path.into(), Content::Text(text)));
     }
 }
 
 impl Vault {
-    /// Like [`Self::restore_sharing`], with `overlay` on top.
+    /// Restores what the checkpoint [delivers](Self::as_delivered), with `overlay` on top.
     fn restore_with(
         &self,
         checkpoint: &Checkpoint,
@@ -78,23 +95,28 @@ impl Vault {
         shared: Option<&SharedHistory>,
     ) -> Result<()> {
         let tree = &destination.tree;
-        self.restore_sharing(checkpoint, destination.clone(), shared, &|_| ())?;
-        if overlay.0.is_empty() {
+        self.restore_sharing(&self.as_delivered(checkpoint)?, destination.clone(), shared, &|_| ())?;
+        if overlay.files.is_empty() {
             return Ok(());
         }
         let _lock = self.lock()?;
-        let files = std::collections::BTreeMap::from_iter(overlay.0.iter().cloned());
+        let files = BTreeMap::from_iter(overlay.files.iter().cloned());
         files.keys().try_for_each(|path| remove(tree, path))?;
         let mut writer = TreeWriter::for_directory_in_use(tree)?;
-        let mut blobs = Vec::new();
+        let (mut blobs, mut committed) = (Vec::new(), Vec::new());
         for (path, content) in files {
             match content {
                 Content::Absent => {}
-                Content::Blob { mode, id } => blobs.push(Entry { path, mode, id }),
+                Content::Blob { mode, id, form: Form::OnDisk } => blobs.push(Entry { path, mode, id }),
+                Content::Blob { mode, id, form: Form::Committed } => committed.push(Entry { path, mode, id }),
                 Content::Text(text) => writer.write_file(&path, FILE, 0o644, &mut text.as_bytes())?,
             }
         }
         let store = self.open_store_for(checkpoint)?;
+        if !committed.is_empty() {
+            Work::read(&store, checkpoint)?.check_out(b"", &checkpoint.tree, &mut committed)?;
+            blobs.extend(committed);
+        }
         writer.write_entries(&store, &blobs, &TreeMetadata::with_default_permissions(), &|_| ())
     }
 
@@ -109,7 +131,9 @@ impl Vault {
     ) -> Result<()> {
         let tree = &destination.tree;
         self.restore_with(checkpoint, overlay, destination, shared)?;
-        Repository::open_work_tree(tree)?.map_or(Ok(()), |repository| commit(&repository, overlay))
+        let Some(repository) = Repository::open_work_tree(tree)? else { return Ok(()) };
+        commit(&repository, overlay)?;
+        restore_lfs_files(&repository)
     }
 
     /// Writes the change for a reviewer, with the task and the patch. The author's edits of the files for which `is_setting` is true are
@@ -125,14 +149,14 @@ impl Vault {
     ) -> Result<()> {
         let tree = &destination.tree;
         let lock = self.lock()?;
-        let Diff { store, old, new, files, unpublished } = self.read_diff(sides)?;
+        let Diff { store, old, new, files, form } = self.read_diff(sides)?;
         let is_guide = |path: &[u8]| path.eq_ignore_ascii_case(REVIEW_GUIDE.as_bytes());
         let undone = files
             .iter()
             .map(|file| &file.old)
             .filter(|file| is_setting(bytes_to_path(&file.path)) || is_guide(&file.path));
-        let mut overlay = Overlay::of(unpublished.iter().chain(undone));
-        overlay.0.push((REVIEW_GUIDE.into(), Content::Absent));
+        let mut overlay = Overlay::of(form, undone);
+        overlay.files.push((REVIEW_GUIDE.into(), Content::Absent));
         let of_base = store.files(trusted.filter(|id| is_object_id(id)).unwrap_or(&old))?;
         if let Some(mut guide) = of_base.values().find(|file| is_guide(&file.path)) {
             // A link would lead to the author's version of its target.
@@ -164,11 +188,11 @@ fn remove(tree: &Path, path: &[u8]) -> Result<()> {
 }
 
 fn commit(repository: &Repository, overlay: &Overlay) -> Result<()> {
-    let git = |arguments| repository.git_without_filters(arguments);
+    let git = |arguments| git_with_lfs_filter(repository, arguments);
     let update = "update-index --add --remove --replace -z --stdin";
-    if !overlay.0.is_empty() {
+    if !overlay.files.is_empty() {
         // These can be ignored files. Git refuses a path inside a submodule, whose checks then see it as changed.
-        git(update).run_with_input(&join_terminated(overlay.0.iter().map(|(path, _)| path), 0)).ok();
+        git(update).run_with_input(&join_terminated(overlay.files.iter().map(|(path, _)| path), 0)).ok();
     }
     let changed = git("ls-files -z --modified --others --deduplicate --exclude-standard").run()?;
     if !changed.is_empty() {

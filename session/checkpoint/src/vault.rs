@@ -12,6 +12,7 @@ use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use crate::delivery::{DERIVED, Work};
 use crate::error::{Error, Result, WithPath, damaged_error};
 use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, split_at_nul};
 use crate::history::without_tips;
@@ -239,9 +240,14 @@ impl Vault {
             [Format::Sha1, Format::Sha256].into_iter().filter(|format| self.dir.join(format.name()).exists())
         {
             let store = Store::open(&self.dir, format)?;
-            // A checkpoint needs two objects besides its own commit. `floor` is the commit of the latest full checkpoint, which
+            // A checkpoint needs other objects besides its own commit. `floor` is the commit of the latest full checkpoint, which
             // is one that reuses no earlier checkpoint's packs. `origin` is the tree against which changed files are counted.
-            let roots = keep.iter().flat_map(|kept| [&kept.commit, &kept.line.floor, &kept.line.origin]);
+            let roots = keep.iter().flat_map(|kept| {
+                [&kept.commit, &kept.line.floor, &kept.line.origin, &kept.line.origin_commit]
+            });
+            // A restore of it may be about to begin.
+            let derived = fs::read_to_string(store.dir.join(DERIVED)).ok();
+            let roots = roots.chain(&derived);
             let mut roots = store.existing_ids(
                 roots.filter(|id| id.len() == format.id_hex_digits() && is_object_id(id)),
                 None,
@@ -257,7 +263,7 @@ impl Vault {
         Ok(())
     }
 
-    /// Loads two checkpoints, and returns the trees to compare.
+    /// Loads two checkpoints, and returns the trees to compare. They lack what is not delivered.
     pub(crate) fn load_pair(
         &self,
         from: &Checkpoint,
@@ -265,15 +271,19 @@ impl Vault {
         skipped: Skipped,
     ) -> Result<(Store, [String; 2])> {
         // After a restore, only the packs of the later checkpoint may have the earlier.
-        let (store, later) = self.load(to, Need::Files)?;
-        let (_, earlier) = self.load(from, Need::Files)?;
-        let old = Side { tree: &from.tree, repositories: &earlier.repositories };
-        let new = Side { tree: &to.tree, repositories: &later.repositories };
+        let (store, _) = self.load(to, Need::Files)?;
+        self.load(from, Need::Files)?;
+        let (earlier, later) = (Work::read(&store, from)?, Work::read(&store, to)?);
+        let (old_files, new_files) = (earlier.delivered_files()?, later.delivered_files()?);
+        let old = Side { tree: &old_files, repositories: &earlier.manifest.repositories };
+        let new = Side { tree: &new_files, repositories: &later.manifest.repositories };
+        let old_tree = old.widened_to(new, &store)?;
         let new_tree = match skipped {
             Skipped::Kept => new.widened_to(old, &store)?,
-            Skipped::Deleted => to.tree.clone(),
+            Skipped::Deleted => new_files.clone(),
         };
-        let trees = [(old.widened_to(new, &store)?, new), (new_tree, old)]
+        let new_tree = later.without_idle_changes(&old_tree, &new_tree)?;
+        let trees = [(old_tree, new), (new_tree, old)]
             .map(|(tree, other)| crate::linked::with_fresh_worktrees(&store, &tree, other.repositories));
         // The files of the worktree with the work get the paths that they are pulled under, unless that would hide other changes.
         if let Some(worktree) = to.worktree()
@@ -294,7 +304,7 @@ impl Vault {
         Ok((store, trees))
     }
 
-    /// The files that differ between the work trees of two checkpoints.
+    /// The delivered files that differ between the work trees of two checkpoints.
     pub fn changed_files(&self, from: &Checkpoint, to: &Checkpoint) -> Result<Vec<Change>> {
         self.patches(from, to)?.changed_files()
     }

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Graph, Named, Outcome};
 use super::{Merger, Tip};
+use crate::delivery::Work;
 use crate::error::{Result, damaged_error};
 use crate::store::Files;
-use crate::workbench::Work;
 
 /// The id of a file's bytes in a work tree, by its path and its id in a commit. Line ends and filters make the two differ.
 type Conversions = BTreeMap<(Vec<u8>, String), String>;
@@ -135,8 +135,8 @@ impl Merger<'_> {
         for at in self.roots() {
             let work = Work::read(self.store, &self.plan.snapshots[at].checkpoint)?;
             let repository = work.repository(prefix).filter(|_| work.checkpoint.worktree().is_none());
-            let Some((state, head)) = repository else { continue };
-            for (path, file) in self.store.files(&work.tree_to_commit(state, head)?)? {
+            let Some((state, _)) = repository else { continue };
+            for (path, file) in self.store.files(&work.deliver(prefix)?.tree(self.store)?)? {
                 // Git does not look at such a file, so a difference is an edit.
                 if state.index.assumed.contains(&path[..]) || state.index.skipped.contains(&path[..]) {
                     continue;

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use tempfile::TempPath;
 
 use super::conflicts::{Conflict, LABEL_PREFIX};
+use crate::delivery::Stage;
 use crate::error::{Result, damaged_error};
 use crate::git::{Git, bytes_to_path, is_object_id, join_terminated, lossy_string};
 use crate::index::parse_entry;
 use crate::manifest::SUBMODULE_MODE;
 use crate::store::{Entry, Files, Store};
-use crate::workbench::Stage;
 
 /// Later than every real commit, since git walks by date. It is fixed, so that equal files give equal commits.
 const SNAPSHOT_TIME: u64 = 4_000_000_000;

@@ -1,4 +1,4 @@
-//! Merges the work of a task's predecessors as `git merge` would if each had committed everything (rule W2).
+//! Merges the work of a task's predecessors as `git merge` would if each had committed all that it delivers (rule W2).
 //!
 //! The merge happens in the vault, on the bytes of the work trees, so it needs no repository and runs no filter or driver. Its result
 //! is a checkpoint, whose HEAD contains the commits of all predecessors and in which their uncommitted work is still uncommitted.
@@ -20,6 +20,7 @@ use self::graph::Graph;
 pub use self::migration::Side;
 pub use self::plan::{MergePlan, TaskRun, Tip};
 use self::source::Source;
+use crate::delivery::{Likeness, Work};
 use crate::error::{Result, damaged_error};
 use crate::git::{is_object_id, join_terminated, lossy_string};
 use crate::manifest::{ByteString, Manifest, TreeMetadata};
@@ -51,6 +52,7 @@ impl Checkpoint {
         // Without a repository of its own, a tree's origin also says which files count as tracked.
         let origin = if is_provisional && self.line.within.is_none() { "" } else { &self.tree };
         (self.line.origin, self.line.changed_before, self.files_changed) = (origin.into(), 0, 0);
+        self.line.origin_commit.clone_from(&self.commit);
         self.line.base.iter_mut().for_each(|base| base.is_start = true);
         self
     }
@@ -71,19 +73,31 @@ impl Vault {
         }
         let mut tips = plan.tips.clone();
         tips[..=plan.first()].rotate_right(1);
-        let first = &plan.snapshots[tips[0].at].checkpoint;
-        let store = self.open_store_for(first)?;
-        let mut sources = Vec::new();
-        for checkpoint in plan.checkpoints() {
-            let (own_store, manifest) = self.load(checkpoint, Need::Everything)?;
-            if own_store.format != store.format {
+        let store = self.open_store_for(&plan.snapshots[tips[0].at].checkpoint)?;
+        let mut notes = BTreeSet::new();
+        let mut delivered = Vec::new();
+        for (at, checkpoint) in plan.checkpoints().enumerate() {
+            if self.load(checkpoint, Need::Everything)?.0.format != store.format {
                 return Err(damaged_error("one repository uses SHA-1, and another SHA-256"));
             }
-            sources.push(Source::read(&store, checkpoint, &manifest)?);
+            let work = Work::read(&store, checkpoint)?;
+            if let Some(tip) = tips.iter().find(|tip| tip.at == at) {
+                let place = checkpoint.worktree().unwrap_or_default().as_bytes();
+                for sentence in work.describe_left_out(place, &work.deliver(place)?)? {
+                    notes.insert(format!("of the work of {}: {}", tip.name, sentence.trim_end_matches('.')));
+                }
+            }
+            delivered.push(work.derive(Likeness::Work)?);
+        }
+        let first = &delivered[tips[0].at];
+        let mut sources = Vec::new();
+        for checkpoint in &delivered {
+            sources.push(Source::read(&store, checkpoint, &store.read_manifest(&checkpoint.commit)?)?);
         }
         if let Some(branch) = branch {
             tips.push(Tip { name: format!("origin+{}", branch.name.replace('/', "+")), at: sources.len() });
             sources.push(Source::of_branch(&store, branch)?);
+            notes.insert(format!("the branch {} is merged in too", branch.name));
         }
         if tips.len() > 1 {
             check_version(&store.git("version").run_to_string()?)?;
@@ -97,10 +111,7 @@ impl Vault {
             empty_directories: BTreeSet::new(),
             repositories: BTreeMap::new(),
             conflicts: Vec::new(),
-            notes: branch
-                .iter()
-                .map(|branch| format!("the branch {} is merged in too", branch.name))
-                .collect(),
+            notes,
         };
         let graph = merger.graph(b"")?;
         let mut checkpoint = first.clone();

@@ -5,12 +5,12 @@ use std::time::UNIX_EPOCH;
 
 use super::conflicts::Conflict;
 use super::graph::{Graph, Named, Outcome};
+use super::source::submodule_gitlinks;
 use super::{Merger, Tip};
 use crate::error::Result;
 use crate::git::{join_terminated, lossy_string, split_at_nul};
 use crate::index::Index;
 use crate::manifest::{ByteString, SUBMODULE_MODE};
-use crate::pull::submodule_gitlinks;
 use crate::state::RepositoryState;
 use crate::store::Files;
 

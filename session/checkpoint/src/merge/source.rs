@@ -6,7 +6,6 @@ use super::conflicts::DIRECTORY;
 use crate::error::Result;
 use crate::git::bytes_to_path;
 use crate::manifest::{ByteString, Manifest, SUBMODULE_MODE, TreeMetadata};
-use crate::pull::submodule_gitlinks;
 use crate::state::RepositoryState;
 use crate::store::{Entry, Files, Format, Store};
 use crate::tree_writer::ancestors;
@@ -113,4 +112,17 @@ impl<'a> Source<'a> {
         }
         Ok(files)
     }
+}
+
+/// Returns the gitlinks (entries for submodules) in the session's index: those in `committed`, with the staged changes applied.
+pub(super) fn submodule_gitlinks(committed: &Files, state: Option<&RepositoryState>) -> Files {
+    let gitlinks = committed.values().filter(|entry| entry.mode == SUBMODULE_MODE);
+    let mut gitlinks: Files = gitlinks.map(|entry| (entry.path.clone(), entry.clone())).collect();
+    for (name, versions) in state.iter().flat_map(|state| &state.index.staged) {
+        gitlinks.remove(&name.0);
+        if let Some((kind, id, _)) = versions.iter().rfind(|(kind, ..)| *kind == SUBMODULE_MODE) {
+            gitlinks.insert(name.0.clone(), Entry { path: name.0.clone(), mode: *kind, id: id.clone() });
+        }
+    }
+    gitlinks
 }

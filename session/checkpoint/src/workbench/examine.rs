@@ -1,17 +1,16 @@
 //! Decides whether a checkpoint can be pushed, and over what.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::leaks::{Finding, Search};
 use super::signing::{self, Signer, read_commit};
-use super::work::{ABSENT, Stage, Work, differences};
 use super::{Workbench, contains, has_commit, lfs, merge_base};
 use crate::commit::SEEN_REF;
+use crate::delivery::{ABSENT, Work, differences};
 use crate::error::Result;
 use crate::git::lossy_string;
 use crate::state::RepositoryState;
-use crate::store::{Store, list_tree_files};
+use crate::store::Store;
 use crate::{Checkpoint, Remote};
 
 const COMMITS_MAX: usize = 1000;
@@ -133,11 +132,12 @@ impl Workbench {
             ));
         };
 
-        let search = Search::new(&work, base, over, secrets);
-        if let Some(why) = find_missing_work(&work, head, &search)? {
+        let search = Search::new(&work, state, base, over, secrets);
+        let delivery = work.deliver(b"")?;
+        if let Some(why) = search.find_missing_work(&delivery)? {
             return refuse(&why);
         }
-        if is_unfinished(state) || work.has_uncommitted(state, head)? {
+        if is_unfinished(state) || delivery.has_uncommitted() {
             return Ok(Examination::Uncommitted);
         }
         if head == target.pushed {
@@ -298,44 +298,6 @@ pub(super) fn why_not_replace(
 fn is_unfinished(state: &RepositoryState) -> bool {
     state.files.keys().any(|file| UNFINISHED.iter().any(|name| file.0.starts_with(name.as_bytes())))
         || state.index.staged.values().flatten().any(|(_, _, stage)| *stage > 0)
-}
-
-/// Names work that the branch would lack without anybody noticing.
-fn find_missing_work(work: &Work<'_>, head: &str, search: &Search<'_>) -> Result<Option<String>> {
-    let worktrees =
-        work.manifest.repositories.iter().filter(|state| state.link.is_some() && !state.prefix.0.is_empty());
-    let counts = |path: &&Vec<u8>| {
-        !work.is_carried(path) && !worktrees.clone().any(|state| path.starts_with(&state.prefix.0))
-    };
-    let mut withheld: BTreeSet<_> =
-        work.manifest.withheld.iter().map(|path| &path.0).filter(counts).collect();
-    if !withheld.is_empty() {
-        // A checkpoint takes a filter's file for uncommitted even if nobody has touched it.
-        let committed = list_tree_files(work.store.git("ls-tree"), head)?;
-        let committed = committed.iter().map(|file| &file.path).filter(|path| withheld.contains(path));
-        let filtered = Stage::of(work.store, head)?.filters(committed)?;
-        withheld.retain(|path| !filtered.contains_key(*path));
-    }
-    if let Some(path) = withheld.first() {
-        let name = search.printable(path);
-        let described = work.checkpoint.left_out.iter().find(|text| text.starts_with(&format!("{name} (")));
-        let name = described.unwrap_or(&name);
-        return Ok(Some(format!(
-            "{name} is left out of the checkpoint, so the branch would lack it; change or remove it, or let git ignore it"
-        )));
-    }
-
-    for prefix in work.manifest.repositories.iter().map(|state| &state.prefix.0).filter(counts) {
-        if let Some((state, head)) = work.repository(prefix).filter(|_| !prefix.is_empty())
-            && work.has_uncommitted(state, head)?
-        {
-            let name = search.printable(prefix);
-            return Ok(Some(format!(
-                "{name} is a repository of its own, whose changes the branch would lack; commit and push them there, or undo them"
-            )));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns `None` if `head` can go over the branch.

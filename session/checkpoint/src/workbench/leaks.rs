@@ -1,15 +1,17 @@
-//! Searches new commits for what must not be published. Every commit counts, since a push also sends what a later one removes.
+//! Puts new commits before the guards, and searches them for secrets. Every commit counts, since a push also sends what a later one
+//! removes.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{self, Read};
 
-use super::work::{ABSENT, CRYPT_HEADER, Stage, Work, differences, is_plain};
 use super::{keys, lfs};
+use crate::delivery::{
+    ABSENT, Cause, Delivery, Guard, Refusal, Work, differences, is_plain, parse_pointer, read_beginnings,
+};
 use crate::error::{Result, WithPath};
-use crate::git::{bytes_to_path, is_object_id, join_terminated, lossy_string, printable_tail, split_at_nul};
-use crate::manifest::SUBMODULE_MODE;
-use crate::store::{Entry, Store, list_tree_files};
-use crate::{ReachableObjects, Settings};
+use crate::git::{join_terminated, lossy_string, printable_tail};
+use crate::state::RepositoryState;
+use crate::store::{Entry, Store};
 
 /// A shorter value would match by chance.
 const SECRET_BYTES_MIN: usize = 8;
@@ -18,6 +20,8 @@ const REWRITE: &str =
 
 pub(super) struct Search<'a> {
     pub(super) work: &'a Work<'a>,
+    /// The top repository.
+    state: &'a RepositoryState,
     store: &'a Store,
     /// The heads of the base and, if it exists, of the branch.
     pub(super) published: Vec<&'a str>,
@@ -31,20 +35,10 @@ pub(super) enum Finding {
     Clean(Vec<lfs::Object>),
 }
 
-/// What the files of new commits are held against.
-struct Rules<'a> {
-    /// Its work tree has the base's ignore rules.
-    base: Stage<'a>,
-    published_paths: BTreeSet<Vec<u8>>,
-    published_ids: BTreeSet<String>,
-    /// The files that the session carried at its start. One that it has committed since is no longer listed as carried.
-    brought: Vec<Entry>,
-    carry_pathspecs: Vec<String>,
-}
-
 impl<'a> Search<'a> {
     pub(super) fn new(
         work: &'a Work<'a>,
+        state: &'a RepositoryState,
         base: &'a str,
         over: Option<&'a str>,
         secrets: &'a [String],
@@ -53,6 +47,7 @@ impl<'a> Search<'a> {
             secrets.iter().map(|value| value.trim()).filter(|value| value.len() >= SECRET_BYTES_MIN);
         Self {
             work,
+            state,
             store: work.store,
             published: [base].into_iter().chain(over).collect(),
             secrets: secrets.collect(),
@@ -60,7 +55,7 @@ impl<'a> Search<'a> {
     }
 
     /// A path for a message. The path itself can be the secret.
-    pub(super) fn printable(&self, path: &[u8]) -> String {
+    fn printable(&self, path: &[u8]) -> String {
         let hidden = self
             .find_in(path)
             .iter()
@@ -77,16 +72,30 @@ impl<'a> Search<'a> {
     /// Searches the commits and their Git LFS objects. Both arguments have one id in each line.
     pub(super) fn run(&self, commits: &str, objects: &str) -> Result<Finding> {
         let mut uploads = Vec::new();
-        let (rules, mut places, mut paths) = (self.rules()?, HashMap::new(), BTreeSet::new());
+        let guard = Guard::new(self.work, self.state, &self.published)?;
+        let (mut places, mut paths) = (HashMap::new(), BTreeSet::new());
         for commit in commits.lines() {
-            let files = differences(self.store, &[commit])?.into_iter().map(|change| change.new);
+            let changes = differences(self.store, &[commit])?;
+            if let Some(why) = self.describe_first(&guard.judge_commit(commit, &changes)?) {
+                return Ok(Finding::Refused(why));
+            }
+            let files = changes.into_iter().map(|change| change.new);
             let files: Vec<_> = files.filter(|file| file.mode != ABSENT).collect();
             let place = |file: &Entry| format!("{} in commit {commit:.10}", self.printable(&file.path));
-            let mut lfs_files = Vec::new();
-            if let Some((file, why)) = self.check_files(&rules, commit, &files, &mut lfs_files)? {
-                return Ok(Finding::Refused(format!("{} {why}", place(file))));
-            }
-            for (file, object) in lfs_files {
+            let beginnings = read_beginnings(
+                self.store,
+                files.iter().filter(|file| is_plain(file) && guard.is_new(file)),
+            )?;
+            for file in &files {
+                let Some(sha256) = beginnings.get(&file.id).and_then(|text| parse_pointer(text)) else {
+                    continue;
+                };
+                let Some(object) = lfs::Object::find(self.work, sha256)? else {
+                    return Ok(Finding::Refused(format!(
+                        "{} points to a Git LFS object that the session lacks or has damaged, or that its checkpoint leaves out; add the real file again without any secret, or get the object with `git lfs fetch`",
+                        place(file)
+                    )));
+                };
                 places.entry(object.blob.clone()).or_insert_with(|| place(file));
                 uploads.push(object);
             }
@@ -141,112 +150,19 @@ impl<'a> Search<'a> {
         Ok(!git.args(["--"]).accept_exit_code(1).run_with_input(value.as_bytes())?.is_empty())
     }
 
-    fn rules(&self) -> Result<Rules<'a>> {
-        let list = |commit: &&str| list_tree_files(self.store.git("ls-tree"), commit);
-        let published = self.published.iter().map(list).collect::<Result<Vec<_>>>()?;
-        let is_rule = |file: &&Entry| {
-            is_plain(file)
-                && (file.path == stratavore_settings::project::NAME.as_bytes()
-                    || bytes_to_path(&file.path).ends_with(".gitignore"))
-        };
-        let base = Stage::of(self.store, self.published[0])?;
-        base.write(&Vec::from_iter(published[0].iter().filter(is_rule).cloned()))?;
-        let patterns = Settings::read(&base.top()).map(|settings| settings.carry).unwrap_or_default();
-        let carry_pathspecs =
-            patterns.iter().map(|pattern| format!(":(glob){}", pattern.trim_start_matches("./"))).collect();
-
-        let (first, mut brought) = (&self.work.checkpoint.line.floor, Vec::new());
-        if is_object_id(first) {
-            let carried = self.store.read_manifest(first)?.carried;
-            brought = self.store.list_folder(first, "tree")?;
-            brought.retain(|file| carried.contains(&file.path[..]));
-        }
-        let (published_paths, published_ids) =
-            published.into_iter().flatten().map(|file| (file.path, file.id)).unzip();
-        Ok(Rules { base, published_paths, published_ids, brought, carry_pathspecs })
+    /// The first refusal of the newest files that no commit would do away with.
+    pub(super) fn find_missing_work(&self, delivery: &Delivery) -> Result<Option<String>> {
+        let mut refusals = self.work.file_refusals(b"", delivery, &self.published)?;
+        refusals.retain(|refusal| refusal.cause != Cause::UnpushedSubmodule);
+        Ok(self.describe_first(&refusals))
     }
 
-    /// The first of a commit's changed files that must not be pushed, and why. Adds the new Git LFS files to `lfs_files`.
-    fn check_files<'f>(
-        &self,
-        rules: &Rules<'_>,
-        commit: &str,
-        files: &'f [Entry],
-        lfs_files: &mut Vec<(&'f Entry, lfs::Object)>,
-    ) -> Result<Option<(&'f Entry, String)>> {
-        let (stage, paths) = (Stage::of(self.store, commit)?, files.iter().map(|file| &file.path));
-        let (filters, base_filters) = (stage.filters(paths.clone())?, rules.base.filters(paths)?);
-        let list_carried = stage
-            .git("ls-files -z -c -i --exclude-per-directory=.gitignore --")
-            .env("GIT_WORK_TREE", rules.base.top());
-        let carried = if rules.carry_pathspecs.is_empty() {
-            Vec::new()
-        } else {
-            list_carried.args(&rules.carry_pathspecs).run()?
-        };
-        let mut starts = HashMap::<_, Vec<u8>>::new();
-        self.store.read_contents(
-            &Vec::from_iter(files.iter().filter(|file| is_plain(file)).cloned()),
-            |file, content| {
-                content
-                    .take(lfs::POINTER_BYTES_MAX)
-                    .read_to_end(starts.entry(file.path.clone()).or_default())
-                    .map(drop)
-                    .with_path(&self.store.dir)
-            },
-        )?;
-
-        for file in files {
-            let (path, start) = (&file.path[..], starts.remove(&file.path).unwrap_or_default());
-            let is_new = !rules.published_ids.contains(&file.id);
-            let has_new_content = is_new && !start.is_empty();
-            let is_carried = self.work.manifest.carried.contains(path)
-                || split_at_nul(&carried)
-                    .chain(rules.brought.iter().map(|other| &other.path[..]))
-                    .any(|other| other == path);
-            let pointer = lfs::parse_pointer(&start).filter(|_| is_new);
-            let object = pointer.map(|sha256| lfs::Object::find(self.work, sha256)).transpose()?.flatten();
-            let content_id = object.as_ref().map_or(&file.id, |object| &object.blob);
-            let is_copy = has_new_content
-                && start.len() >= SECRET_BYTES_MIN
-                && rules.brought.iter().any(|other| other.id == *content_id);
-            // The base's attributes count too, or deleting them would lift the protection.
-            let is_for_crypt = filters
-                .get(path)
-                .into_iter()
-                .chain(base_filters.get(path))
-                .any(|name| name.starts_with("git-crypt"));
-            let why = if is_copy || (is_carried && !rules.published_paths.contains(path)) {
-                format!("is an ignored file that the session only carries, or a copy of one; {REWRITE}")
-            } else if has_new_content && is_for_crypt && !start.starts_with(CRYPT_HEADER) {
-                format!("belongs to git-crypt but is in clear; {REWRITE}")
-            } else if pointer.is_some() && object.is_none() {
-                "points to a Git LFS object that the session lacks or has damaged, or that its checkpoint leaves out; add the real file again without any secret, or get the object with `git lfs fetch`".into()
-            } else if has_new_content
-                && pointer.is_none()
-                && filters.get(path).is_some_and(|name| name == "lfs")
-            {
-                "belongs to Git LFS but was committed without its filter; run `git lfs install --local`, and rewrite the unpublished commits with `git add --renormalize`".into()
-            } else if is_new && file.mode == SUBMODULE_MODE && self.is_only_in_session(file) {
-                "is a repository of its own, at a commit that only the session has; push that commit, or take it out of the commits".into()
-            } else {
-                lfs_files.extend(object.map(|object| (file, object)));
-                continue;
-            };
-            return Ok(Some((file, why)));
-        }
-        Ok(None)
-    }
-
-    fn is_only_in_session(&self, submodule: &Entry) -> bool {
-        self.work.repository(&[&submodule.path[..], b"/"].concat()).is_some_and(|(state, _)| {
-            let fetched = state.refs.iter().filter(|(name, id)| {
-                is_object_id(id)
-                    && (name.0.starts_with(b"refs/remotes/") || name.0.starts_with(b"refs/tags/"))
-            });
-            let known: Vec<_> = fetched.map(|(_, id)| id).chain(&state.reach.shallow).cloned().collect();
-            let reach = ReachableObjects { tips: vec![submodule.id.clone()], ..state.reach.clone() };
-            self.store.walk(self.store.git("rev-list -1"), &reach, &known).is_ok_and(|own| !own.is_empty())
-        })
+    /// Only the host knows which filters a session has, and it commits nothing for which one is missing.
+    fn describe_first(&self, refusals: &[Refusal]) -> Option<String> {
+        let refusal = refusals.iter().find(|refusal| !matches!(refusal.cause, Cause::NeedsFilter { .. }))?;
+        let name = self.printable(&refusal.path);
+        let with_reason =
+            self.work.checkpoint.left_out.iter().find(|text| text.starts_with(&format!("{name} (")));
+        Some(refusal.describe(with_reason.filter(|_| refusal.cause == Cause::Unsaved).unwrap_or(&name)))
     }
 }

@@ -5,15 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::Target;
-use super::work::{Content, LFS_HEADER, Work};
 use crate::config;
+use crate::delivery::{Content, Work, object_path};
 use crate::error::{Error, Result, WithPath};
-use crate::git::{Git, is_object_id, lossy_string};
+use crate::git::{Git, lossy_string};
 use crate::manifest::{FILE, TreeMetadata};
 use crate::store::{Entry, Store};
 use crate::tree_writer::TreeWriter;
 
-pub(super) const POINTER_BYTES_MAX: u64 = 1024;
 const OBJECTS_PER_CALL: usize = 100;
 const UPLOAD_TIMEOUT: Duration = Duration::from_mins(30);
 const SERVER_KEYS: [&str; 4] = ["lfs.url", "lfs.pushurl", "remote.origin.lfsurl", "remote.origin.lfspushurl"];
@@ -44,17 +43,6 @@ impl Object {
     fn entry(&self) -> Entry {
         Entry { path: object_path(&self.sha256).into_bytes(), mode: FILE, id: self.blob.clone() }
     }
-}
-
-fn object_path(sha256: &str) -> String {
-    format!("{}/{}/{sha256}", &sha256[..2], &sha256[2..4])
-}
-
-/// The SHA-256 of the object that a file points to, if it is a pointer.
-pub(super) fn parse_pointer(content: &[u8]) -> Option<&str> {
-    let text = str::from_utf8(content.strip_prefix(LFS_HEADER)?).ok()?;
-    let sha256 = text.lines().find_map(|line| line.strip_prefix("oid sha256:"))?;
-    (sha256.len() == 64 && is_object_id(sha256)).then_some(sha256)
 }
 
 /// Whether this machine can upload Git LFS files.

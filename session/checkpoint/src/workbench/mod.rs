@@ -9,7 +9,6 @@ mod leaks;
 mod lfs;
 mod overlaps;
 mod signing;
-mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -20,7 +19,6 @@ pub use keys::find as find_keys;
 pub use lfs::has_git_lfs;
 pub use overlaps::{Conflicts, Contender, Pairing};
 pub use signing::Signer;
-pub(crate) use work::{ABSENT, Difference, Stage, Work, differences};
 
 use crate::error::{Error, Result, damaged_error};
 use crate::git::{Git, is_object_id, lossy_string, split_at_nul};

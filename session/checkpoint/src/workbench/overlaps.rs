@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use super::work::{Work, differences};
 use super::{Workbench, trial_merge};
 use crate::Checkpoint;
+use crate::delivery::{Work, differences};
 use crate::error::{Error, Result};
 use crate::git::{join_terminated, lossy_string};
 use crate::store::{Store, list_tree_files};
@@ -208,7 +208,7 @@ fn snapshot(store: &Store, checkpoint: &Checkpoint) -> Result<Snapshot> {
             shallow: Vec::new(),
         });
     };
-    let commit = commit_tree(store, &work.tree_to_commit(state, head)?, &[head])?;
+    let commit = commit_tree(store, &work.deliver(b"")?.tree(store)?, &[head])?;
     Ok(Snapshot { commit, has_history: true, shallow: state.reach.shallow.clone() })
 }
 

@@ -3,7 +3,7 @@
 use stratavore_checkpoint::{Error, Examination, Ownership, Push, Remote, Target, Workbench};
 use stratavore_needs as needs;
 
-use crate::world::{SECRET, SMALL, World};
+use crate::world::{GIT_CRYPT, SECRET, SMALL, World};
 
 /// A session in `a`, the server in `remote`, and a person's clone in `person`.
 struct Scene {
@@ -165,12 +165,11 @@ fn g2_files_of_filters_are_not_published_in_clear_and_conversions_are_no_changes
     if needs::lacks(needs::program("git-lfs")) {
         return;
     }
-    let mut scene = Scene::new(
-        r#"git lfs install --local --skip-repo; git config filter.git-crypt.clean "printf '\0GITCRYPT\0twelve bytes'; tr a-z b-za"
-        git config filter.git-crypt.smudge 'tail -c +23 | tr b-za a-z'
-        printf '*.key filter=git-crypt\n*.bin filter=lfs\n*.bat text eol=crlf\n' >.gitattributes
-        echo clear >a.key; echo large >a.bin; printf 'a\r\n' >a.bat; save filters"#,
-    );
+    let mut scene = Scene::new(&format!(
+        r"git lfs install --local --skip-repo; {GIT_CRYPT}
+        printf '*.bin filter=lfs\n*.bat text eol=crlf\n' >>.gitattributes
+        echo clear >a.key; echo large >a.bin; printf 'a\r\n' >a.bat; save filters",
+    ));
     assert_eq!(scene.after(":"), Examination::Empty);
     for file in ["a.key", "a.bat", "a.bin"] {
         assert_eq!(scene.after(&format!("git checkout -q .; echo more >>{file}")), Examination::Uncommitted);
@@ -200,6 +199,10 @@ fn g2_lfs_objects_are_searched_and_reach_the_server_before_their_commits() {
         (
             "echo raw >a.bin; git update-index --add --cacheinfo 100644,$(git hash-object -w --no-filters a.bin),a.bin; git commit -qm raw; echo next >a.bin",
             "without its filter",
+        ),
+        (
+            "echo 1 >../one; git lfs pointer --file=../one >a.bin; echo row >>a.bin",
+            "an edited Git LFS pointer",
         ),
         ("git config -f .lfsconfig lfs.url file://$PWD/../other; echo far >a.bin", "separate LFS server"),
     ] {
