@@ -83,7 +83,7 @@ fn assert_new_cli_needs_new_nodes(farm: &mut SessionFarm, task: &str, old: &Bina
     farm.use_programs(&Binaries::locate());
     for line in [&["run", "-d", "--project", "web", "--isolation", "process", "hello"][..], &["resume", task]]
     {
-        farm.cli(line).refused(1, &["upgrade all nodes first", "use the CLI of release"]);
+        farm.cli(line).refused(1, &["upgrade all nodes first", "use the cli of release"]);
     }
     farm.use_programs(old);
     assert_eq!(farm.runners().len(), runners);
