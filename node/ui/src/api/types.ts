@@ -1369,6 +1369,7 @@ export interface PublishSessionRequest {
   request_id: string;
   session_id: string;
   title?: string;
+  include_uncommitted: boolean;
 }
 
 export interface PublishSessionResponse {

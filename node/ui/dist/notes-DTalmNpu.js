@@ -1,1 +1,0 @@
-import{Gt as e}from"./index-Bv9fOPzw.js";var t=e({id:``,notes:[]});export{t};
