@@ -26,6 +26,7 @@ use self::conversions::Conversions;
 pub(crate) use self::count::count_changed_files;
 pub(crate) use self::guards::Guard;
 pub use self::live::{LiveTree, note_start};
+pub(crate) use self::place::fetched_commits;
 use self::place::{Place, is_masked};
 pub use self::refusal::{Cause, Refusal, Route};
 pub(crate) use self::setup::SetupEdits;

@@ -415,7 +415,7 @@ struct Folder {
 }
 
 /// The tips of what the repository has from other people.
-pub(super) fn fetched_commits(state: &RepositoryState) -> Vec<String> {
+pub(crate) fn fetched_commits(state: &RepositoryState) -> Vec<String> {
     let is_fetched = |name: &[u8]| name.starts_with(b"refs/remotes/") || name == SEEN_REF.as_bytes();
     let refs = state.refs.iter().filter(|(name, id)| is_fetched(&name.0) && is_object_id(id));
     refs.map(|(_, id)| id.clone()).collect()

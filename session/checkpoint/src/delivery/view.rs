@@ -39,7 +39,8 @@ struct Undo {
     masked: Vec<Entry>,
     /// The folders of which nothing is delivered.
     folders: BTreeSet<Vec<u8>>,
-    submodules: BTreeSet<Vec<u8>>,
+    /// The submodules that are not checked out. Without its folder, git takes one for deleted.
+    empty_submodules: BTreeSet<Vec<u8>>,
 }
 
 impl Undo {
@@ -131,8 +132,11 @@ impl Work<'_> {
             for gitlink in &place.gitlinks {
                 let whole = place.whole(&gitlink.path);
                 let inner_prefix = [&whole[..], b"/"].concat();
-                open.extend(self.repository(&inner_prefix).is_some().then_some(inner_prefix));
-                undo.submodules.extend((!self.keeps(&prefix, &gitlink.path)).then_some(whole));
+                if self.repository(&inner_prefix).is_some() {
+                    open.push(inner_prefix);
+                } else if !self.keeps(&prefix, &gitlink.path) {
+                    undo.empty_submodules.insert(whole);
+                }
             }
             for worktree in place.omissions.iter().filter(|omission| omission.reason == Reason::Worktree) {
                 let whole = place.whole(&worktree.path);
@@ -266,11 +270,11 @@ impl Work<'_> {
                 let mut metadata =
                     first.metadata.select(|path| (!undo.touched.contains_key(path)).then(|| path.into()));
                 metadata.empty.retain(|path| manifest.tree.empty.contains(path));
-                metadata.empty.extend(undo.submodules.iter().cloned().map(ByteString));
                 metadata
             }
             None => manifest.tree.select(|path| (!is_dropped(path) && !is_undone(path)).then(|| path.into())),
         };
+        manifest.tree.empty.extend(undo.empty_submodules.iter().cloned().map(ByteString));
 
         // The folders of a checkpoint's commit are numbered like its repositories.
         let mut moves = BTreeMap::new();
