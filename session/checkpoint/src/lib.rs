@@ -28,6 +28,7 @@ mod config;
 mod contents;
 mod databases;
 mod delivery;
+mod encodings;
 mod error;
 mod file_kinds;
 mod git;
@@ -36,12 +37,14 @@ mod history;
 mod history_parts;
 mod index;
 mod inputs;
+mod left_out;
 mod linked;
 mod local_branch;
 mod location;
 mod manifest;
 mod merge;
 mod mirror;
+mod new_commits;
 mod outer_rules;
 mod pack;
 mod parallel;
@@ -179,7 +182,7 @@ pub struct Checkpoint {
     pub files_changed: u32,
     /// Descriptions of at most 20 paths that were left out, the most unexpected first.
     pub left_out: Vec<String>,
-    /// How many paths were left out although git does not ignore them. If this is not 0, deleting the work tree loses work.
+    /// How many paths, commits and stashes were left out although git does not ignore them. If this is not 0, deleting the work tree loses work.
     pub unsaved: u32,
     /// The data that the next checkpoint of the session inherits.
     pub line: Lineage,
@@ -249,7 +252,7 @@ pub struct CheckpointRequest<'a> {
     pub base_rule: Option<&'a BaseRule>,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
-    /// An uncommitted file that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.
+    /// An uncommitted file, a new commit or a new stash that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.
     pub secrets: &'a [String],
 }
 

@@ -72,6 +72,9 @@ pub(crate) struct Manifest {
     /// Files that were in clear in the session, and that the checkpoint has encrypted, as they are committed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) encrypted: BTreeSet<ByteString>,
+    /// Where a secret is that keeps commits out of the recorded HEAD of a repository. That HEAD must not be published.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) withheld_head: Option<String>,
 }
 
 impl Manifest {

@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{self, Read, Write};
 use std::path::Path;
+use std::sync::OnceLock;
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use crate::encodings::{Finder, VALUE_BYTES_MIN};
 use crate::error::{Result, WithPath};
-use crate::git::lossy_string;
 use crate::repository::Repository;
 use crate::store::{Format, Store};
 use crate::survey::digest;
@@ -20,11 +21,12 @@ use crate::value_search::Searches;
 use crate::{Vault, find_keys};
 
 const KNOWN_FILE: &str = "secrets";
+const CHUNK_BYTES: u64 = 1 << 16;
 
 /// What earlier checkpoints on this machine have found out.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct Known {
-    /// The values that files of the tree hold. Those files stay out when the session goes on with another person's secrets.
+    /// The values that files of the tree or withheld commits hold. Those stay out when the session goes on with another person's secrets.
     in_files: BTreeSet<String>,
     /// The digests of values that the repository has committed, such as a user name. Leaving files out would not hide them.
     committed: BTreeSet<u64>,
@@ -45,11 +47,19 @@ impl Known {
         store.write(KNOWN_FILE, &serde_json::to_vec(self).map_err(io::Error::from).with_path(&store.dir)?)
     }
 
-    /// Those of the values that are hidden. Decides that for the new ones.
+    /// The given values and those that files hold, without the short and the committed ones.
+    fn with_earlier(&self, given: &[String]) -> BTreeSet<String> {
+        let values = given.iter().chain(&self.in_files).map(|value| value.trim().to_owned());
+        values
+            .filter(|value| value.len() >= VALUE_BYTES_MIN && !self.committed.contains(&digest(value)))
+            .collect()
+    }
+
+    /// Those of the values that are hidden. Decides that for the new ones, by a commit of a repository.
     fn hidden_among(
         &mut self,
         mut values: BTreeSet<String>,
-        repository: Option<&Repository>,
+        commit: Option<(&Repository, &str)>,
         searches: &mut Searches,
     ) -> BTreeSet<String> {
         // What has the form of a key is never an ordinary word, so most starts need no search.
@@ -60,8 +70,8 @@ impl Known {
                 || !find_keys(value).is_empty()
         };
         let new = Vec::from_iter(values.iter().filter(|value| !is_decided(value)).cloned());
-        let found =
-            repository.filter(|_| !new.is_empty()).map(|repository| searches.are_in_head(repository, &new));
+        let commit = commit.filter(|_| !new.is_empty());
+        let found = commit.map(|(repository, commit)| searches.are_in_commit(repository, commit, &new));
         for (value, is_public) in new.iter().zip(found.unwrap_or_else(|| vec![false; new.len()])) {
             if is_public { &mut self.committed } else { &mut self.private }.insert(digest(value));
         }
@@ -85,10 +95,10 @@ impl Vault {
         let store = Store::open(&self.dir, repository.as_ref().map_or(Format::Sha1, |found| found.format))?;
         let mut known = Known::read(&store);
         known.in_files.retain(|value| plain.iter().all(|plain| plain.trim() != value));
-        let mut values = Secrets::with(known.clone(), secrets).values;
+        let mut values = known.with_earlier(secrets);
         // Everybody in the project is shown the tree's path.
         values.retain(|value| !tree.to_string_lossy().contains(value));
-        let values = known.hidden_among(values, repository.as_ref(), searches);
+        let values = known.hidden_among(values, repository.as_ref().zip(Some("HEAD")), searches);
         known.write_if_changed(&store)?;
         Ok(values.into_iter().collect())
     }
@@ -96,9 +106,11 @@ impl Vault {
 
 /// Secret values, such as API keys, that must not be stored.
 pub struct Secrets {
-    values: BTreeSet<String>,
+    finder: Finder,
     known: Known,
     found: Mutex<BTreeSet<String>>,
+    /// What the checkpoint records in place of a HEAD that holds a secret.
+    clean_head: OnceLock<Option<String>>,
 }
 
 impl std::fmt::Debug for Secrets {
@@ -122,12 +134,14 @@ impl Secrets {
         Self::with(Known::read(store), given)
     }
 
-    /// Ignores values shorter than 8 bytes, because a value like `1` or `true` would match too many files.
     fn with(known: Known, given: &[String]) -> Self {
-        let values = given.iter().chain(&known.in_files).map(|value| value.trim().to_owned());
-        let values =
-            values.filter(|value| value.len() >= 8 && !known.committed.contains(&digest(value))).collect();
-        Self { values, known, found: Mutex::default() }
+        let finder = Finder::new(known.with_earlier(given).iter().map(String::as_str));
+        Self { finder, known, found: Mutex::default(), clean_head: OnceLock::new() }
+    }
+
+    /// Keeps the commits after `head` from making a value public.
+    pub(crate) fn note_clean_head(&self, head: Option<String>) {
+        self.clean_head.get_or_init(|| head);
     }
 
     fn found(&self) -> MutexGuard<'_, BTreeSet<String>> {
@@ -138,39 +152,49 @@ impl Secrets {
     pub(crate) fn remember(&self, store: &Store, repository: Option<&Repository>) -> Result<bool> {
         let mut known = self.known.clone();
         let found = self.found();
-        known.in_files = known.hidden_among(found.clone(), repository, &mut Searches::default());
+        let head = self.clean_head.get().map_or(Some("HEAD"), Option::as_deref);
+        known.in_files = known.hidden_among(found.clone(), repository.zip(head), &mut Searches::default());
         known.write_if_changed(store)?;
         Ok(known.in_files.len() < found.len())
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.values.is_empty()
+        self.finder.is_empty()
+    }
+
+    /// The values that `content` has, plain or encoded.
+    fn find(&self, content: &[u8]) -> BTreeSet<String> {
+        let values: BTreeSet<_> =
+            self.finder.find(content).into_iter().map(|found| found.value.clone()).collect();
+        self.found().extend(values.iter().cloned());
+        values
     }
 
     pub(crate) fn occur_in(&self, content: &[u8]) -> bool {
-        !self.is_empty() && {
-            let content = String::from_utf8_lossy(content);
-            let found: Vec<_> =
-                self.values.iter().filter(|secret| content.contains(*secret)).cloned().collect();
-            self.found().extend(found.iter().cloned());
-            !found.is_empty()
-        }
+        !self.find(content).is_empty()
     }
 
     /// Replaces each secret in `content` with `[secret]`.
     pub(crate) fn redact(&self, content: &[u8]) -> Vec<u8> {
-        self.values
-            .iter()
-            .fold(lossy_string(content), |content, secret| content.replace(secret, "[secret]"))
-            .into()
+        self.finder.hide(content).into()
+    }
+
+    /// The values that the rest of `content` has.
+    pub(crate) fn values_in(&self, content: &mut dyn Read) -> io::Result<BTreeSet<String>> {
+        let (mut window, mut values) = (Vec::new(), BTreeSet::new());
+        while content.take(CHUNK_BYTES).read_to_end(&mut window)? > 0 {
+            values.extend(self.find(&window));
+            window.drain(..window.len().saturating_sub(self.finder.overlap()));
+        }
+        Ok(values)
     }
 
     /// Copies until the end of `from` or a read error. Returns the byte count, and whether the data contained a secret.
     pub(crate) fn copy_and_scan(&self, from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(u64, bool)> {
         // The window keeps the end of the previous chunk, so that a secret that spans two chunks is found.
-        let overlap = self.values.iter().map(String::len).max().unwrap_or(0);
+        let overlap = self.finder.overlap();
         let (mut window, mut copied, mut has_secret) = (Vec::with_capacity(8192), 0, false);
-        while let Ok(count @ 1..) = from.take(1 << 16).read_to_end(&mut window) {
+        while let Ok(count @ 1..) = from.take(CHUNK_BYTES).read_to_end(&mut window) {
             to.write_all(&window[window.len() - count..])?;
             copied += count as u64;
             has_secret |= self.occur_in(&window);

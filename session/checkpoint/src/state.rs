@@ -27,7 +27,7 @@ pub(crate) const PER_WORKTREE_PATHS: &str = "ORIG_HEAD MERGE_HEAD MERGE_MSG MERG
 /// The files and folders in `.git` that a checkpoint includes and that all worktrees share.
 const SHARED_PATHS: &str = "logs/refs/heads logs/refs/stash info/exclude info/attributes";
 pub(crate) const STASH_REF: &[u8] = b"refs/stash";
-const STASH_LOG: &[u8] = b"logs/refs/stash";
+pub(crate) const STASH_LOG: &[u8] = b"logs/refs/stash";
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct RepositoryState {
@@ -159,14 +159,8 @@ impl RepositoryState {
         }
         for (name, content) in &self.files {
             let is_reflog = name.0.starts_with(b"logs/");
-            let content = lossy_string(&content.0);
-            // Object ids are the first two words of a reflog line, and among the first three words of a line in the other files.
-            // The steps of a rebase or cherry-pick can have abbreviated ids.
-            let words = content.lines().flat_map(|line| line.split(' ').take(if is_reflog { 2 } else { 3 }));
-            let ids =
-                words.filter(|word| word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
             if is_reflog && name.0 != STASH_LOG { &mut history } else { &mut uncommitted }
-                .extend(ids.map(str::to_owned));
+                .extend(object_names_in(&name.0, &content.0));
         }
         let tips = store
             .for_object_format(self.format)?
@@ -235,4 +229,14 @@ impl RepositoryState {
             format: self.format,
         })
     }
+}
+
+/// The words that can name objects in one of [`RepositoryState::files`]: the first two of a reflog's lines, and the first three in
+/// the other files. The steps of a rebase or cherry-pick can have abbreviated ids.
+pub(crate) fn object_names_in(file: &[u8], content: &[u8]) -> Vec<String> {
+    let count = if file.starts_with(b"logs/") { 2 } else { 3 };
+    let content = lossy_string(content);
+    let words = content.lines().flat_map(|line| line.split(' ').take(count));
+    let ids = words.filter(|word| word.len() >= 7 && word.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    ids.map(str::to_owned).collect()
 }

@@ -18,6 +18,7 @@ use crate::beside::{self, on_disk};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, bytes_to_path, join_terminated, join_thread, path_to_bytes, split_at_nul};
 use crate::index::{Index, TrackedPaths};
+pub(crate) use crate::left_out::LeftOutReason;
 use crate::manifest::{ByteString, DIRECTORY, EXECUTABLE, FILE, LINK, SUBMODULE_MODE, SubtreeLocation};
 use crate::repository::Repository;
 use crate::stat_cache::Stat;
@@ -30,44 +31,6 @@ use crate::{linked, personal};
 const READER_THREADS_MAX: usize = 4;
 /// With fewer directories than this, starting another thread does not pay off.
 const DIRECTORIES_PER_THREAD_MIN: usize = 64;
-
-/// Why a path is left out of the checkpoint. Reports are sorted in this order, so the reasons that a user least expects come
-/// first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum LeftOutReason {
-    Secret,
-    TooLarge,
-    Unreadable,
-    ForbiddenName,
-    InLayer,
-    BrokenRepository,
-    BeingWritten,
-    WorktreeOutside,
-    InvalidSettings,
-    RepositoryAboveTree,
-    SpecialFile,
-    Ignored,
-}
-
-impl LeftOutReason {
-    /// The text that is shown in parentheses after the path.
-    pub(crate) fn description(self) -> &'static str {
-        match self {
-            Self::Secret => "holds a secret",
-            Self::TooLarge => "over 50 MB",
-            Self::Unreadable => "unreadable",
-            Self::ForbiddenName => "git refuses the name",
-            Self::InLayer => "made by the setup, and no longer ignored: only its commits are saved",
-            Self::BrokenRepository => "no usable repository",
-            Self::BeingWritten => "written all the time, so its copy may be damaged",
-            Self::WorktreeOutside => "a worktree outside the tree: only its commits are saved",
-            Self::InvalidSettings => "invalid, so no ignored files are saved",
-            Self::RepositoryAboveTree => "the repository is in a parent directory",
-            Self::SpecialFile => "no plain file",
-            Self::Ignored => "ignored",
-        }
-    }
-}
 
 /// A file, link or directory on the disk.
 pub(crate) struct DiskEntry {
@@ -248,6 +211,8 @@ pub(crate) struct Survey {
     pub(crate) outer: Option<(Repository, Index)>,
     /// The paths that a pattern of `carry` matches, whether or not they are ignored.
     pub(crate) named_by_carry: HashSet<Vec<u8>>,
+    /// See [`crate::manifest::Manifest::withheld_head`].
+    pub(crate) withheld_head: Option<String>,
     carry_patterns: Vec<String>,
     /// A session's linked worktrees hold its work, so they are included even where they are ignored. A person's are not.
     is_session: bool,
@@ -342,6 +307,7 @@ impl Survey {
             within: None,
             outer: None,
             named_by_carry: HashSet::new(),
+            withheld_head: None,
             carry_patterns,
             is_session,
             beside: Vec::new(),

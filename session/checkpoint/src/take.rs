@@ -19,6 +19,7 @@ use crate::git::{is_object_id, join_thread, lossy_string, printable_tail};
 use crate::hash::{HASH_CACHE, Hasher};
 use crate::history::SharedPacks;
 use crate::manifest::{ByteString, DIRECTORY, FILE, Manifest, TreeMetadata, VERSION};
+use crate::new_commits::withhold_tainted;
 use crate::pack::{self, BaseCheckpoint};
 use crate::repository::Repository;
 use crate::secrets::Secrets;
@@ -159,11 +160,12 @@ fn take_without(
     let is_session = kind == TreeKind::Session;
     let location = locate_work(request, enclosing_repository.as_ref());
     let mut survey = survey_tree(store, request, &lineage, enclosing_repository)?;
-    let replaced = as_committed::replace_files(&mut survey, store, kind)?;
-    let notice = replaced.notice().filter(|_| !is_session);
     // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
     // if there is no base, or if the chosen checkpoint is not on this machine.
     let base_checkpoint = request.base.and_then(|base| BaseCheckpoint::choose(store, base));
+    withhold_tainted(store, request, base_checkpoint.as_ref(), secrets, &mut survey)?;
+    let replaced = as_committed::replace_files(&mut survey, store, kind)?;
+    let notice = replaced.notice().filter(|_| !is_session);
     let mut hasher = Hasher::new(store, secrets, progress);
     hasher.stored_tree = request.base.map(|base| base.tree.as_str()).filter(|tree| is_object_id(tree));
     let (commit_entries, committed_history) =
@@ -458,15 +460,18 @@ fn create_commit(
     work_listing.files.extend(replaced);
     work_listing.sort();
     hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
-    // A path is *withheld* if leaving it out loses work, for example because the file holds a secret or is too large. These
-    // reasons are the variants of `LeftOutReason` up to and including `BrokenRepository`.
-    let withheld = work_listing.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::BrokenRepository);
+    // Leaving something out loses work for the variants of `LeftOutReason` up to and including `BrokenRepository`, for example if
+    // a file holds a secret or is too large. The paths among these are *withheld*.
+    let unsaved = work_listing.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::BrokenRepository);
+    let withheld = unsaved.clone().filter(|(why, _)| *why != LeftOutReason::SecretInHistory);
+    let unsaved = unsaved.count() as u32;
     let mut manifest = Manifest {
         version: VERSION,
         repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
         tree: TreeMetadata::from_entries(&work_listing.files, &work_listing.directories),
         agent: TreeMetadata::from_entries(&agent_listing.files, &agent_listing.directories),
         encrypted,
+        withheld_head: survey.withheld_head,
         carried: survey.carried,
         withheld: withheld
             .map(|(_, name)| ByteString(name.strip_suffix(b"/").unwrap_or(name).into()))
@@ -499,7 +504,7 @@ fn create_commit(
         commit: write_object("commit", commit.as_bytes())?,
         tree: tree.id,
         left_out: summarize_left_out(&work_listing.left_out),
-        unsaved: manifest.withheld.len() as u32,
+        unsaved,
         line: crate::Lineage { within: survey.within, ..crate::Lineage::default() },
         ..Checkpoint::default()
     };

@@ -45,9 +45,14 @@ impl Searches {
         self.0.extend(newer.0);
     }
 
-    /// For each value, whether the name or the content of a file in HEAD has it.
-    pub(crate) fn are_in_head(&mut self, repository: &Repository, values: &[String]) -> Vec<bool> {
-        let Some(head) = repository.resolve("HEAD").ok().flatten() else { return vec![false; values.len()] };
+    /// For each value, whether the name or the content of a file in `commit` has it.
+    pub(crate) fn are_in_commit(
+        &mut self,
+        repository: &Repository,
+        commit: &str,
+        values: &[String],
+    ) -> Vec<bool> {
+        let Some(head) = repository.resolve(commit).ok().flatten() else { return vec![false; values.len()] };
         let candidates = LazyCell::new(|| candidates(repository, &head, values).ok());
         let mut search = |value: &str| {
             let among = |paths: &[u8]| find(repository, &head, value, paths).ok();

@@ -8,13 +8,13 @@ use super::{keys, lfs};
 use crate::delivery::{
     ABSENT, Cause, Delivery, Guard, Refusal, Work, differences, is_plain, parse_pointer, read_beginnings,
 };
+use crate::encodings::Finder;
 use crate::error::{Result, WithPath};
-use crate::git::{join_terminated, lossy_string, printable_tail};
+use crate::git::{join_terminated, printable_tail};
 use crate::state::RepositoryState;
 use crate::store::{Entry, Store};
 
-/// A shorter value would match by chance.
-const SECRET_BYTES_MIN: usize = 8;
+const SECRET: &str = "the value of a secret";
 const REWRITE: &str =
     "rewrite the unpublished commits without it, since a later commit does not take it out of the history";
 
@@ -25,7 +25,7 @@ pub(super) struct Search<'a> {
     store: &'a Store,
     /// The heads of the base and, if it exists, of the branch.
     pub(super) published: Vec<&'a str>,
-    secrets: Vec<&'a str>,
+    secrets: Finder,
 }
 
 pub(super) enum Finding {
@@ -41,32 +41,24 @@ impl<'a> Search<'a> {
         state: &'a RepositoryState,
         base: &'a str,
         over: Option<&'a str>,
-        secrets: &'a [String],
+        secrets: &[String],
     ) -> Self {
-        let secrets =
-            secrets.iter().map(|value| value.trim()).filter(|value| value.len() >= SECRET_BYTES_MIN);
         Self {
             work,
             state,
             store: work.store,
             published: [base].into_iter().chain(over).collect(),
-            secrets: secrets.collect(),
+            secrets: Finder::new(secrets.iter().map(String::as_str)),
         }
     }
 
     /// A path for a message. The path itself can be the secret.
     fn printable(&self, path: &[u8]) -> String {
-        let hidden = self
-            .find_in(path)
-            .iter()
-            .fold(lossy_string(path), |path, (value, _)| path.replace(value, "[secret]"));
+        let mut hidden = self.secrets.hide(path);
+        for (key, _) in keys::find(&hidden) {
+            hidden = hidden.replace(&key, "[secret]");
+        }
         printable_tail(hidden.as_bytes(), 100)
-    }
-
-    fn find_in(&self, bytes: &[u8]) -> Vec<(String, &'static str)> {
-        let text = String::from_utf8_lossy(bytes);
-        let given = self.secrets.iter().filter(|value| text.contains(**value));
-        given.map(|value| ((*value).to_owned(), "the value of a secret")).chain(keys::find(&text)).collect()
     }
 
     /// Searches the commits and their Git LFS objects. Both arguments have one id in each line.
@@ -129,14 +121,23 @@ impl<'a> Search<'a> {
         content: &mut dyn Read,
         harmless: &mut BTreeSet<String>,
     ) -> Result<Option<&'static str>> {
-        let overlap = self.secrets.iter().map(|value| value.len()).fold(keys::KEY_BYTES_MAX, usize::max);
+        let overlap = self.secrets.overlap().max(keys::KEY_BYTES_MAX);
         let mut window = Vec::new();
         while content.take(1 << 20).read_to_end(&mut window).with_path(&self.store.dir)? > 0 {
-            for (value, what) in self.find_in(&window) {
-                if !harmless.contains(&value) && !self.is_published(&value)? {
+            for found in self.secrets.find(&window) {
+                if !harmless.contains(&found.value)
+                    && !self.is_published(&found.text)?
+                    && !self.is_published(&found.value)?
+                {
+                    return Ok(Some(SECRET));
+                }
+                harmless.insert(found.value.clone());
+            }
+            for (key, what) in keys::find(&String::from_utf8_lossy(&window)) {
+                if !harmless.contains(&key) && !self.is_published(&key)? {
                     return Ok(Some(what));
                 }
-                harmless.insert(value);
+                harmless.insert(key);
             }
             window.drain(..window.len().saturating_sub(overlap));
         }
@@ -152,6 +153,9 @@ impl<'a> Search<'a> {
 
     /// The first refusal of the newest files that no commit would do away with.
     pub(super) fn find_missing_work(&self, delivery: &Delivery) -> Result<Option<String>> {
+        if let Some(place) = &self.work.manifest.withheld_head {
+            return Ok(Some(format!("{} holds {SECRET}; {REWRITE}", self.printable(place.as_bytes()))));
+        }
         let mut refusals = self.work.file_refusals(b"", delivery, &self.published)?;
         refusals.retain(|refusal| refusal.cause != Cause::UnpushedSubmodule);
         Ok(self.describe_first(&refusals))

@@ -14,6 +14,7 @@ mod overlaps;
 mod publish;
 mod pull;
 mod random_merges;
+mod secrets;
 mod spares;
 mod speed;
 mod states;

@@ -132,6 +132,12 @@ fn g2_every_new_commit_is_searched_for_secrets() {
         ("echo $SECRET >new", "new (holds a secret) is left out"),
         ("echo $SECRET >f; save one; echo 2 >f; save two", "f in commit"),
         ("echo 2 >f; save $SECRET", "the message"),
+        ("echo with/a/slash >f; save one; echo 2 >f; save two", "f in commit"),
+        ("echo 2 >f; save with/a/slash", "the message"),
+        ("(head -c 1048570 /dev/urandom; echo with/a/slash) >binary; save one", "binary in commit"),
+        ("(head -c 50 /dev/zero; echo with/a/slash) | base64 >f; save one", "f in commit"),
+        ("echo with%2Fa%2Fslash >f; save one", "f in commit"),
+        ("echo $SECRET >f; save one; git revert -n HEAD; save two", "rewrite the unpublished commits"),
         ("touch $SECRET; save one", "the name of a file"),
         ("mkdir -p with/a; touch with/a/slash; save one", "the name of a file"),
         ("(head -c 1048570 /dev/urandom; echo $SECRET) >binary; save one", "binary in commit"),
@@ -144,6 +150,7 @@ fn g2_every_new_commit_is_searched_for_secrets() {
     ] {
         scene.refuses(script, words);
     }
+    scene.world.sh("a", "echo $SECRET >f; git stash -q");
     scene.publish("echo 1 AKIAIOSFODNN7EXAMPLE >>fixture; save harmless");
 }
 

@@ -1,0 +1,42 @@
+//! The reasons for which a checkpoint lacks something.
+
+/// Why a path is left out of the checkpoint. Reports are sorted in this order, so the reasons that a user least expects come
+/// first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LeftOutReason {
+    /// The name is that of a commit, a ref or a stash, and no path.
+    SecretInHistory,
+    Secret,
+    TooLarge,
+    Unreadable,
+    ForbiddenName,
+    InLayer,
+    BrokenRepository,
+    SecretInReflog,
+    BeingWritten,
+    WorktreeOutside,
+    InvalidSettings,
+    RepositoryAboveTree,
+    SpecialFile,
+    Ignored,
+}
+
+impl LeftOutReason {
+    /// The text that is shown in parentheses after the path.
+    pub(crate) fn description(self) -> &'static str {
+        match self {
+            Self::SecretInHistory | Self::Secret | Self::SecretInReflog => "holds a secret",
+            Self::TooLarge => "over 50 MB",
+            Self::Unreadable => "unreadable",
+            Self::ForbiddenName => "git refuses the name",
+            Self::InLayer => "made by the setup, and no longer ignored: only its commits are saved",
+            Self::BrokenRepository => "no usable repository",
+            Self::BeingWritten => "written all the time, so its copy may be damaged",
+            Self::WorktreeOutside => "a worktree outside the tree: only its commits are saved",
+            Self::InvalidSettings => "invalid, so no ignored files are saved",
+            Self::RepositoryAboveTree => "the repository is in a parent directory",
+            Self::SpecialFile => "no plain file",
+            Self::Ignored => "ignored",
+        }
+    }
+}
