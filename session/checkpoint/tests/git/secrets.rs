@@ -10,82 +10,78 @@ fn left_out(world: &World) -> String {
     words.join(" ").replace(" (holds a secret)", "")
 }
 
+const LOG: &str = "git log --format=%s; git status --short";
+/// What the session does, what is left out, how much of that is unsaved, and a command with its output in a restored tree.
+const CASES: [(&str, &str, u32, &str, &str); 14] = [
+    (
+        "echo 2 >f; save clean; echo $SECRET >key; echo 3 >f; save leak; echo 2 >d/g; save later",
+        "key in commit ID; key; key, as staged",
+        3,
+        "git log --format=%s; git status --short; cat f d/g",
+        "clean\nfirst\nM  d/g\nM  f\n3\n2",
+    ),
+    ("echo $SECRET >f; save leak; echo 2 >f; save undo", "f in commit ID", 1, LOG, "first\nM  f"),
+    ("echo user:$SECRET | base64 >f; save leak", "f in commit ID; f; f, as staged", 3, LOG, "first"),
+    ("git rm -q f; save $SECRET", "the message of commit ID", 1, LOG, "first\nD  f"),
+    ("git checkout -q --detach; echo 2 >f; save $SECRET", "the message of commit ID", 1, LOG, "first\nM  f"),
+    (
+        "git checkout -q --orphan new; save $SECRET; git checkout -q --detach; git branch -qD new",
+        "the message of commit ID",
+        1,
+        "git status --short",
+        "A  d/g\nA  f",
+    ),
+    (
+        "echo 2 >f; git stash -qm old; echo $SECRET >f; git stash -q; echo 3 >f; git stash -qm new
+        echo $SECRET >key; git stash -qu",
+        "stash@{0}; stash@{2}",
+        2,
+        "git stash list --format=%s; git stash pop -q; cat f",
+        "On main: new\nOn main: old\n3",
+    ),
+    ("echo $SECRET >f; git stash -q", "stash@{0}", 1, "git stash list; git status --short", ""),
+    (
+        "git checkout -qb side; echo 2 >f; save clean; echo $SECRET >f; save leak; git tag -am v v; git checkout -q main",
+        "refs/heads/side; refs/tags/v; part of the reflog",
+        2,
+        "git log --format=%s side; git tag",
+        "clean\nfirst",
+    ),
+    ("git tag -am $SECRET v", "refs/tags/v", 1, "git tag", ""),
+    (
+        "git checkout -qb side; echo $SECRET >f; save leak; echo 2 >f; save undo; git checkout -q main
+        git merge -q --no-ff --no-commit side",
+        "refs/heads/side; the history of an unfinished merge, rebase or bisection; part of the reflog",
+        2,
+        LOG,
+        "first\nM  f",
+    ),
+    (
+        "git init -q inner; cd inner; echo 1 >f; save one; echo 2 >f; save $SECRET",
+        "inner/the message of commit ID",
+        1,
+        "cd inner; git log --format=%s; cat f",
+        "one\n2",
+    ),
+    (
+        "git worktree add -q tree; cd tree; echo 2 >f; save $SECRET",
+        "refs/heads/tree; tree/the message of commit ID; part of the reflog",
+        2,
+        "cd tree; git log --format=%s; git status --short",
+        "first\nM  f",
+    ),
+    (
+        "echo $SECRET >f; save leak; git reset -q HEAD^; echo 2 >f; save repaired",
+        "part of the reflog",
+        0,
+        LOG,
+        "repaired\nfirst",
+    ),
+];
+
 #[test]
 fn commits_and_stashes_with_a_secret_are_not_stored_and_the_other_work_is() {
-    const LOG: &str = "git log --format=%s; git status --short";
-    // What the session does, what is left out, how much of that is unsaved, and a command with its output in a restored tree.
-    for (script, names, unsaved, command, output) in [
-        (
-            "echo 2 >f; save clean; echo $SECRET >key; echo 3 >f; save leak; echo 2 >d/g; save later",
-            "key in commit ID; key; key, as staged",
-            3,
-            "git log --format=%s; git status --short; cat f d/g",
-            "clean\nfirst\nM  d/g\nM  f\n3\n2",
-        ),
-        ("echo $SECRET >f; save leak; echo 2 >f; save undo", "f in commit ID", 1, LOG, "first\nM  f"),
-        ("echo user:$SECRET | base64 >f; save leak", "f in commit ID; f; f, as staged", 3, LOG, "first"),
-        ("git rm -q f; save $SECRET", "the message of commit ID", 1, LOG, "first\nD  f"),
-        (
-            "git checkout -q --detach; echo 2 >f; save $SECRET",
-            "the message of commit ID",
-            1,
-            LOG,
-            "first\nM  f",
-        ),
-        (
-            "git checkout -q --orphan new; save $SECRET; git checkout -q --detach; git branch -qD new",
-            "the message of commit ID",
-            1,
-            "git status --short",
-            "A  d/g\nA  f",
-        ),
-        (
-            "echo 2 >f; git stash -qm old; echo $SECRET >f; git stash -q; echo 3 >f; git stash -qm new
-            echo $SECRET >key; git stash -qu",
-            "stash@{0}; stash@{2}",
-            2,
-            "git stash list --format=%s; git stash pop -q; cat f",
-            "On main: new\nOn main: old\n3",
-        ),
-        ("echo $SECRET >f; git stash -q", "stash@{0}", 1, "git stash list; git status --short", ""),
-        (
-            "git checkout -qb side; echo 2 >f; save clean; echo $SECRET >f; save leak; git tag -am v v; git checkout -q main",
-            "refs/heads/side; refs/tags/v; part of the reflog",
-            2,
-            "git log --format=%s side; git tag",
-            "clean\nfirst",
-        ),
-        ("git tag -am $SECRET v", "refs/tags/v", 1, "git tag", ""),
-        (
-            "git checkout -qb side; echo $SECRET >f; save leak; echo 2 >f; save undo; git checkout -q main
-            git merge -q --no-ff --no-commit side",
-            "refs/heads/side; the history of an unfinished merge, rebase or bisection; part of the reflog",
-            2,
-            LOG,
-            "first\nM  f",
-        ),
-        (
-            "git init -q inner; cd inner; echo 1 >f; save one; echo 2 >f; save $SECRET",
-            "inner/the message of commit ID",
-            1,
-            "cd inner; git log --format=%s; cat f",
-            "one\n2",
-        ),
-        (
-            "git worktree add -q tree; cd tree; echo 2 >f; save $SECRET",
-            "refs/heads/tree; tree/the message of commit ID; part of the reflog",
-            2,
-            "cd tree; git log --format=%s; git status --short",
-            "first\nM  f",
-        ),
-        (
-            "echo $SECRET >f; save leak; git reset -q HEAD^; echo 2 >f; save repaired",
-            "part of the reflog",
-            0,
-            LOG,
-            "repaired\nfirst",
-        ),
-    ] {
+    for (script, names, unsaved, command, output) in CASES {
         let mut world = World::new(SMALL);
         world.take("a");
         world.sh("a", script);
