@@ -100,7 +100,9 @@ impl<'a> Conversions<'a> {
         // Git keeps CRLF in a file whose committed version has it.
         let stage = Stage::like(self.store, self.state)?;
         let committed = files.iter().map(|file| &file.old).filter(|old| is_plain(old));
-        stage.set(committed.chain(&self.attribute_files))?;
+        // So a `.gitattributes` that is converted itself must not be in the index with the bytes from the disk. Git reads its file.
+        let is_among_files = |rules: &Entry| files.iter().any(|file| file.new.path == rules.path);
+        stage.set(committed.chain(self.attribute_files.iter().filter(|rules| !is_among_files(rules))))?;
         stage.write(&Vec::from_iter(files.iter().map(|file| file.new.clone())))?;
         let paths = join_terminated(files.iter().map(|file| &file.new.path), 0);
         stage.git("update-index --add --replace -z --stdin").run_with_input(&paths)?;

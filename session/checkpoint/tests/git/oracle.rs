@@ -137,7 +137,7 @@ static FEATURES: [Feature; 19] = [
         ..feature("nested", "")
     },
     Feature {
-        prepare: "(cd $d; git init -q; save inner); mv $d ../library; git submodule -q add ../library $d",
+        prepare: "(cd $d; git init -q; save inner); mv $d ../library; git submodule -q add ~/library $d",
         fates: &[
             (Append, Fate::OnlyPulled),
             (Add, Fate::OnlyPulled),
