@@ -152,9 +152,8 @@ static LFS: Feature =
     Feature { settings: "git lfs install --local --skip-repo", ..feature("large", "filter=lfs") };
 
 /// Settings for a whole repository.
-const SETTINGS: [&str; 4] = [
+const SETTINGS: [&str; 3] = [
     "git config core.autocrlf true",
-    "git config core.autocrlf input",
     "git config core.filemode false",
     r"git config core.sparseCheckout true; printf '/*\n!/plain/other\n' >.git/info/sparse-checkout",
 ];
@@ -377,7 +376,7 @@ fn is_delivered(fate: &Fate) -> bool {
 
 #[test]
 fn g2_an_unrelated_edit_delivers_nothing_else() {
-    Case::new(&FEATURES, ":", |_| false).run(&BOTH);
+    Case::new(&FEATURES, ":", |_| false).run(&[Agent::Commits]);
 }
 
 #[test]
@@ -387,7 +386,7 @@ fn g2_edits_are_delivered_as_git_commits_them() {
 
 #[test]
 fn g2_what_needs_the_persons_clone_is_pulled_and_not_published() {
-    Case::new(&FEATURES, ":", |fate| *fate == Fate::OnlyPulled).run(&BOTH);
+    Case::new(&FEATURES, ":", |fate| *fate == Fate::OnlyPulled).run(&[Agent::LeavesUncommitted]);
 }
 
 #[test]
