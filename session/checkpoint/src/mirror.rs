@@ -43,6 +43,12 @@ const REFUSALS: [&str; 10] = [
     "dubious ownership",
 ];
 
+/// Gives the login until a server has refused it, which it notes in the file `LOGIN_REFUSED`, if that is set.
+const CREDENTIAL_HELPER: &str = r#"!f() {
+    if [ "$1" = erase ] && [ -n "$LOGIN_REFUSED" ]; then : >"$LOGIN_REFUSED"; fi
+    [ -e "$LOGIN_REFUSED" ] || printf 'username=%s\npassword=%s\n' "$LOGIN_USER" "$LOGIN_TOKEN"
+}; f"#;
+
 /// A repository on a server.
 #[derive(Clone, Default)]
 pub struct Remote {
@@ -150,11 +156,19 @@ impl Remote {
         };
         // A helper for this server only: a header would follow a redirect to any other. No helper of the user may store the token.
         let server = Vec::from_iter(self.url.split('/').take(3)).join("/");
-        let helper = r#"!f() { printf 'username=%s\npassword=%s\n' "$LOGIN_USER" "$LOGIN_TOKEN"; }; f"#;
         let git = git
             .with_config("credential.helper", "")
-            .with_config(&format!("credential.{server}.helper"), helper);
+            .with_config(&format!("credential.{server}.helper"), CREDENTIAL_HELPER);
         git.env("LOGIN_USER", user).env("LOGIN_TOKEN", token)
+    }
+
+    /// Prepares a command of Git LFS in the temporary repository `dir`, with this remote as its `origin`.
+    pub(crate) fn git_lfs(&self, dir: &Path, arguments: &str) -> Git {
+        self.equip(Git::new(dir, &format!("lfs {arguments}")))
+            // Git LFS repeats a refused request for as long as it gets a login.
+            .env("LOGIN_REFUSED", dir.join(".git/login-refused"))
+            .with_config("remote.origin.url", &self.url)
+            .with_config("lfs.storage", "lfs")
     }
 
     pub(crate) fn explain(&self, error: Error) -> Error {

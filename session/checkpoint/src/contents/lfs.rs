@@ -9,7 +9,7 @@ use super::submodules::read_settings;
 use crate::config::{self, Config};
 use crate::delivery::{object_path, parse_pointer};
 use crate::error::{Result, WithPath};
-use crate::git::{Git, join_terminated, path_to_bytes, quote_for_git};
+use crate::git::{Git, join_terminated};
 use crate::manifest::{EXECUTABLE, FILE};
 use crate::mirror::Remote;
 use crate::store::{Entry, Store, list_tree_files};
@@ -142,9 +142,7 @@ impl Download<'_> {
         let dir = scratch.path();
         let commit = self.commit_in_empty_repository(dir, files)?;
         let mut git = remote
-            .equip(Git::new(dir, "lfs fetch"))
-            .with_config("remote.origin.url", &remote.url)
-            .with_config("lfs.storage", "lfs")
+            .git_lfs(dir, "fetch")
             .with_config("lfs.fetchrecentalways", "false")
             .with_config("lfs.transfer.maxretries", "3");
         if self.is_endpoint {
@@ -167,9 +165,10 @@ impl Download<'_> {
     /// Git LFS fetches the files of a commit. It finds no settings here, because the repository has no HEAD and no index.
     fn commit_in_empty_repository(&self, dir: &Path, files: &[&LfsFile]) -> Result<String> {
         Git::new(dir, "init -q --template= --object-format").args([self.store.format.name()]).run()?;
-        let objects = quote_for_git(path_to_bytes(&self.store.dir.join("objects")));
-        let alternates = dir.join(".git/objects/info/alternates");
-        fs::write(&alternates, join_terminated([objects], b'\n')).with_path(&alternates)?;
+        // The pointers are copied, because Git LFS has its own reader for alternates, which fails on some paths.
+        let ids = join_terminated(files.iter().map(|file| &file.entry.id), b'\n');
+        let pack = self.store.git("pack-objects -q --stdout --window=0").run_with_input(&ids)?;
+        Git::new(dir, "index-pack --stdin").run_with_input(&pack)?;
         let git = |arguments| Git::new(dir, arguments).env("GIT_INDEX_FILE", dir.join(".git/wanted"));
         let records = files.iter().map(|LfsFile { entry, .. }| {
             [format!("{:o} {}\t", entry.mode, entry.id).as_bytes(), &entry.path].concat()

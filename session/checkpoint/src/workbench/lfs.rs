@@ -112,9 +112,7 @@ fn upload_batch(store: &Store, target: &Target, objects: &[Object]) -> Result<()
 
     let remote = &target.remote;
     let git = remote
-        .equip(Git::new(dir.path(), "lfs push --object-id origin"))
-        .with_config("remote.origin.url", &remote.url)
-        .with_config("lfs.storage", "lfs")
+        .git_lfs(dir.path(), "push --object-id origin")
         .with_config("lfs.locksverify", "false")
         .with_config("lfs.allowincompletepush", "false")
         .with_timeout(UPLOAD_TIMEOUT)

@@ -1,5 +1,9 @@
 //! The Git LFS files and the submodules of a tree that is made from a remote.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::sync::mpsc;
+
 use stratavore_checkpoint::{
     Anonymous, Check, Error, Mirror, PackDir, Remote, RemoteBranch, SharedHistory, Supplier, SupplyRoute,
     complete_tree, follow_submodules, prepare_merge, withdraw_lfs,
@@ -126,6 +130,48 @@ fn what_is_not_fetched_is_named_with_its_cause() {
             "{script}: {unfetched:?}"
         );
     }
+}
+
+#[test]
+fn a_login_that_the_lfs_server_refuses_is_not_sent_again_and_again() {
+    const REQUESTS_MAX: usize = 10;
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/a.git", listener.local_addr().unwrap());
+    let (sender, logins) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut connections = Vec::new();
+        for mut stream in listener.incoming().flatten().take(REQUESTS_MAX) {
+            for line in BufReader::new(&stream).lines().map_while(Result::ok) {
+                if line.is_empty() {
+                    break;
+                } else if line.starts_with("Authorization:") {
+                    sender.send(line).unwrap();
+                }
+            }
+            let head =
+                "401 Unauthorized\r\nWWW-Authenticate: Basic\r\nContent-Length: 0\r\nConnection: close";
+            write!(stream, "HTTP/1.1 {head}\r\n\r\n").unwrap();
+            // Closing it with an unread body could discard the answer.
+            connections.push(stream);
+        }
+    });
+
+    needs::require_programs(&["git-lfs"]);
+    let world = World::new(&format!("git init -q; {USE_LFS}; echo Oslo >cities.csv; save first"));
+    let mut own = route(&world, &world.at("a").display().to_string());
+    own.mirror.update(&own.remote, own.remote.list().unwrap()).unwrap();
+    own.remote =
+        Remote { url: url.clone(), login: Some(("bot".into(), "revoked".into())), ..Remote::default() };
+    let packs = shared(&world, "tree").packs;
+    let route_to = |_: &str| Err("it is refused".to_owned());
+    let mut supplier = Supplier::new(&packs, Check::Touched(0), &route_to);
+    supplier.supply(&url, &own, &world.sh("a", "git rev-parse HEAD"), None).unwrap();
+    let unfetched = supplier.into_unfetched();
+    assert!(
+        matches!(&unfetched[..], [text] if text.contains("cities.csv are only pointers")),
+        "{unfetched:?}"
+    );
+    assert_eq!(logins.try_iter().count(), 1);
 }
 
 #[test]
