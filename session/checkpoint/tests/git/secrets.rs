@@ -107,15 +107,15 @@ fn a_tainted_commit_stays_out_of_the_shared_history_and_is_stored_once_it_is_rep
     let full = world.try_take("a", Some(&first)).unwrap().unwrap();
     assert!(full.history.is_some());
     let tainted = world.sh("a", "git rev-parse HEAD HEAD:key");
-    for pack in &full.new_packs {
+    let mut objects = String::new();
+    for pack in full.new_packs.iter().filter(|pack| pack.shared) {
         let path = world.vault.pack_path(pack);
         let script =
-            format!("git index-pack -o ../index {} >/dev/null; git show-index <../index", path.display());
-        if pack.shared {
-            let objects = world.sh("a", &script);
-            assert!(tainted.lines().all(|id| !objects.contains(id)), "{objects}");
-        }
+            format!("git index-pack -o ../shared.idx {}; git show-index <../shared.idx", path.display());
+        objects += &world.sh("a", &script);
     }
+    assert!(objects.contains(&world.sh("a", "git rev-parse HEAD^")), "{objects}");
+    assert!(tainted.lines().all(|id| !objects.contains(id)), "{objects}");
 
     world.base = Some(first);
     world.sh("a", "echo other >key; git commit -qam repaired --amend");
