@@ -212,7 +212,7 @@ impl Report {
         rows.extend(check_lines(work::checks(&self.session)).map(|line| ("checks", line)));
         if let Some(result) = &self.session.result {
             rows.extend(result::evidence_rows(&self.session, result));
-            rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
+            rows.extend(result::note_rows(&self.session, result));
             if result
                 .report
                 .as_ref()

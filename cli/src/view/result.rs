@@ -130,13 +130,20 @@ pub(super) fn evidence_rows(session: &Session, result: &TaskResult) -> Vec<(&'st
     rows
 }
 
+/// The remarks that the headline does not have already.
+pub(super) fn note_rows(session: &Session, result: &TaskResult) -> Vec<(&'static str, String)> {
+    let headline = headline(session, result);
+    let notes = result.remarks.iter().filter(|remark| !headline.contains(remark.as_str()));
+    notes.map(|remark| ("note", remark.clone())).collect()
+}
+
 /// The rows of `sessions show`, without the advice of the kinds in `omitted`.
 pub(super) fn rows(session: &Session, omitted: &[&str]) -> Vec<(&'static str, String)> {
     let mut rows = Vec::from_iter(session.result.iter().map(|result| ("result", headline(session, result))));
     rows.extend(change::warning_rows(session));
     if let Some(result) = &session.result {
         rows.extend(evidence_rows(session, result));
-        rows.extend(result.remarks.iter().map(|remark| ("note", remark.clone())));
+        rows.extend(note_rows(session, result));
     }
     if !rows.is_empty() || session.stage == "needs_you" {
         rows.extend(change::next_commands(session, omitted).into_iter().map(|command| ("next", command)));

@@ -176,6 +176,8 @@ impl SessionRecord {
         if result.outcome == Outcome::Succeeded {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
+                (result.checkpoint.is_some() && summary.own_changes() == 0, "no files were changed"),
+                (summary.checks.is_none(), "no checks have run"),
                 (is_question(&summary.last_sentence), "it ends with a question"),
             ];
             remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));

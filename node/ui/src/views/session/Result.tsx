@@ -22,7 +22,8 @@ export function Result({ session }: { session?: Session }) {
   const failsNow = result.proof?.level === "checks_fail";
   const doubts = result.proof?.doubts ?? "";
   const isCurrent = !isOutdated(session) && !failsNow;
-  const texts = [accepted, result.reason, doubts, ...result.remarks, noEvidence].filter(Boolean);
+  const remarks = result.remarks.filter((remark) => !doubts.includes(remark));
+  const texts = [accepted, result.reason, doubts, ...remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">

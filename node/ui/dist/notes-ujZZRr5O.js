@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-B6i9kXeR.js";var t=e({id:``,notes:[]});export{t};
