@@ -433,7 +433,7 @@ fn g2_a_nested_repository_stops_the_commit_until_it_is_repaired_unless_it_was_th
         world.session(&turn);
         if added.is_some() {
             world.refuses("rm -rf gen/.git");
-            world.session("rm -rf gen/.git && git rm -r -q --cached --ignore-unmatch gen");
+            world.session("rm -rf gen/.git && git rm -rfq --cached --ignore-unmatch gen");
         }
         assert_eq!(world.run(), (0, Verdict::default()), "{turn}");
         assert_eq!(

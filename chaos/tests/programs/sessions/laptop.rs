@@ -15,7 +15,7 @@ fn a_large_repository_goes_with_its_uncommitted_work_and_comes_back_as_a_branch(
     farm.repository();
     farm.laptop("echo uncommitted >>d1/f1; echo carried >.env; echo no >private");
     let before = farm.laptop("git status --porcelain; git rev-parse HEAD");
-    let script = "cat built >result; [ ! -e private ]; rm d2/f2";
+    let script = "sed s/^/was-/ built >result; [ ! -e private ]; rm d2/f2";
     let ran = farm.cli(&["launch", "--from", ".", "-o", "json", "--", "sh", "-ec", script]).ok();
     assert!(ran.stderr.contains("private (ignored)"), "{ran}");
     assert_eq!(ran.items("RunnerList")[0]["on_disconnect"], "keep");
@@ -23,7 +23,7 @@ fn a_large_repository_goes_with_its_uncommitted_work_and_comes_back_as_a_branch(
     assert_eq!(farm.cli(&["pull", "work-1", "-o", "json"]).ok().json()["branch"], "stratavore/work-1");
     assert_eq!(
         farm.laptop("git diff --name-status main stratavore/work-1; git show stratavore/work-1:result"),
-        "M\td1/f1\nD\td2/f2\nA\tresult\ncarried\n"
+        "M\td1/f1\nD\td2/f2\nA\tresult\nwas-carried\n"
     );
     assert_eq!(farm.laptop("git status --porcelain; git rev-parse HEAD"), before);
 }

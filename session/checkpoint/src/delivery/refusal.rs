@@ -81,16 +81,26 @@ impl Refusal {
         !matches!(self.cause, Cause::NeedsFilter { .. })
     }
 
+    /// The path for a command that somebody will run. It is a placeholder if `name` is cut or hides a part.
+    fn shell_word(&self, name: &str) -> String {
+        if name.as_bytes() != self.path {
+            return "PATH".into();
+        }
+        let path = if name.starts_with('-') { format!("./{name}") } else { name.into() };
+        shlex::try_quote(&path).map_or_else(|_| "PATH".into(), Into::into)
+    }
+
     /// The cause and the next step. `name` stands for the path.
     pub(crate) fn describe(&self, name: &str) -> String {
         let place = match &self.commit {
             Some(commit) => format!("{name} in commit {commit:.10}"),
             None => name.into(),
         };
+        let word = self.shell_word(name);
         let undo = if self.commit.is_some() { REWRITE } else { "undo that change" };
         match &self.cause {
             Cause::NestedRepository => format!(
-                "{name} is a repository of its own, so a commit would lack its files; make them ordinary files with `rm -rf {name}/.git && git rm -r -q --cached --ignore-unmatch {name}`, or let git ignore the folder"
+                "{name} is a repository of its own, so a commit would lack its files; make them ordinary files with `rm -rf {word}/.git && git rm -rfq --cached --ignore-unmatch {word}`, or let git ignore the folder"
             ),
             Cause::UncommittedInSubmodule => format!(
                 "{name}/ is a repository of its own, whose changes the branch would lack; commit and push them there, or undo them"
@@ -122,7 +132,7 @@ impl Refusal {
                 format!("{place} is an ignored file of a kind that the session only carries; {undo}")
             }
             Cause::HiddenEdit => format!(
-                "git's index hides the edit of {name}, so a commit would lack it; run `git update-index --no-skip-worktree {name}` and `git update-index --no-assume-unchanged {name}`, or undo the edit"
+                "git's index hides the edit of {name}, so a commit would lack it; run `git update-index --no-skip-worktree {word}` and `git update-index --no-assume-unchanged {word}`, or undo the edit"
             ),
             Cause::Unsaved => format!(
                 "{name} is left out of the checkpoint, so the branch would lack it; change or remove it, or let git ignore it"
@@ -134,5 +144,21 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.describe(&printable_tail(&self.path, 100)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_is_one_word_in_the_command_that_repairs_it() {
+        let long = "d/".repeat(99) + "gen";
+        for (path, word) in
+            [("gen", "gen"), ("my gen", "'my gen'"), ("-rf", "./-rf"), ("$(id)", "'$(id)'"), (&long, "PATH")]
+        {
+            let refusal = Refusal { path: path.into(), commit: None, cause: Cause::NestedRepository };
+            assert!(refusal.to_string().contains(&format!("`rm -rf {word}/.git && ")), "{refusal}");
+        }
     }
 }
