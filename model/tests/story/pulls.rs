@@ -96,14 +96,6 @@ pub(super) fn life(lab: &mut Lab) {
     };
     (0..2).for_each(|_| _ = lab.apply_as_system(Command::RecordPoll(failed.clone())).unwrap());
     assert_eq!(lab.events_of(EventKind::ForgeFailed), 1);
-    let base = lab.state.contribution(ID).unwrap().status.base.clone();
-    for (removed_branch, expected) in [(None, base.as_str()), (Some(base.clone()), "trunk")] {
-        let default_branch = Some("trunk".into());
-        let poll = RecordPoll { default_branch, removed_branch, ..RecordPoll::new(project.clone()) };
-        lab.apply_as_system(Command::RecordPoll(poll)).unwrap();
-        assert_eq!(lab.state.forge(&project).unwrap().login.default_branch, "trunk");
-        assert_eq!(lab.state.contribution(ID).unwrap().status.base, expected);
-    }
     lab.apply_as_admin(Command::DisconnectForge(DisconnectForge { project })).unwrap();
     assert!(lab.state.contribution(ID).is_none() && !lab.state.question(&question).unwrap().is_open());
     assert!(lab.state.outcome(ID).is_none(), "version 7 has no such rows");

@@ -1,9 +1,10 @@
 //! How far a success is proven, for each thing that a host can report.
 
+use super::tests::agent;
 use crate::HostId;
 use crate::command::{AcceptTask, Command};
 use crate::lab::Lab;
-use crate::lab::tasks::{FEATURES, contest, task};
+use crate::lab::tasks::{FEATURES, contest};
 use crate::session::Summary;
 use crate::session::change::{Change, Warning};
 use crate::session::checks::{CheckReport, CheckResult, TestSummary};
@@ -53,7 +54,7 @@ fn launch(task: Task) -> (Lab, HostId) {
 }
 
 fn ended(code: i32, end: End) -> Lab {
-    let (mut lab, host) = launch(task("job", &[]));
+    let (mut lab, host) = launch(agent("job"));
     lab.run_task(host, "job", code);
     lab.store_task_with("job", |summary| end.fill(summary));
     lab

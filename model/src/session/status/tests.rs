@@ -25,7 +25,7 @@ struct Farm {
 }
 
 /// A coding agent's task with a cost limit of $2 and a time limit of an hour.
-fn agent(name: &str) -> Task {
+pub(super) fn agent(name: &str) -> Task {
     let mut agent = task(name, &[]);
     agent.spec.max_runtime_ms = HOUR_MS;
     agent.spec.session = Some(Box::new(SessionSpec {
@@ -148,7 +148,8 @@ impl Farm {
 
     /// Resumes it. The run ends with `code`, and only the code 10 means that its checks fail.
     fn resume(&mut self, action: Option<ChangeAction>, code: i32) {
-        self.lab.connect_with_features(self.host, &[&FEATURES[..], &[CHECK_RUNS_FEATURE]].concat());
+        self.lab
+            .connect_with_features(self.host, &[&FEATURES[..], &[CHECK_RUNS_FEATURE, "changes"]].concat());
         let mut launch = self.lab.launch_command("tasks", 1);
         launch.name = "job".parse().ok();
         launch.spec = (*self.lab.session_named("job").spec).clone();
