@@ -277,6 +277,9 @@ sessions:
     - "programs/sessions::messages::a_task_takes_messages"
     - "programs/sessions::laptop::a_large_repository"
   rest:
+    - "checkpoint/delivery::g2_the_delivered_tree"
+    - "checkpoint/delivery::g8_what_is_left_out"
+    - "checkpoint/oracle::g2_random"
     - "checkpoint/large_clones::"
     - "checkpoint/merge::a_submodule_gets"
     - "checkpoint/merge::every_kind_of_conflict"
