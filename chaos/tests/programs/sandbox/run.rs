@@ -235,7 +235,7 @@ fn the_best_attempt_is_reported_and_published() {
 }
 
 #[test]
-fn uncommitted_work_is_named_before_it_is_published() {
+fn uncommitted_work_is_published_only_with_consent() {
     let farm = ForgeFarm::start(
         SessionFarm::start(Plan::default(), 1),
         TestForge::github(),
@@ -253,7 +253,11 @@ fn uncommitted_work_is_named_before_it_is_published() {
     }
     for launch in ["launch web --from . --task hello -d", "run --project web hello -d"] {
         assert!(!farm.cli(&words(launch)).ok().stderr.contains("uncommitted"));
-        farm.cli(&words(&format!("{launch} --pr"))).ok().says(&["your uncommitted work: .env"]);
+        let refused = farm.cli(&words(&format!("{launch} --pr")));
+        refused.refused(5, &["your uncommitted work: .env", "--include-uncommitted"]);
+        farm.cli(&words(&format!("{launch} --pr --include-uncommitted")))
+            .ok()
+            .says(&["your uncommitted work: .env"]);
     }
 }
 
@@ -277,15 +281,19 @@ fn a_later_pr_names_what_was_uncommitted_when_the_work_began() {
         farm.cli(&words(&format!("launch {source} -d --name {name} -- touch {name}"))).ok();
         farm.cli(&["wait", name]).ok();
     }
+    let follower = "launch web --after sent --pr -d -- true";
+    farm.cli(&words(follower)).refused(5, &["what was uncommitted when sent began", ".env"]);
     for (name, _, _, named) in cases {
         if named.is_some() {
             let mut terminal = farm.terminal(&["pr", name], 40, 200);
-            terminal.shows("press Ctrl-C");
-            terminal.type_bytes(b"\x03");
-            assert!(!terminal.wait().success());
+            terminal.shows("[y/N]");
+            terminal.type_bytes(b"\r");
+            assert_eq!(terminal.wait().code(), Some(5));
+            farm.cli(&["pr", "-d", name]).refused(5, &[".env", "--include-uncommitted"]);
             assert!(farm.session(name)["pull"].is_null());
         }
-        let ran = farm.cli(&["pr", "-d", name]).ok();
+        let option = named.map(|_| "--include-uncommitted");
+        let ran = farm.cli(&Vec::from_iter(["pr", "-d", name].into_iter().chain(option))).ok();
         let warning = ran.stderr.lines().find(|line| line.contains("uncommitted"));
         assert_eq!(warning.and_then(|line| line.rsplit(": ").next()), named, "{ran}");
     }
