@@ -163,7 +163,7 @@ fn an_editor_prompts_sees_diffs_pulls_and_loads_and_a_turn_outlives_the_leader_a
     editor.peer.ok("session/load", json!({"sessionId": editor.session, "cwd": work, "mcpServers": []}));
     assert_eq!(
         (editor.chunks("user_message_chunk").len(), editor.said().len(), editor.diffs().len()),
-        (3, 3, 4)
+        (4, 4, 4)
     );
     editor.turn("run: echo twice >>go ;; say: back");
     assert_eq!(

@@ -20,11 +20,10 @@ fn work_goes_into_the_default_branch_as_it_is_named_now() {
     assert_eq!(farm.await_ready(&session).base, "trunk");
 
     rename_default_branch(&farm, "trunk", "stable");
-    farm.cli(&["launch", "web", "-d", "--name", "launched", "--pr", "--task", "run: echo a >a"]).ok();
+    farm.cli(&["run", "--project", "web", "-d", "--name", "launched", "--pr", "run: echo a >a"]).ok();
     assert_eq!(farm.await_ready("launched").base, "stable");
 
-    farm.cli(&["launch", "web", "-d", "--name", "later", "--task", "run: echo b >b"]).ok();
-    farm.cli(&["wait", "later"]).ok();
+    farm.cli(&["run", "--project", "web", "--name", "later", "run: echo b >b"]).ok();
     rename_default_branch(&farm, "stable", "release");
     farm.line("pr later");
     assert_eq!(farm.await_ready("later").base, "release");

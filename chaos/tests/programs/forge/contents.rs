@@ -43,7 +43,7 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
 
     // The login opens no repository that a person has not given to the project.
     let missing = "the submodule payroll is not fetched";
-    assert!(pull.body.contains(missing), "{}", pull.body);
+    farm.await_comment(pull.number, missing);
     assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
     assert!(farm.has_model_read(r#""model":"claude-opus-4-5"#));
 }

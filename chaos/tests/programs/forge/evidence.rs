@@ -30,7 +30,15 @@ fn g9_a_weakened_test_needs_review_until_a_person_approves_or_dismisses_it() {
     let farm = farm(Kind::Gitea);
     farm.laptop(&format!("git clone -q {} .", farm.repo.git_url_as("writer")));
     farm.line("projects set web --isolation sandbox");
-    let ran = farm.cli(&["run", "--name", "bent", "--pr", "run: echo 'echo 2' >app; echo 'sh app' >test.sh"]);
+    let ran = farm.cli(&[
+        "run",
+        "--project",
+        "web",
+        "--name",
+        "bent",
+        "--pr",
+        "run: echo 'echo 2' >app; echo 'sh app' >test.sh",
+    ]);
     let screen = ran.exits(13).stdout;
     let headline = "bent: succeeded, with 1 warning, but needs review: the old tests fail with the change\n";
     assert!(screen.contains(headline) && screen.contains("sessions accept bent --warnings"), "{screen}");

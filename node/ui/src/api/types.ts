@@ -1366,10 +1366,10 @@ export interface ProviderAccount {
 
 export interface PublishSessionRequest {
   description?: string;
+  include_uncommitted: boolean;
   request_id: string;
   session_id: string;
   title?: string;
-  include_uncommitted: boolean;
 }
 
 export interface PublishSessionResponse {
