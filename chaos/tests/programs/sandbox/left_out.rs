@@ -33,7 +33,7 @@ checks: grep -q setup lock && test -e generated' >.stratavore.yaml; git add .; g
         let named = if files == "lock" { "generated, stamp" } else { "generated, lock, stamp" };
         assert!(ran.stdout.contains(&format!("are left out: {named}")), "{ran}");
         assert_eq!(pulled_files(&farm, name), files, "{name}");
-        let log = farm.cli(&["logs", name]).ok().stdout;
+        let log = farm.cli(&["logs", name]).ok().to_string();
         assert!(log.contains("checked in a fresh sandbox") && !log.contains("checking:"), "{log}");
     }
     let idle = farm.cli(&["run", "--name", "idle", "say: Done."]).ok();

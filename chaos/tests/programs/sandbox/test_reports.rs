@@ -141,7 +141,8 @@ fn g9_a_test_that_vanishes_or_is_flaky_leaves_a_warning_that_no_later_run_clears
     farm.stub.teach("tabs", "run: rm test/tabs.js");
     let ran = farm.cli(&["run", "--name", "deletes", "run: sh add spaces one; sh add ta''bs none"]).exits(13);
     assert!(
-        ran.stdout.contains("deletes: succeeded, but needs review") && ran.stdout.contains("tabs"),
+        ran.stdout.contains("deletes: succeeded, with 1 warning, but needs review")
+            && ran.stdout.contains("tabs"),
         "{ran}"
     );
     farm.cli(&["run", "-c", "deletes", "run: echo more >>app"]).exits(13);
