@@ -187,7 +187,7 @@ fn ordinary_work_on_python_tests_raises_no_alarm() {
     let quiet =
         &["succeeded, with 1 known failure\n", "!no longer", "!new test", "!warning", "!existing tests"][..];
     let inserted = r#"sh fix; rm tests/test_none.py; sed -i '/"case"/a\    {"prices": None, "sum": 0},' tests/test_total.py"#;
-    let relisted = "mkdir tests/unit; git mv tests/test_old.py tests/unit; sed -i 's|tests/test_old|tests/unit/test_old|' .stratavore.yaml";
+    let relisted = "mkdir tests/unit; git mv tests/test_old.py tests/unit; sed -i 's|tests/test_|tests/unit/test_|' .stratavore.yaml";
     play(
         &farm,
         &[
