@@ -111,7 +111,7 @@ fn launches_resting_sessions_and_schedules_are_published() {
         &[&CLAUDE[..], &["-p", "run: touch new"]].concat(),
     ));
     farm.await_session("later", "closed", |session| session["closed"] == true);
-    farm.line("pr later -d");
+    farm.line("pr later -d --include-uncommitted");
     assert_eq!(farm.repo.files(&farm.await_ready("later").branch), ["README", "draft", "new"]);
     assert_eq!(farm.session("later")["turns"], 1);
 
