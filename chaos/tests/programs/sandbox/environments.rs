@@ -194,7 +194,10 @@ fn outside_sandboxes_a_persons_sessions_share_the_download_caches() {
                 &["true"],
             ));
             farm.await_session(&name, "closed", |session| session["closed"] == true);
-            assert_eq!(farm.beside(&name, "git fsck --no-progress; wc -l <package").trim(), count);
+            assert_eq!(
+                farm.beside(&name, "git fsck --no-progress --no-dangling; wc -l <package").trim(),
+                count
+            );
         }
     }
     farm.beside("user1", "for pack in $(cat .git/objects/info/alternates)/pack/*; do test -r $pack; test ! -w $pack; test ! -O $pack; done");
