@@ -202,6 +202,7 @@ reports:
   rest:
     - "test-report/amendments::"
     - "test-report/outcomes::"
+    - "test-report/reach::"
     - "test-report/traps::"
     - "test-report/verdicts::"
     - "test-report/workspaces::"
