@@ -20,20 +20,22 @@ impl Branch<'_> {
     /// A commit with all of the session's history that `tip` has received.
     fn arrived(&self, merged: &MergedPull, tip: &str) -> io::Result<String> {
         let git = self.git;
-        let shared = git.run("merge-base HEAD", &[tip])?;
+        // There are several if the session has merged the target, and the target has then merged the session.
+        let shared = git.run("merge-base --all HEAD", &[tip])?;
         let is_in = |name: &str| merged.commits.iter().find(|commit| git.is_ancestor(commit, name));
         // The model may have rewritten the commits since. A session that has lost them has not reverted them.
-        let Some(commit) = ["HEAD"].into_iter().chain(PUBLISHED_REFS).find_map(is_in) else {
-            return Ok(shared);
-        };
-        if git.is_ancestor(&shared, commit) {
-            return Ok(commit.clone());
+        let merged_commit = ["HEAD"].into_iter().chain(PUBLISHED_REFS).find_map(is_in);
+        let mut parts = merged_commit.map(String::as_str).into_iter().chain(shared.lines());
+        let mut arrived = parts.next().unwrap_or_default().to_owned();
+        for part in parts {
+            // The session has merged newer commits of the target.
+            if !git.is_ancestor(part, &arrived)
+                && let Ok(tree) = git.run("merge-tree --write-tree", &[&arrived, part])
+            {
+                arrived = git.run_as_author("commit-tree -m arrived -p", &[&arrived, "-p", part, &tree])?;
+            }
         }
-        // The session has merged newer commits of the target.
-        match git.run("merge-tree --write-tree", &[commit, &shared]) {
-            Ok(tree) => git.run_as_author("commit-tree -m arrived -p", &[commit, "-p", &shared, &tree]),
-            Err(_) => Ok(commit.clone()),
-        }
+        Ok(arrived)
     }
 
     /// Conflicts are left in the tree. Returns the messages of the commits that are undone.

@@ -20,9 +20,11 @@ impl World {
             "git config user.name M; git config user.email m@example.invalid
             echo 2 >>a; save more; git push -q origin pr; git update-ref refs/stratavore/committed HEAD; git rev-parse HEAD",
         );
+        // Of two merge bases, git names the newer one first. That must not be this one by chance.
         world.sh(
             "person",
-            "git config user.name P; git config user.email p@example.invalid; echo 1 >other; save other",
+            "git config user.name P; git config user.email p@example.invalid
+            export GIT_COMMITTER_DATE=2020-01-01T00:00:00Z; echo 1 >other; save other",
         );
         world.session(&format!("git fetch -q; {later}"));
         let head = world
