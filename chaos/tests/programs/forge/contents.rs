@@ -42,7 +42,7 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
     assert_eq!(in_home(home.path(), &fetch), "Oslo\nBergen\n");
 
     // The login opens no repository that a person has not given to the project.
-    let missing = "the submodule payroll is not fetched";
+    let missing = "submodule payroll is not fetched";
     farm.await_comment(issue, missing);
     assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
     assert!(farm.has_model_read(r#""model":"claude-opus-4-5"#));
