@@ -35,7 +35,10 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
     );
     in_home(home.path(), &prepare);
 
-    let (issue, name) = farm.assign("Add Bergen", "run: echo Bergen >>cities.csv ;; say: It is added.");
+    let (issue, name) = farm.assign(
+        "Add Bergen",
+        "run: echo Bergen >>cities.csv; echo model=$ANTHROPIC_MODEL ;; say: It is added.",
+    );
     let pull = farm.await_ready(&name);
     assert!(farm.repo.file(&pull.branch, "cities.csv").unwrap().ends_with("size 12\n"));
     let fetch = format!("cd web; git fetch -q; git checkout -q {}; cat cities.csv", pull.branch);
@@ -45,5 +48,5 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
     let missing = "submodule payroll is not fetched";
     farm.await_comment(issue, missing);
     assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
-    assert!(farm.has_model_read(r#""model":"claude-opus-4-5"#));
+    assert!(farm.has_model_read("model=claude-opus-4-5"));
 }
