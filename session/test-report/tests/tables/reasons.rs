@@ -22,7 +22,7 @@ const MESSAGES: [[&str; 3]; 15] = [
     // pytest
     [
         "def test_b():\n>       open(path)\nE       FileNotFoundError: [Errno 2] No such file or directory: '/tmp/tmpzqhy0mbl/x'\n\ntest_a.py:5: FileNotFoundError",
-        "def test_b():\n        # new\n>       open(path)\nE       FileNotFoundError: [Errno 2] No such file or directory: '/work/tmpabcdefgh/x'\n\ntest_a.py:9: FileNotFoundError",
+        "def test_b():\n        # new\n>       open(path)\nE       FileNotFoundError: [Errno 2] No such file or directory: '/home/tmpabcdefgh/x'\n\ntest_a.py:9: FileNotFoundError",
         "def test_b():\n>       open(pth)\nE       NameError: name 'pth' is not defined\n\ntest_a.py:5: NameError",
     ],
     [
