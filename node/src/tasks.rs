@@ -178,6 +178,29 @@ impl Tasks {
         self.spawn(kind, task.map(Ok::<(), std::convert::Infallible>));
     }
 
+    /// Spawns `work`, which writes a response stream to `out`, until its reader leaves. If the group is stopped first, the stream ends
+    /// with the error `stopped`, so that nobody takes its beginning for the whole. One place in `out`, which must be empty, is kept for
+    /// that error, because a stop does not wait for a slow reader.
+    pub(crate) fn spawn_stream<T: Send + 'static, E: Send + 'static>(
+        &self,
+        kind: TaskKind,
+        out: mpsc::Sender<Result<T, E>>,
+        stopped: E,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        debug_assert!(out.max_capacity() > 1, "the work needs a place of its own");
+        let Ok(last_place) = out.clone().try_reserve_owned() else { return };
+        let stop = self.token.clone();
+        self.spawn_infallible(kind, async move {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => drop(last_place.send(Err(stopped))),
+                () = out.closed() => {}
+                () = work => {}
+            }
+        });
+    }
+
     /// Cancels the group and waits at most `grace` for its tasks. Returns whether all of them ended in time.
     pub(crate) async fn stop(&self, grace: Duration) -> bool {
         self.token.cancel();
@@ -213,6 +236,36 @@ mod tests {
         assert!(message.starts_with("dispatch task:"), "{message}");
         assert!(tasks.stop(TIMEOUT).await);
         assert!(fatal_errors.try_recv().is_err());
+    }
+
+    #[tokio::test]
+    async fn a_stream_that_a_stop_cuts_short_ends_with_an_error_however_slow_its_reader_is() {
+        let cases = [
+            (2, true, vec![Ok(0), Ok(1)]),
+            (0, false, vec![Err("stopped")]),
+            (2, false, vec![Ok(0), Ok(1), Err("stopped")]),
+            (9, true, vec![Ok(0), Ok(1), Ok(2), Err("stopped")]),
+        ];
+        for (count, ends, expected) in cases {
+            let (tasks, _fatal_errors) = Tasks::root();
+            let (out, mut stream) = mpsc::channel(4);
+            tasks.spawn_stream(TaskKind::Relay, out.clone(), "stopped", async move {
+                for item in 0..count {
+                    out.send(Ok(item)).await.unwrap();
+                }
+                if !ends {
+                    std::future::pending::<()>().await;
+                }
+            });
+            // This runtime has one thread, so the work gets as far as it can.
+            tokio::task::yield_now().await;
+            assert!(tasks.stop(TIMEOUT).await);
+            let mut received = Vec::new();
+            while let Some(item) = stream.recv().await {
+                received.push(item);
+            }
+            assert_eq!(received, expected, "{count} items");
+        }
     }
 
     #[tokio::test]

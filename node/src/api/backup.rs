@@ -34,19 +34,14 @@ impl Api {
         request: SaveSnapshotRequest,
     ) -> ResponseStream<SaveSnapshotResponse> {
         let (sender, receiver) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-        let (raft, stop, actor) =
-            (self.raft.clone(), self.tasks.cancellation_token().clone(), caller.actor().clone());
+        let (raft, actor) = (self.raft.clone(), caller.actor().clone());
         // The name is random so that concurrent backups do not collide. The file is unlinked as soon as it is open for reading.
         let path = self.data_dir.join(format!("backup-{}", uuid::Uuid::new_v4().simple()));
         let sessions = request.with_sessions.then(|| self.sessions.clone());
-        self.tasks.spawn_infallible(TaskKind::Subscription, async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = sender.closed() => {}
-                result = Box::pin(send_backup(&raft, sessions, actor, path, &sender)) => if let Err(error) = result {
-                    // Sending fails if the client has disconnected, which is harmless.
-                    sender.send(Err(error)).await.ok();
-                }
+        self.tasks.spawn_stream(TaskKind::Subscription, sender.clone(), super::shutting_down(), async move {
+            if let Err(error) = Box::pin(send_backup(&raft, sessions, actor, path, &sender)).await {
+                // Sending fails if the client has disconnected, which is harmless.
+                sender.send(Err(error)).await.ok();
             }
         });
         ReceiverStream::new(receiver)

@@ -61,16 +61,11 @@ impl Api {
     ) -> Result<ResponseStream<PruneStoreResponse>, ApiError> {
         self.check_not_quarantined()?;
         self.confirm_state_is_current().await?;
-        let (sender, receiver) = mpsc::channel(1);
-        let (sessions, stop) = (self.sessions.clone(), self.tasks.cancellation_token().clone());
-        self.tasks.spawn_infallible(TaskKind::Subscription, async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = sender.closed() => {}
-                items = Box::pin(sessions.prune(dry_run)) => {
-                    sender.send(items.map(|items| PruneStoreResponse { items })).await.ok();
-                }
-            }
+        let (sender, receiver) = mpsc::channel(super::STREAM_QUEUE_CAPACITY);
+        let sessions = self.sessions.clone();
+        self.spawn_stream_task(TaskKind::Subscription, sender.clone(), async move {
+            let items = Box::pin(sessions.prune(dry_run)).await;
+            sender.send(items.map(|items| PruneStoreResponse { items })).await.ok();
         });
         Ok(ReceiverStream::new(receiver))
     }

@@ -59,12 +59,8 @@ impl Api {
         }
         let export = Export { index: applied_index, ..content };
         let (out, stream) = mpsc::channel(STREAM_QUEUE_CAPACITY);
-        let shutdown = self.tasks.cancellation_token().clone();
-        self.tasks.spawn_infallible(TaskKind::Subscription, async move {
-            tokio::select! {
-                () = shutdown.cancelled() => {}
-                () = send_export(export, &out) => {}
-            }
+        self.tasks.spawn_stream(TaskKind::Subscription, out.clone(), super::shutting_down(), async move {
+            send_export(export, &out).await;
         });
         Ok(ReceiverStream::new(stream))
     }

@@ -174,7 +174,7 @@ impl Api {
         let filter =
             self.raft.read(|state| Filter::new(state, caller, &request.project, &request.session))?;
         // Each message holds the whole list and replaces the previous one, so a slow reader needs no queue.
-        let (out, stream) = mpsc::channel(1);
+        let (out, stream) = mpsc::channel(2);
         let (raft, mut changes) = (self.raft.clone(), self.raft.subscribe_to_changes());
         self.spawn_stream_task(TaskKind::Subscription, out.clone(), async move {
             let mut last_sent = None;

@@ -244,18 +244,16 @@ impl Api {
     }
 
     /// Spawns `work`, which writes to the response stream `out`. The task ends early if the reader disconnects, the node stops,
-    /// or the node is quarantined; in the last case the reader gets an error.
+    /// or the node is quarantined; in the last two cases the reader gets an error.
     fn spawn_stream_task<T: Send + 'static>(
         &self,
         kind: TaskKind,
         out: mpsc::Sender<Result<T, ApiError>>,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (stop, quarantine) = (self.tasks.cancellation_token().clone(), self.quarantine.clone());
-        self.tasks.spawn_infallible(kind, async move {
+        let quarantine = self.quarantine.clone();
+        self.tasks.spawn_stream(kind, out.clone(), shutting_down(), async move {
             tokio::select! {
-                () = stop.cancelled() => {}
-                () = out.closed() => {}
                 () = work => {}
                 _ = quarantine.wait_until_quarantined() => if let Err(reason) = quarantine.check_can_serve() {
                     out.send(Err(ReadError::Unavailable(reason).into())).await.ok();
@@ -281,4 +279,9 @@ impl Api {
             incarnation,
         }
     }
+}
+
+/// The error of a call that the node's shutdown cuts short. Clients try another node.
+fn shutting_down() -> ApiError {
+    ReadError::Stopped("it is shutting down".to_owned()).into()
 }

@@ -352,7 +352,7 @@ impl Api {
                     Readiness::NotYet => {}
                 }
                 if applied.changed().await.is_err() {
-                    return Err(ApiError::Internal("the node is shutting down".to_owned()));
+                    return Err(super::shutting_down());
                 }
             }
         };

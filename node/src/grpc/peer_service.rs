@@ -76,9 +76,10 @@ impl PeerService for PeerServiceImpl {
             return Err(Status::failed_precondition("this node does not lead"));
         }
         let (response_sender, response_receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
+        let out = response_sender.clone();
         let serving =
             serve_renewals(self.raft.clone(), self.renewals.clone(), request.into_inner(), response_sender);
-        self.spawn_stream(serving);
+        self.spawn_stream(out, serving);
         Ok(Response::new(ReceiverStream::new(response_receiver)))
     }
 
@@ -137,12 +138,15 @@ impl PeerService for PeerServiceImpl {
         };
         let host_stream = self.open_host_stream(open).await?;
         let (response_sender, response_receiver) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
-        self.spawn_stream(relay::relay_both_ways(
-            requests.map_while(terminal_input),
-            host_stream,
-            response_sender,
-            to_peer_response,
-        ));
+        self.spawn_stream(
+            response_sender.clone(),
+            relay::relay_both_ways(
+                requests.map_while(terminal_input),
+                host_stream,
+                response_sender,
+                to_peer_response,
+            ),
+        );
         Ok(Response::new(ReceiverStream::new(response_receiver)))
     }
 }
@@ -154,14 +158,12 @@ fn require_node<T>(request: &Request<T>) -> Result<Authorized<Peer>, Status> {
 
 impl PeerServiceImpl {
     /// Spawns the task that serves a stream. The task is cancelled when the node shuts down.
-    fn spawn_stream(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.tasks.cancellation_token().clone();
-        self.tasks.spawn_infallible(TaskKind::Relay, async move {
-            tokio::select! {
-                () = stop.cancelled() => {}
-                () = work => {}
-            }
-        });
+    fn spawn_stream<T: Send + 'static>(
+        &self,
+        out: mpsc::Sender<Result<T, Status>>,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.tasks.spawn_stream(TaskKind::Relay, out, Status::unavailable("the node is shutting down"), work);
     }
 
     /// Opens the requested stream to a host agent that is connected to this node.
