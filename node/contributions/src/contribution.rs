@@ -206,8 +206,11 @@ pub(crate) struct Report {
     pub(crate) has_preview: bool,
     /// In Markdown.
     pub(crate) images: Vec<String>,
-    /// Digests of the host's notes that people have been told.
+    /// Digests of the host's notes that were said where the work was asked for.
     pub(crate) told: BTreeSet<String>,
+    /// The same for the contribution's own pull request.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) told_reviewers: BTreeSet<String>,
     /// See [`crate::Session::minutes`].
     pub(crate) minutes: u64,
     pub(crate) cost: Cost,

@@ -44,7 +44,7 @@ impl Contribution {
             rest = &rest[end..];
         }
         let footer = if self.has_person_waiting() { messages::PLAN_IS_REVISED.into() } else { footer };
-        let text = paragraphs([for_forge::prose(rest), for_forge::notes(&self.new_notes(turn)), footer]);
+        let text = paragraphs([for_forge::prose(rest), self.new_notes(thread, turn), footer]);
         self.say(thread, key.clone(), text);
         self.notes.closing_questions.insert(key);
         self.notes.shown_plan = Some(id.clone());

@@ -1,5 +1,7 @@
 //! Decides what is said on the forge when a turn has ended as a change, an answer, a question or a review.
 
+use std::collections::BTreeSet;
+
 use stratavore_forge::{Place, ThreadId, ThreadKind, Update, text};
 use stratavore_journal::publishing::{LineRemark, TurnKind};
 use stratavore_model::forge::ContributionState;
@@ -50,6 +52,18 @@ fn ends_in_question(markdown: &str) -> bool {
         }
     }
     false
+}
+
+/// The turn's notes whose digests are not in `told`, in Markdown. `told` then has those of this turn.
+fn untold(turn: &Turn, told: &mut BTreeSet<String>) -> String {
+    let mut notes = turn.report.notes.clone();
+    if notes.len() > NOTES_MAX {
+        let count = notes.drain(NOTES_MAX..).count();
+        notes.push(format!("{count} more notes are not shown"));
+    }
+    let before = std::mem::replace(told, notes.iter().map(|note| digest(note)).collect());
+    notes.retain(|note| !before.contains(&digest(note)));
+    for_forge::notes(&notes)
 }
 
 fn place_of(remark: &LineRemark) -> Place {
@@ -215,6 +229,7 @@ impl Contribution {
             }
             _ => self.reply(message.as_ref(), turn, &turn.text(), outcome),
         }
+        self.tell_notes_to_reviewers(turn);
         if self.notes.report.is_empty && self.notes.obstacle.is_none() && self.notes.head.commit == commit {
             self.block(ObstacleKind::Head, messages::UNDONE, "");
         }
@@ -321,18 +336,31 @@ impl Contribution {
         );
     }
 
-    /// What the host has to say that people have not been told.
-    pub(crate) fn new_notes(&mut self, turn: &Turn) -> Vec<String> {
-        let notes = || turn.report.notes.iter().take(NOTES_MAX);
-        let told = std::mem::replace(&mut self.notes.report.told, notes().map(|note| digest(note)).collect());
-        notes().filter(|note| !told.contains(&digest(note))).cloned().collect()
+    /// What the host has to say that the readers of `thread` have not been told, in Markdown. Without a thread, it waits for
+    /// [`Self::tell_notes_to_reviewers`].
+    pub(crate) fn new_notes(&mut self, thread: Option<ThreadId>, turn: &Turn) -> String {
+        match thread {
+            None => String::new(),
+            Some(_) if thread == self.pull_request() => untold(turn, &mut self.notes.report.told_reviewers),
+            Some(_) => untold(turn, &mut self.notes.report.told),
+        }
+    }
+
+    /// The notes qualify the pushed commit, so the pull request gets them wherever else they were said.
+    fn tell_notes_to_reviewers(&mut self, turn: &Turn) {
+        let text = untold(turn, &mut self.notes.report.told_reviewers);
+        if !text.is_empty() {
+            let key = format!("notes-{}", digest(&format!("{} {text}", self.status.pushed)));
+            self.notes.outbox.opening_answers.push((key, text));
+            self.say_opening_answers();
+        }
     }
 
     /// `outcome` is the cluster's own Markdown. A turn that a person has begun in a terminal has no `message`, and its answer is theirs.
     fn reply(&mut self, message: Option<&Message>, turn: &Turn, answer: &str, outcome: String) {
         let thread = message.map_or_else(|| self.thread(), |message| self.thread_of(message));
         self.queue_images(thread, &turn.report.images);
-        let own = paragraphs([outcome, for_forge::notes(&self.new_notes(turn))]);
+        let own = paragraphs([outcome, self.new_notes(thread, turn)]);
         let Some(message) = message else {
             let key = format!("note-{}", digest(&format!("{} {own}", self.status.pushed)));
             return if thread.is_some() {

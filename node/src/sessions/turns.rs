@@ -35,6 +35,8 @@ pub(crate) struct TurnLog {
     /// The first line of the first request since that. The session's own title is that of the merged work.
     later_request: Option<String>,
     has_checks: bool,
+    /// What the newest run lacks of the repository. A run that does not publish has it in no report.
+    unfetched: Vec<String>,
     answer: Answer,
     /// Since the last message.
     report: TurnReport,
@@ -63,9 +65,13 @@ impl TurnLog {
                 }
                 self.tree = record.checkpoint.tree;
             }
-            Record::Terms(terms) => self.has_checks = !terms.checks.commands.is_empty(),
+            Record::Terms(terms) => {
+                self.has_checks = !terms.checks.commands.is_empty();
+                self.unfetched = terms.unfetched;
+            }
             Record::Report(report) if report.contribution == contribution => self.add(*report),
             Record::Report(report) if report.contribution.is_empty() => {
+                self.report.notes = report.notes;
                 let Statement { title, description, commit_message, .. } = report.statement;
                 self.subject = commit_message
                     .and_then(|message| message.lines().next().map(String::from))
@@ -134,6 +140,8 @@ impl TurnLog {
     }
 
     pub(crate) fn last(mut self) -> Turn {
+        self.report.notes.retain(|note| !self.unfetched.contains(note));
+        self.report.notes.splice(..0, self.unfetched);
         let statement = &mut self.report.statement;
         // A model may take the description for the text of its review.
         let review =

@@ -189,7 +189,13 @@ impl Steward<'_> {
 
     /// Adds what is known at the end of a run.
     pub(super) fn finish_report(&mut self) {
-        let Some(publishing) = &self.work.publishing else { return };
+        let Some(publishing) = &self.work.publishing else {
+            // The work may be published without another run.
+            if self.takes_statements() && !self.report.notes.is_empty() {
+                self.save_report();
+            }
+            return;
+        };
         let reviewed = self.branch().and_then(|branch| branch.published());
         self.report.is_held_back = self.holds_back();
         let report = &mut self.report;

@@ -47,6 +47,7 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
     // The login opens no repository that a person has not given to the project.
     let missing = "submodule payroll is not fetched";
     farm.await_comment(issue, missing);
+    farm.await_comment(pull.number, missing);
     assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
     assert!(farm.has_model_read("model=claude-opus-4-5"));
 }

@@ -1,7 +1,5 @@
 //! What a pull request gets of a task whose setup edits files, and whose work git would not commit.
 
-use stratavore_chaos::eventually::eventually;
-use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_test_forge::Kind;
 
 use super::farm;
@@ -23,10 +21,8 @@ fn a_pull_request_has_a_repaired_nested_repository_and_none_of_the_setups_edits(
         let pull = farm.await_ready(&session);
         assert_eq!(farm.repo.files(&pull.branch), [".stratavore.yaml", "README", "gen/code", "npm.lock"]);
         assert_eq!(farm.repo.file(&pull.branch, "npm.lock").unwrap(), "committed\n");
-        eventually("the names of what is left out", TIMEOUT, || {
-            let comments = [issue, pull.number].map(|thread| farm.comments_of_bot(thread)).concat();
-            let text = format!("{}\n{}", farm.repo.pull(pull.number).body, comments.join("\n"));
-            if text.contains("npm.lock") { Ok(()) } else { Err(text) }
-        });
+        for thread in [issue, pull.number] {
+            farm.await_comment(thread, "npm.lock");
+        }
     }
 }

@@ -29,6 +29,8 @@ struct Scene {
     /// The issue, and then the pull request.
     thread: Thread,
     comments: Vec<String>,
+    /// Those of them that went to a pull request.
+    on_pull_request: Vec<String>,
     updates: Vec<Update>,
 }
 
@@ -92,6 +94,7 @@ impl Scene {
                 ..Thread::default()
             },
             comments: Vec::new(),
+            on_pull_request: Vec::new(),
             updates: Vec::new(),
         }
     }
@@ -163,6 +166,9 @@ impl Scene {
             match &write {
                 Write::Comment(new) if new.key != "status" => {
                     self.comments.push(new.text.clone());
+                    if self.row.pull_request() == Some(new.thread) {
+                        self.on_pull_request.push(new.text.clone());
+                    }
                     self.add("bot", comment(&new.text));
                 }
                 Write::EditComment(edit) => {

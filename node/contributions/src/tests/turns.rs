@@ -127,3 +127,41 @@ fn the_cost_stays_unknown_once_a_model_had_no_price() {
         assert!(footer.contains(shown), "{footer}");
     }
 }
+
+#[test]
+fn the_pull_request_gets_each_note_of_the_host_once_wherever_else_it_was_said() {
+    let noted = |answer: &str| {
+        let mut turn = turn(answer, json!({}));
+        turn.report.notes.push("the submodule payroll is not fetched".into());
+        turn
+    };
+    let count = |scene: &Scene| scene.comments.concat().matches("payroll").count();
+    // How the work began, and how often the issue hears the note.
+    for (start, on_issue) in [("labelled", 1), ("asked first", 1), ("resumed", 1), ("launched", 0)] {
+        let mut scene = Scene::labelled();
+        match start {
+            "asked first" => {
+                scene.end_turn(Outcome::Empty, noted("Which?"));
+                assert_eq!(count(&scene), 1);
+                scene.act("writer", comment("this one"));
+            }
+            "resumed" => scene.row.notes.answering = None,
+            "launched" => (scene.row.notes.answering, scene.row.status.issue) = (None, 0),
+            _ => {}
+        }
+        for commit in ["c1", "c2"] {
+            scene.end_turn(Outcome::Published(commit.into()), noted("Done."));
+            assert_eq!(count(&scene), on_issue + 1, "{start}: {:?}", scene.comments);
+            assert_eq!(scene.on_pull_request.concat().matches("payroll").count(), 1, "{start}");
+        }
+    }
+}
+
+#[test]
+fn notes_that_do_not_fit_are_counted() {
+    let mut scene = Scene::labelled();
+    let mut said = turn("Done.", json!({}));
+    said.report.notes = (0..75).map(|number| format!("file {number} is left out")).collect();
+    scene.end_turn(Outcome::Published("c1".into()), said);
+    assert!(scene.on_pull_request.concat().contains("5 more notes"), "{:?}", scene.on_pull_request);
+}
