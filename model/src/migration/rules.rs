@@ -133,6 +133,8 @@ pub(crate) enum OldRule {
     ChecksForgetStops,
     /// A forge's default branch stays as it was when the project was connected.
     FixedDefaultBranch,
+    /// A launch from the project's repository does not change the amount of its file's budget.
+    FixedRepositoryBudgets,
     /// The choice among attempts ignores their warnings and their remaining failures.
     DoubtsAreNotRanked,
 }
@@ -203,6 +205,7 @@ impl OldRule {
             | Self::OnlyNewestPull
             | Self::ChecksForgetStops
             | Self::FixedDefaultBranch
+            | Self::FixedRepositoryBudgets
             | Self::ChecksNeedModel
             | Self::DoubtsAreNotRanked => 11,
         };

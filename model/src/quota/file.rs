@@ -71,7 +71,18 @@ impl RunnerSpec {
         self.file.as_ref().is_some_and(|file| file.tokens_per_day > 0)
     }
 
-    /// Whether the file was read for this launch. It is not read in three cases:
+    /// Whether a new session gets its files from the project's repository, and its copy of the file from the base branch.
+    #[must_use]
+    pub fn begins_with_repository(&self) -> bool {
+        self.session.as_ref().is_some_and(|session| {
+            session.repository.is_some()
+                && session.origin.is_none()
+                && !session.resumes
+                && !session.has_predecessors
+        })
+    }
+
+    /// Whether the file was read from a directory for this launch. It is not in three cases:
     /// - The session starts in an empty (scratch) directory, or from the project's repository.
     /// - The launch forks a session or comes after one, and inherits that session's copy of the file.
     /// - The launch resumes a session that began as a fork or from an uploaded directory, and inherits its copy of the file.
@@ -166,9 +177,11 @@ pub(crate) fn record_launch(tx: &mut Tx<'_>, runner: &RunnerRecord) {
     if let Some(amount) = spec.file.as_ref().map(|file| file.tokens_per_day).filter(|amount| *amount > 0) {
         let new = new_file_budget(tx, runner, amount);
         let existing = budgets(tx.state(), Some(&new.scope)).find(|old| old.key() == new.key()).cloned();
+        let is_current = was_file_read
+            || (spec.begins_with_repository() && !tx.state().has_old_rule(OldRule::FixedRepositoryBudgets));
         match existing {
             None => store_budget(tx, new),
-            Some(existing) if was_file_read && existing.amount != amount => {
+            Some(existing) if is_current && existing.amount != amount => {
                 // `warned` is the highest percentage of the limit for which a warning was issued. If the limit is raised,
                 // `warned` is reset, so that the warnings are issued again. `wanted` is the cost of the largest model request
                 // that has had to wait for this budget.

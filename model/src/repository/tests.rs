@@ -8,7 +8,11 @@ const URL: &str = "https://example.com/web.git";
 
 /// A cluster whose project `web` has a repository and no directory.
 fn cluster() -> Lab {
-    let mut lab = lab_at_cluster_version(7);
+    cluster_at(7)
+}
+
+fn cluster_at(version: u32) -> Lab {
+    let mut lab = lab_at_cluster_version(version);
     let repository =
         Some(Box::new(ProjectRepository { url: URL.into(), branch: "main".into(), keep_warm: 0 }));
     let (path, command, agent, time_zone) = Default::default();
@@ -186,5 +190,19 @@ fn the_environments_of_a_host_are_recorded_from_version_7_on() {
             lab.as_host(host, Command::RecordPrograms(RecordPrograms { host, features })).unwrap();
             assert_eq!(lab.state.host(host).unwrap().features.len(), before + kept);
         }
+    }
+}
+
+#[test]
+fn the_newest_launch_from_the_repository_sets_the_amount_of_the_files_budget() {
+    for (version, expected) in [(10, [500, 500, 500]), (11, [500, 100, 900])] {
+        let mut lab = cluster_at(version);
+        let amounts = [500, 100, 900].map(|tokens_per_day| {
+            let mut spec = spec_with(SessionSpec { agent: "claude".into(), ..SessionSpec::default() });
+            spec.file = Some(Box::new(crate::ProjectFile { tokens_per_day, ..Default::default() }));
+            launch(&mut lab, "web", spec).unwrap();
+            crate::spending::budgets(&lab.state, Some("file:web")).next().unwrap().amount
+        });
+        assert_eq!(amounts, expected, "version {version}");
     }
 }
