@@ -55,6 +55,7 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
         .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
         .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))
         .chain(find_executable("git").is_none().then(|| "program:no-git".to_owned()))
+        .chain(find_executable("git-lfs").is_none().then(|| "program:no-git-lfs".to_owned()))
         .collect()
 }
 

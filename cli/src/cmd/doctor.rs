@@ -211,6 +211,7 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
     }
     checks.extend(status.hosts.iter().flat_map(check_host));
     checks.extend(sessions::check_coding_agents(&status.hosts));
+    checks.extend(sessions::check_git_lfs(&status.hosts));
     checks.extend(isolation::checks(&status.hosts).into_iter().map(|check| Check {
         next: check.next.map(|remedy| isolation::adapt_remedy(app, &remedy)),
         ..check

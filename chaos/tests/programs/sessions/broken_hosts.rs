@@ -63,4 +63,12 @@ fn a_host_without_git_is_an_alarm_and_comes_last_until_git_is_installed() {
     assert!(has_alarm());
     symlink("/usr/bin/git", bin.join("git")).unwrap();
     eventually_true("the alarm to end", 2 * SOON, || !has_alarm());
+
+    let lacks_lfs = || {
+        let report = farm.cli(&["doctor"]).stdout;
+        report.lines().any(|line| line.contains("git-lfs") && line.contains("bare"))
+    };
+    assert!(lacks_lfs());
+    symlink("/bin/true", bin.join("git-lfs")).unwrap();
+    eventually_true("the warning to end", 2 * SOON, || !lacks_lfs());
 }

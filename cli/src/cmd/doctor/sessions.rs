@@ -30,6 +30,21 @@ pub(super) fn check_coding_agents(hosts: &[Host]) -> Option<Check> {
     })
 }
 
+pub(super) fn check_git_lfs(hosts: &[Host]) -> Option<Check> {
+    let lacks_it = |host: &&Host| host.features.iter().any(|feature| feature == "program:no-git-lfs");
+    let names: Vec<&str> = ready(hosts).filter(lacks_it).map(|host| host.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        Check::warn(
+            "git-lfs",
+            format!(
+                "it is not on the host agent's PATH on {}, so tasks there start without Git LFS files",
+                list(&names)
+            ),
+            "if a repository uses Git LFS, install the package git-lfs there",
+        )
+    })
+}
+
 /// How much disk space the host's copies of finished tasks take.
 pub(super) fn check_finished_tasks(host: &Host) -> Option<Check> {
     let figures = host.features.iter().find_map(|feature| feature.strip_prefix("finished-tasks:"))?;
