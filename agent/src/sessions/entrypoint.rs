@@ -282,7 +282,11 @@ fn setup_steps<'a>(
 fn read_cost_limit(tree: &Path, log: &mut StartLog) {
     match ProjectFile::read(tree) {
         Ok(file) => log.cost_limit = file.cost_per_task,
-        Err(why) => log.note(format!("no cost limit is read from .stratavore.yaml: {why}")),
+        Err(why) => {
+            let text = format!("no cost limit is read from .stratavore.yaml: {why}");
+            log.shortfalls.push(text.clone());
+            log.note(text);
+        }
     }
 }
 

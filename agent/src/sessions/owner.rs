@@ -40,6 +40,7 @@ use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::planning::{end_planning, has_planning_edits, pause_planning, resume_planning};
 use super::preview::prepare_preview_tree;
 use super::repository::contents::{Commits, receive_contents};
+use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
 use super::target::{has_ref, import_commits};
 use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
@@ -105,6 +106,7 @@ jobs! {
     SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
     SHORT_TIMEOUT changed_memory(dir: PathBuf, record_file: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
     SHORT_TIMEOUT settings(tree: PathBuf, trusted: Option<String>) -> Settings;
+    SHORT_TIMEOUT unapplied_settings(tree: PathBuf, base: String, applied: LaunchSettings) -> Option<String>;
     SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>) -> Terms;
     LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
     LONG_TIMEOUT import_commits(tree: PathBuf, pack: PathBuf, commit: String) -> ();

@@ -1,6 +1,7 @@
 //! Makes a session's first tree from its project's repository. The host agent fetches, so the login enters no sandbox.
 
 pub(super) mod contents;
+pub(super) mod launch_settings;
 
 use std::path::Path;
 use std::time::Duration;
@@ -39,6 +40,14 @@ impl Repository {
     /// `None` for the remote's default.
     pub(super) fn branch(&self) -> Option<&str> {
         Some(self.branch.as_str()).filter(|name| !name.is_empty())
+    }
+
+    /// The name of the base branch in a session's tree.
+    pub(super) fn base_ref(&self) -> String {
+        format!(
+            "refs/remotes/origin/{}",
+            if self.base_branch.is_empty() { "HEAD" } else { &self.base_branch }
+        )
     }
 
     pub(super) fn is_base(&self, found: &RemoteBranch) -> bool {

@@ -35,6 +35,7 @@ use stratavore_proto::v1;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::repository::Repository;
+use super::repository::launch_settings::LaunchSettings;
 use super::start_log::StartLog;
 use super::work::Work;
 use super::{Error, Owner, run_blocking};
@@ -84,6 +85,9 @@ pub(super) struct RunPlan {
     /// Where the first tree comes from, if not from `workdir`.
     #[serde(default)]
     pub(super) repository: Option<Repository>,
+    /// Set if the session begins with that repository.
+    #[serde(default)]
+    pub(super) launch_settings: Option<Box<LaunchSettings>>,
     #[serde(default)]
     pub(super) recipe: Recipe,
     #[serde(default)]
@@ -200,6 +204,7 @@ impl RunPlan {
             account: None,
             sandbox: None,
             repository: spec.repository.clone().map(Into::into),
+            launch_settings: request.project_file.clone().map(|file| Box::new(file.into())),
             recipe: Recipe {
                 variables: names.filter(|name| !request.secrets.contains(name)).collect(),
                 ..Recipe::default()

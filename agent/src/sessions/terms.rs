@@ -210,6 +210,7 @@ fn renew(earlier: Option<Terms>, found: Terms) -> Terms {
             first_commit: earlier.first_commit,
             conflicts: earlier.conflicts,
             merge_notes: earlier.merge_notes,
+            unapplied_settings: earlier.unapplied_settings,
             baseline: earlier.baseline,
             preview: if found.settings_commit.is_some() { found.preview } else { earlier.preview },
             ..found

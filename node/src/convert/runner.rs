@@ -400,6 +400,10 @@ pub(crate) fn start_request(
         sandbox: None,
         model_refusal: None,
         check_run: None,
+        project_file: record
+            .spec
+            .begins_with_repository()
+            .then(|| record.spec.file.as_deref().map(project::file_to_proto).unwrap_or_default()),
     };
     super::check_run::complete_start(&mut start, record, state);
     super::sandbox::enclose(&mut start, record, state);

@@ -35,8 +35,8 @@ pub(crate) struct TurnLog {
     /// The first line of the first request since that. The session's own title is that of the merged work.
     later_request: Option<String>,
     has_checks: bool,
-    /// What the newest run lacks of the repository. A run that does not publish has it in no report.
-    unfetched: Vec<String>,
+    /// What the newest run lacks of the repository and its settings. A run that does not publish has it in no report.
+    shortfalls: Vec<String>,
     answer: Answer,
     /// Since the last message.
     report: TurnReport,
@@ -67,7 +67,8 @@ impl TurnLog {
             }
             Record::Terms(terms) => {
                 self.has_checks = !terms.checks.commands.is_empty();
-                self.unfetched = terms.unfetched;
+                self.shortfalls = terms.unfetched;
+                self.shortfalls.extend(terms.unapplied_settings);
             }
             Record::Report(report) if report.contribution == contribution => self.add(*report),
             Record::Report(report) if report.contribution.is_empty() => {
@@ -140,8 +141,8 @@ impl TurnLog {
     }
 
     pub(crate) fn last(mut self) -> Turn {
-        self.report.notes.retain(|note| !self.unfetched.contains(note));
-        self.report.notes.splice(..0, self.unfetched);
+        self.report.notes.retain(|note| !self.shortfalls.contains(note));
+        self.report.notes.splice(..0, self.shortfalls);
         let statement = &mut self.report.statement;
         // A model may take the description for the text of its review.
         let review =

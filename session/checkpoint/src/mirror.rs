@@ -194,12 +194,14 @@ impl Remote {
     }
 
     /// Reads the beginning of a regular file at the top of a branch, without fetching the history or the other files.
+    /// If it has the `likely` content, that saves one request.
     pub fn read_file(
         &self,
         refs: &Refs,
         branch: &str,
         name: &str,
         bytes_max: u64,
+        likely: &[u8],
     ) -> Result<Option<Vec<u8>>> {
         let scratch = tempfile::tempdir().with_path(&std::env::temp_dir())?;
         let store = Store::open(scratch.path(), refs.format())?;
@@ -218,6 +220,7 @@ impl Remote {
         let files = list_tree_files(store.git("ls-tree"), "refs/heads/tip")?;
         let is_it = |file: &Entry| file.path == name.as_bytes() && matches!(file.mode, FILE | EXECUTABLE);
         let Some(file) = files.into_iter().find(is_it) else { return Ok(None) };
+        store.git("hash-object -w --stdin").run_with_input(likely)?;
         // A server that knows no filters has sent the file already.
         if store.git("cat-file -e").args([&file.id]).run().is_err() {
             fetch(&["origin", &file.id])?;

@@ -145,6 +145,9 @@ pub struct Terms {
     /// Which submodules and Git LFS files its host could not fetch, and why.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unfetched: Vec<String>,
+    /// Says that the quotas or the model of the base branch's project file do not apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unapplied_settings: Option<String>,
     /// Tells where the session has worked. `None` if it began under an earlier release.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<Baseline>,

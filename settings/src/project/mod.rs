@@ -38,7 +38,7 @@ use crate::{amount, file};
 pub const NAME: &str = ".stratavore.yaml";
 
 /// Anyone who may launch can make a host read the file, so reading it must be cheap.
-const BYTES_MAX: u64 = 64 * 1024;
+pub const BYTES_MAX: u64 = 64 * 1024;
 const TEXT_BYTES_MAX: usize = 256;
 const WARNINGS_MAX: usize = 10;
 const SECTIONS: [&str; 3] = ["project", "quotas", "claude"];
@@ -92,10 +92,16 @@ impl ProjectFile {
         }
         let mut bytes = Vec::new();
         opened.take(BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+        Self::from_bytes(&bytes)
+    }
+
+    /// # Errors
+    /// As for [`Self::read`].
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, String> {
         if bytes.len() as u64 > BYTES_MAX {
             return Err(format!("it is larger than {} KiB", BYTES_MAX / 1024));
         }
-        Self::parse(&file::decode(&bytes).map_err(|error| error.to_string())?)
+        Self::parse(&file::decode(bytes).map_err(|error| error.to_string())?)
     }
 
     #[must_use]

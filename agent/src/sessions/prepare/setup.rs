@@ -11,6 +11,24 @@ use crate::sessions::target::Receiver;
 use crate::sessions::{Error, SessionDir, preview, run_blocking, terms};
 
 impl Preparation<'_> {
+    /// A session keeps the settings of its launch, so its first run compares them, and every run repeats the result.
+    async fn tell_unapplied_settings(&mut self, journal: &Journal) -> Result<(), Error> {
+        if journal.terms.is_none()
+            && let Some(repository) = &self.plan.repository
+            && let Some(applied) = self.plan.launch_settings.clone()
+        {
+            let (owner, tree) = (self.session_dir.owner.clone(), self.plan.start.tree.clone());
+            let base = repository.base_ref();
+            self.plan.work.terms.unapplied_settings =
+                run_blocking(move || owner.unapplied_settings(tree, base, *applied)).await?;
+        }
+        if let Some(text) = self.plan.work.terms.unapplied_settings.clone() {
+            self.progress.log.lock().shortfalls.push(text.clone());
+            self.progress.note(text);
+        }
+        Ok(())
+    }
+
     /// The project's configuration file in the tree can name shell commands to run before the coding agent starts. `is_new` says
     /// that no program has worked in the tree. The project's own directory is never set up.
     pub(super) async fn plan_setup(&mut self, journal: &Journal, is_new: bool) -> Result<(), Error> {
@@ -21,6 +39,7 @@ impl Preparation<'_> {
         );
         self.plan.work = Box::pin(work).await?;
         Box::pin(self.provide_contents(journal, checked_out)).await?;
+        Box::pin(self.tell_unapplied_settings(journal)).await?;
         self.plan.work.settle_mode(&mut self.plan.start);
         Box::pin(preview::prepare(self.session_dir, &mut self.plan)).await?;
         if (journal.previous_run.is_none() || self.merge.is_some()) && self.plan.preview.is_none() {

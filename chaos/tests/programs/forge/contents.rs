@@ -3,7 +3,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::ran::run;
+use stratavore_chaos::sessions::TIMEOUT;
 use stratavore_test_forge::Kind;
 
 use super::farm;
@@ -50,4 +52,52 @@ fn an_issue_appends_to_an_lfs_file_and_its_check_uses_a_submodule() {
     farm.await_comment(pull.number, missing);
     assert!(farm.has_model_read(missing) && farm.has_model_read(&format!("--remote {}", payroll.git_url())));
     assert!(farm.has_model_read("model=claude-opus-4-5"));
+    assert!(!farm.comments_of_bot(pull.number).concat().contains("the quotas and the model"));
+}
+
+#[test]
+fn the_quotas_of_the_base_branch_apply_and_outlast_an_invalid_file() {
+    let farm = farm(Kind::GitHub);
+    let push =
+        |settings: &str| farm.repo.commit("writer", "main", "Settings", &[(".stratavore.yaml", settings)]);
+    let daily_budget = || {
+        let budgets = farm.line("budget -o json").items("BudgetList");
+        budgets.iter().find(|budget| budget["scope"] == "file:web").unwrap()["amount"].clone()
+    };
+    // A node answers from its last reading for a moment.
+    let await_launch_says = |words: &str| {
+        eventually_true("the node to read the file", TIMEOUT, || {
+            farm.line("launch web -- true").to_string().contains(words)
+        });
+    };
+
+    push("quotas: {max_runners: 1, max_tokens_per_day: 5M}");
+    farm.line("launch web --name first -- sleep 100000");
+    farm.line("wait first --for running");
+    let (_, held) = farm.assign("Wait your turn", "run: touch turn ;; say: Done.");
+    eventually_true("the issue's task to wait for the quota", TIMEOUT, || {
+        farm.cli(&["explain", &held]).stdout.contains("max-runners in .stratavore.yaml is 1")
+    });
+    assert_eq!(daily_budget(), 5_000_000);
+    farm.line("kill first");
+    farm.await_ready(&held);
+
+    push("quotas: {max_runners: 999, max_tokens_per_day: 2M}");
+    await_launch_says("cannot raise max-runners");
+    let (_, lowered) = farm.assign("Spend less", "run: touch less ;; say: Done.");
+    farm.await_ready(&lowered);
+    assert_eq!(daily_budget(), 2_000_000);
+
+    push("quotas: {max_tokens_per_day: plenty}");
+    await_launch_says("the last known version of .stratavore.yaml is used");
+    let note = "because the base branch's file is invalid: line 1";
+    let (issue, session) = farm.assign("Go on", "run: touch on ;; say: Done.");
+    for thread in [issue, farm.await_ready(&session).number] {
+        assert!(farm.await_comment(thread, "file is invalid").contains("another version"));
+    }
+    farm.line("launch web --name scheduled --at 1s -- true");
+    eventually_true("the scheduled session to have the note", TIMEOUT, || {
+        let shown = farm.cli(&["sessions", "show", "scheduled", "-o", "json"]).stdout;
+        shown.contains(note) && shown.contains("another version")
+    });
 }

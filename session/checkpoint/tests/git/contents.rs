@@ -259,7 +259,10 @@ fn one_file_is_read_from_a_remote_with_and_without_filters() {
     let remote = Remote { url: format!("file://{}", world.at("a").display()), ..Remote::default() };
     for allows_filters in [true, false] {
         world.sh("a", &format!("git config uploadpack.allowFilter {allows_filters}"));
-        let read = |name| remote.read_file(&remote.list().unwrap(), "main", name, 3).unwrap();
-        assert_eq!(["file", "link", "absent"].map(read), [Some(b"new".to_vec()), None, None]);
+        for likely in ["", "old\n", "newest\n"] {
+            let read =
+                |name| remote.read_file(&remote.list().unwrap(), "main", name, 3, likely.as_bytes()).unwrap();
+            assert_eq!(["file", "link", "absent"].map(read), [Some(b"new".to_vec()), None, None], "{likely}");
+        }
     }
 }
