@@ -18,6 +18,8 @@ pub enum Behaviour {
     #[default]
     Accept,
     Status(u16),
+    /// Answers 400 if the body contains these words, and otherwise accepts.
+    Refuse(&'static str),
     /// Never answers.
     Stall,
     Redirect(String),
@@ -53,13 +55,17 @@ impl Webhook {
         let url = server::start_at(address, move |request, stream| {
             let behaviour = {
                 let mut state = shared.lock();
-                let behaviour = state.behaviour.clone();
+                let behaviour = match &state.behaviour {
+                    Behaviour::Refuse(words) if !request.body.contains(words) => Behaviour::Accept,
+                    behaviour => behaviour.clone(),
+                };
                 state.requests.push((request, behaviour.clone()));
                 behaviour
             };
             match behaviour {
                 Behaviour::Accept => respond(stream, 200, "", Self::BODY),
                 Behaviour::Status(status) => respond(stream, status, "", Self::BODY),
+                Behaviour::Refuse(_) => respond(stream, 400, "", Self::BODY),
                 Behaviour::Stall => drop(stream.read_to_end(&mut Vec::new())),
                 Behaviour::Redirect(to) => respond(stream, 307, &format!("Location: {to}\r\n"), Self::BODY),
             }

@@ -199,11 +199,16 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
     checks.extend(
         Unsupported::find(&status).map(|found| Check::fail("release", found.cause(), found.next_step())),
     );
-    checks.extend(status.alarms.iter().map(|alarm| match alarm.strip_prefix("backup: ") {
-        Some(problem) => {
+    checks.extend(status.alarms.iter().map(|alarm| match alarm.split_once(": ") {
+        Some(("backup", problem)) => {
             Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
         }
-        None => Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`"),
+        Some(("notifications", problem)) => Check::warn(
+            "notify",
+            problem,
+            "run `stratavore notify list`, with --all for another user's channel",
+        ),
+        _ => Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`"),
     }));
     checks.extend(check_store(&status));
     if status.hosts.is_empty() {

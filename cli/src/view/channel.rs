@@ -9,6 +9,7 @@ use super::table::Table;
 use super::time;
 use crate::args::Output;
 use crate::errors::Result;
+use crate::filter;
 
 #[derive(Debug, Serialize)]
 struct ChannelJson<'a> {
@@ -37,6 +38,10 @@ struct ChannelJson<'a> {
     failure: Option<FailureJson>,
     /// A failure to fetch people's answers.
     answers_failure: Option<FailureJson>,
+    /// How many messages were not delivered, because the service refused them.
+    set_aside_count: u64,
+    /// The newest of them.
+    set_aside: Vec<SetAsideJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     signing_secret: Option<&'a str>,
 }
@@ -47,10 +52,24 @@ struct FailureJson {
     since: Option<String>,
 }
 
+#[derive(Debug, Serialize)]
+struct SetAsideJson<'a> {
+    title: &'a str,
+    event: Option<String>,
+    answer: &'a str,
+    at: Option<String>,
+}
+
 fn to_json<'a>(channel: &'a NotifyChannel, new_secret: Option<&'a str>) -> ChannelJson<'a> {
     let failure_json = |why: &str, since: i64| {
         non_empty(why).map(|why| FailureJson { why, since: time::format_rfc3339(since) })
     };
+    let set_aside = channel.set_aside.iter().map(|message| SetAsideJson {
+        title: &message.title,
+        event: non_empty(&message.event),
+        answer: &message.answer,
+        at: time::format_rfc3339(message.at_unix_ms),
+    });
     ChannelJson {
         name: &channel.name,
         owner: &channel.owner,
@@ -71,6 +90,8 @@ fn to_json<'a>(channel: &'a NotifyChannel, new_secret: Option<&'a str>) -> Chann
         delivered_at: time::format_rfc3339(channel.delivered_at_unix_ms),
         failure: failure_json(&channel.failure, channel.failing_since_unix_ms),
         answers_failure: failure_json(&channel.answers_failure, channel.answers_failing_since_unix_ms),
+        set_aside_count: channel.set_aside_count,
+        set_aside: set_aside.collect(),
         signing_secret: new_secret,
     }
 }
@@ -87,6 +108,27 @@ fn describe_state(channel: &NotifyChannel) -> String {
         || channel.state.clone(),
         |(what, why, since)| format!("{what} for {}: {why}", time::format_age(since)),
     )
+}
+
+/// Lists the messages that the channel has set aside.
+fn describe_set_aside(channel: &NotifyChannel) -> String {
+    let (name, owner, count) = (&channel.name, &channel.owner, channel.set_aside_count);
+    let listed = channel.set_aside.len() as u64;
+    let part = if listed < count { format!(", the newest {listed} of {count}") } else { String::new() };
+    let mut text =
+        format!("\nSet aside by channel {name} of {owner}, because the service refused them{part}:\n");
+    for message in &channel.set_aside {
+        let event =
+            if message.event.is_empty() { "a reminder".into() } else { format!("event {}", message.event) };
+        let line = format!(
+            "{} ago: {} ({event}, {})",
+            time::format_age(message.at_unix_ms),
+            message.title,
+            message.answer
+        );
+        text.push_str(&format!("  {}\n", filter::one_line(&line)));
+    }
+    text
 }
 
 /// Prints the channels. `new_secret` is the secret with which the messages to a newly added channel are signed. The secret is
@@ -130,6 +172,11 @@ pub(crate) fn print(
             table
         },
     )?;
+    if matches!(output, Output::Table) {
+        for channel in channels.iter().filter(|channel| channel.set_aside_count > 0) {
+            super::print(&describe_set_aside(channel))?;
+        }
+    }
     match new_secret {
         Some(secret) if matches!(output, Output::Table) => {
             super::print(&format!("\nThe channel's signing secret, shown only now: {secret}\n"))

@@ -124,15 +124,12 @@ impl AddChannel {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, EventRetention, Trim};
-    use crate::inbox::channel::{Disclosure, Priority, Service};
+    use crate::command::{Command, EventRetention, RecordDelivery, Trim};
+    use crate::inbox::channel::{Disclosure, Priority, RefusedMessage, Service};
     use crate::lab::Lab;
     use crate::time::DAY_MS;
 
-    #[test]
-    fn trimming_keeps_undelivered_events_for_three_days() {
-        // `Lab` is a test harness that applies commands to a state in memory.
-        let mut lab = Lab::new();
+    fn add_channel(lab: &mut Lab, replace: bool) {
         let empty_secret = || SecretBytes::new(Vec::new());
         let add = AddChannel {
             id: "c".into(),
@@ -159,9 +156,57 @@ mod tests {
                 buttons_ms: 0,
             },
             secret_key: empty_secret(),
-            replace: false,
+            replace,
         };
         lab.apply_as_admin(Command::AddChannel(Box::new(add))).unwrap();
+    }
+
+    /// Sets the channel's next message aside, with a command that is applied twice.
+    fn set_aside(lab: &mut Lab, title: &str) -> ChannelRecord {
+        lab.advance_clock(1000);
+        let done = Cursor { reminded: lab.now, ..lab.state.channel("c").unwrap().progress.done };
+        let refused =
+            RefusedMessage { title: title.into(), event: None, answer: "HTTP 400".into(), at: Millis(0) };
+        let command = Command::RecordDelivery(RecordDelivery {
+            channel: "c".into(),
+            done,
+            sending: None,
+            delivered: false,
+            failure: String::new(),
+            set_aside: Some(refused),
+        });
+        for _ in 0..2 {
+            lab.apply_as_system(command.clone()).unwrap();
+        }
+        lab.state.channel("c").unwrap().clone()
+    }
+
+    #[test]
+    fn messages_that_were_set_aside_outlast_their_alarm_and_the_channels_replacement() {
+        let mut lab = Lab::new();
+        add_channel(&mut lab, false);
+        for number in 1..25 {
+            set_aside(&mut lab, &number.to_string());
+        }
+        let row = set_aside(&mut lab, "25");
+        let Progress { set_aside_count, set_aside: listed, delivered, .. } = &row.progress;
+        assert_eq!((*set_aside_count, listed.len(), listed[0].title.as_str(), *delivered), (25, 20, "6", 0));
+        assert_eq!(row.alarming_refusal(lab.now.plus(2 * DAY_MS)).unwrap().title, "25");
+        assert_eq!(row.alarming_refusal(lab.now.plus(3 * DAY_MS)), None);
+        assert_eq!(lab.events_of(crate::event::EventKind::SystemAlert), 1);
+
+        add_channel(&mut lab, true);
+        let replaced = lab.state.channel("c").unwrap();
+        assert_eq!((replaced.alarming_refusal(lab.now), &replaced.progress), (None, &row.progress));
+        assert!(set_aside(&mut lab, "26").alarming_refusal(lab.now).is_some());
+        assert_eq!(lab.events_of(crate::event::EventKind::SystemAlert), 2);
+    }
+
+    #[test]
+    fn trimming_keeps_undelivered_events_for_three_days() {
+        // `Lab` is a test harness that applies commands to a state in memory.
+        let mut lab = Lab::new();
+        add_channel(&mut lab, false);
         lab.create_project("web", 5).unwrap();
         // Emit enough events to fill more than one segment, the unit in which events are stored and deleted. Checking the state's
         // invariants after each of these commands would take too long.

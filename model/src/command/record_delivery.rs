@@ -4,9 +4,13 @@
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
-use crate::inbox::channel::{Cursor, Failure};
+use crate::event::EventKind;
+use crate::inbox::channel::{
+    ChannelRecord, Cursor, Failure, RefusedMessage, SET_ASIDE_LISTED_MAX, can_set_aside,
+};
+use crate::limits::truncate_text;
 
-/// Records a channel's progress. The command emits no event, because such an event would itself have to be delivered. Applying
+/// Records a channel's progress. A delivery emits no event, because such an event would itself have to be delivered. Applying
 /// the command twice is harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordDelivery {
@@ -20,6 +24,30 @@ pub struct RecordDelivery {
     pub delivered: bool,
     /// Why the last attempt to send failed, or empty if it did not fail.
     pub failure: String,
+    /// The message that the channel has advanced past without delivering it. Its time is replaced by the entry's.
+    pub set_aside: Option<RefusedMessage>,
+}
+
+fn record_refusal(tx: &mut Tx<'_>, row: &mut ChannelRecord, refused: &RefusedMessage) {
+    // One alert for each alarm. The service might refuse the alert's notification too, which must not cause another.
+    if row.alarming_refusal(tx.now()).is_none() {
+        let reason = format!(
+            "a notification for {} was set aside, because its service refuses it; `stratavore notify list` shows it",
+            row.owner
+        );
+        tx.emit_event(EventKind::SystemAlert, &reason);
+    }
+    let progress = &mut row.progress;
+    progress.set_aside_count = progress.set_aside_count.saturating_add(1);
+    progress.set_aside.push(RefusedMessage {
+        title: truncate_text(&refused.title),
+        event: refused.event,
+        answer: truncate_text(&refused.answer),
+        at: tx.now(),
+    });
+    if progress.set_aside.len() > SET_ASIDE_LISTED_MAX {
+        progress.set_aside.remove(0);
+    }
 }
 
 impl CommandHandler for RecordDelivery {
@@ -33,6 +61,12 @@ impl CommandHandler for RecordDelivery {
         if let Some(mut row) =
             tx.state().channel(&self.channel).filter(|row| row.progress.done <= self.done).cloned()
         {
+            if let Some(refused) = &self.set_aside
+                && row.progress.done < self.done
+                && can_set_aside(tx.state())
+            {
+                record_refusal(tx, &mut row, refused);
+            }
             let progress = &mut row.progress;
             if self.delivered && progress.done < self.done {
                 // `self.delivered` is a flag, but `progress.delivered` is the number of delivered messages.

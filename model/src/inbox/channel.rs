@@ -8,7 +8,9 @@ use crate::apply::reply::{Code, Rejected};
 use crate::cluster::SecretBytes;
 use crate::event::SegmentRecord;
 use crate::id::{EventId, ProjectName, UserName};
+use crate::migration::OldRule;
 use crate::state::State;
+use crate::state::canonical::is_zero;
 use crate::time::{DAY_MS, Millis};
 
 /// The maximum number of channels in a cluster. The number is limited because the leader checks every event against every
@@ -18,6 +20,10 @@ pub const CHANNELS_PER_PERSON_MAX: usize = 16;
 /// *Trimming*, the deletion of old events, spares an event that a channel has not received yet, but only up to this age.
 /// Without this limit, one broken channel would fill the disks.
 const UNDELIVERED_KEPT_MS: u64 = 3 * DAY_MS;
+/// How many of the messages that it has set aside a channel lists. Older ones are only counted.
+pub(crate) const SET_ASIDE_LISTED_MAX: usize = 20;
+/// How long a message that was set aside is an alarm. It outlasts a weekend.
+const SET_ASIDE_ALARM_MS: u64 = 3 * DAY_MS;
 
 /// Defines an enum with a fixed word for each variant. Users type these words, and the Raft log stores them.
 macro_rules! word_enum {
@@ -157,6 +163,23 @@ impl Failure {
     }
 }
 
+/// A message that was *set aside*: its service refused it while accepting others, so the channel went on without it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RefusedMessage {
+    pub title: String,
+    /// `None` for a reminder.
+    pub event: Option<EventId>,
+    /// The service's status, such as `HTTP 400`.
+    pub answer: String,
+    pub at: Millis,
+}
+
+/// Whether the cluster version can record a [`RefusedMessage`]. If it cannot, no message may be skipped.
+#[must_use]
+pub fn can_set_aside(state: &State) -> bool {
+    !state.has_old_rule(OldRule::RefusalsBlockChannels)
+}
+
 /// The leader's delivery progress for a channel.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Progress {
@@ -177,6 +200,12 @@ pub struct Progress {
     pub last_answer_id: String,
     /// Set while the leader fails to fetch answers from the service.
     pub answers_failure: Option<Failure>,
+    /// How many messages have been set aside.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub set_aside_count: u64,
+    /// The newest of them, oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub set_aside: Vec<RefusedMessage>,
 }
 
 /// The stored record of a channel.
@@ -192,6 +221,15 @@ pub struct ChannelRecord {
     /// When the owner last set the channel up or changed it.
     pub set_at: Millis,
     pub progress: Progress,
+}
+
+impl ChannelRecord {
+    /// The newest message that was set aside, while it is an alarm. Setting the channel up again ends the alarm.
+    #[must_use]
+    pub fn alarming_refusal(&self, now: Millis) -> Option<&RefusedMessage> {
+        let newest = self.progress.set_aside.last()?;
+        (newest.at > self.set_at && now.since(newest.at) < SET_ASIDE_ALARM_MS).then_some(newest)
+    }
 }
 
 /// Whether trimming must keep this segment (a group of consecutive events). It must if a channel has not received all of the

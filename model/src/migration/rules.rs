@@ -137,6 +137,8 @@ pub(crate) enum OldRule {
     FixedRepositoryBudgets,
     /// The choice among attempts ignores their warnings and their remaining failures.
     DoubtsAreNotRanked,
+    /// A notification that its service refuses is never set aside.
+    RefusalsBlockChannels,
 }
 
 impl OldRule {
@@ -207,6 +209,7 @@ impl OldRule {
             | Self::FixedDefaultBranch
             | Self::FixedRepositoryBudgets
             | Self::ChecksNeedModel
+            | Self::RefusalsBlockChannels
             | Self::DoubtsAreNotRanked => 11,
         };
         version < replaced_in

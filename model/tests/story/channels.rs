@@ -40,7 +40,14 @@ pub(super) fn life(lab: &mut Lab) {
     let progress = |lab: &Lab| lab.state.channel("first").unwrap().progress.clone();
     let note = |done, delivered, failure: &str| {
         let (channel, failure) = ("first".into(), failure.into());
-        Command::RecordDelivery(RecordDelivery { channel, done, sending: None, delivered, failure })
+        Command::RecordDelivery(RecordDelivery {
+            channel,
+            done,
+            sending: None,
+            delivered,
+            failure,
+            set_aside: None,
+        })
     };
     lab.apply_as_admin(add("first", false)).unwrap();
     assert_eq!(lab.apply_as_admin(add("second", false)).unwrap_err().code, Code::NameTaken);

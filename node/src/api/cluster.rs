@@ -118,6 +118,9 @@ impl Api {
         };
         response.nodes.iter_mut().for_each(|node| node.alarms.retain(may_read));
         response.alarms = self.alarms(&local.raft_metrics, has_quorum, &response.nodes);
+        response.alarms.extend(self.raft.read(|state| {
+            crate::notify::alarms::visible_to(state, caller.actor(), self.current_time(state))
+        }));
         response.digest = data_encoding::HEXLOWER.encode(&digest);
         response.info = Some(v1::ReadInfo { applied_index: digest_index, ..info });
         response.whoami = caller.actor().to_string();

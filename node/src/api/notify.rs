@@ -5,7 +5,7 @@
 
 use stratavore_model::command::{AddChannel, RemoveChannel};
 use stratavore_model::identity::role::{Roles, UserRole};
-use stratavore_model::inbox::channel::{self, ChannelRecord, Failure, Priority};
+use stratavore_model::inbox::channel::{self, ChannelRecord, Failure, Priority, RefusedMessage};
 use stratavore_model::state::canonical;
 use stratavore_model::{Actor, Code, Command, Rejected, SecretBytes, State, UserName};
 use stratavore_proto::v1;
@@ -20,6 +20,15 @@ use crate::notify::{self, ticket};
 
 /// The longest text of a test message.
 const TEST_MESSAGE_BYTES_MAX: usize = 2000;
+
+fn set_aside_to_proto(refused: &RefusedMessage) -> v1::SetAsideMessage {
+    v1::SetAsideMessage {
+        title: refused.title.clone(),
+        event: refused.event.map(|event| event.to_string()).unwrap_or_default(),
+        answer: refused.answer.clone(),
+        at_unix_ms: id::millis_to_proto(refused.at),
+    }
+}
 
 fn user_name<P>(caller: &Authorized<P>) -> Result<&UserName, ApiError> {
     match caller.actor() {
@@ -83,6 +92,8 @@ impl Api {
             answers_failure,
             answers_failing_since_unix_ms,
             state: status.into(),
+            set_aside_count: progress.set_aside_count,
+            set_aside: progress.set_aside.iter().map(set_aside_to_proto).collect(),
         }
     }
 

@@ -3,13 +3,16 @@
 //! A channel's *cursor* is the position in the event log up to which its events have been delivered. Cursors are committed
 //! through Raft, so a new leader continues where the old one stopped.
 //!
+//! A message that the service keeps refusing is set aside, but only if the service accepts a notice in its place. That proves
+//! that the channel works, and tells its owner. A broken channel therefore skips nothing.
+//!
 //! If a question stays open for long, the channel can send a reminder.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use stratavore_model::command::RecordDelivery;
-use stratavore_model::inbox::channel::{ChannelRecord, Cursor, Priority};
+use stratavore_model::inbox::channel::{ChannelRecord, Cursor, Priority, RefusedMessage, can_set_aside};
 use stratavore_model::{Command, EventId, Millis, ProjectName, RecordedEvent, State};
 use stratavore_raft::{EVENTS_READ_MAX, EventError};
 use tokio::task::{AbortHandle, JoinSet};
@@ -274,6 +277,11 @@ impl DeliveryLoop {
             };
             match channel.outcome.take() {
                 Some(Ok(())) => channel.outbox.record_delivery(&context),
+                Some(Err(error))
+                    if service::refusal(channel.record.destination.service, &error).is_some() =>
+                {
+                    channel.outbox.record_refusal(elapsed);
+                }
                 Some(Err(error)) => channel.outbox.record_failure(elapsed, error.retry_after),
                 None => {}
             }
@@ -285,6 +293,7 @@ impl DeliveryLoop {
                     record,
                     delivered_until: channel.outbox.delivered_until(),
                     batch,
+                    is_last: channel.outbox.is_last_attempt(),
                 };
                 channel.attempt = Some(self.attempts.spawn(Box::pin(attempt.run())));
             }
@@ -315,7 +324,7 @@ impl DeliveryLoop {
             .collect();
         let commands: Vec<_> = moves
             .iter()
-            .map(|(target, channel)| progress_command(&channel.record, *target, None, false, ""))
+            .map(|(target, channel)| Command::RecordDelivery(progress(&channel.record, *target)))
             .collect();
         if !commands.is_empty() && self.term.propose_all(commands).await.is_ok() {
             moves.into_iter().for_each(|(target, channel)| channel.outbox.skip_to(target));
@@ -336,22 +345,16 @@ fn open_questions(state: &State) -> Vec<OpenQuestion> {
     open
 }
 
-/// Builds the command that records a channel's progress. Everything up to `delivered_until` has been delivered, and the message
-/// in flight, if any, covers the events up to `sending_until`. `failure` is the reason why the last attempt failed, or empty.
-fn progress_command(
-    record: &ChannelRecord,
-    delivered_until: Cursor,
-    sending_until: Option<Cursor>,
-    has_just_delivered: bool,
-    failure: &str,
-) -> Command {
-    Command::RecordDelivery(RecordDelivery {
+/// The command which records that nothing up to `done` remains to be sent, and that no message is in flight.
+fn progress(record: &ChannelRecord, done: Cursor) -> RecordDelivery {
+    RecordDelivery {
         channel: record.id.clone(),
-        done: delivered_until,
-        sending: sending_until,
-        delivered: has_just_delivered,
-        failure: failure.into(),
-    })
+        done,
+        sending: None,
+        delivered: false,
+        failure: String::new(),
+        set_aside: None,
+    }
 }
 
 /// One attempt to send one message.
@@ -363,59 +366,79 @@ struct Attempt {
     delivered_until: Cursor,
     /// The events or reminders that the message reports. `batch.end` is where the cursor will be once the message is delivered.
     batch: Batch,
+    /// Whether the message has been refused often enough to be set aside if it is refused again.
+    is_last: bool,
 }
 
 impl Attempt {
     async fn run(self) -> Result<(), ServiceError> {
-        let (record, sending_until) = (&self.record, self.batch.end);
-        let progress =
+        let (record, sending) = (&self.record, Some(self.batch.end));
+        let stored =
             self.term.raft.read(|state| state.channel(&record.id).map(|record| record.progress.clone()));
-        let progress = progress.unwrap_or_default();
-        let last_failure = progress.failure.map(|failure| failure.why).unwrap_or_default();
-        // Commit `sending_until` before sending, so that a new leader knows which events the message in flight covers.
-        if progress.sending != Some(sending_until) {
-            self.commit(progress_command(
-                record,
-                self.delivered_until,
-                Some(sending_until),
-                false,
-                &last_failure,
-            ))
-            .await;
+        let stored = stored.unwrap_or_default();
+        let last_failure = stored.failure.map(|failure| failure.why).unwrap_or_default();
+        let in_flight = |failure: &str| RecordDelivery {
+            sending,
+            failure: failure.into(),
+            ..progress(record, self.delivered_until)
+        };
+        // Commit `sending` before sending, so that a new leader knows which events the message in flight covers.
+        if stored.sending != sending {
+            self.commit(in_flight(&last_failure)).await;
         }
-        let message = self.compose_message().map_err(ServiceError::new)?;
-        if let Some(message) = &message
-            && let Err(error) = self.notifier.send(&record.destination, message).await
-        {
-            // A failure is committed only if its reason differs from the last failure's. So a service that is down for a day adds
-            // only one entry to the Raft log.
-            if error.reason != last_failure {
-                tracing::warn!(
-                    owner = %record.owner,
-                    channel = record.name,
-                    why = error.reason,
-                    "a notification could not be delivered"
-                );
-                self.commit(progress_command(
-                    record,
-                    self.delivered_until,
-                    Some(sending_until),
-                    false,
-                    &error.reason,
-                ))
-                .await;
+        let outcome = match self.compose_message().map_err(ServiceError::new)? {
+            Some(message) => self.send(&message).await,
+            None => Ok(progress(record, self.batch.end)),
+        };
+        match outcome {
+            Ok(done) => {
+                self.commit(done).await;
+                Ok(())
             }
-            return Err(error);
+            Err(error) => {
+                // A failure is committed only if its reason differs from the last failure's. So a service that is down for a day
+                // adds only one entry to the Raft log.
+                if error.reason != last_failure {
+                    tracing::warn!(
+                        owner = %record.owner,
+                        channel = record.name,
+                        why = error.reason,
+                        "a notification could not be delivered"
+                    );
+                    self.commit(in_flight(&error.reason)).await;
+                }
+                Err(error)
+            }
         }
-        self.commit(progress_command(record, sending_until, None, message.is_some(), "")).await;
-        Ok(())
+    }
+
+    /// Delivers the message or sets it aside, and returns the command that records which.
+    async fn send(&self, message: &Message) -> Result<RecordDelivery, ServiceError> {
+        let (record, done) = (&self.record, progress(&self.record, self.batch.end));
+        let Err(error) = self.notifier.send(&record.destination, message).await else {
+            return Ok(RecordDelivery { delivered: true, ..done });
+        };
+        let may_set_aside = self.is_last && self.term.raft.read(can_set_aside);
+        let Some(answer) = service::refusal(record.destination.service, &error).filter(|_| may_set_aside)
+        else {
+            return Err(error);
+        };
+        self.notifier.send(&record.destination, &message.notice_of_refusal(record, &answer)).await?;
+        tracing::warn!(owner = %record.owner, channel = record.name, answer, "a refused notification is set aside");
+        let refused = RefusedMessage {
+            title: message.title.clone(),
+            event: self.batch.events.first().copied(),
+            answer,
+            at: self.term.now(),
+        };
+        Ok(RecordDelivery { set_aside: Some(refused), ..done })
     }
 
     /// Retries until the command is committed. If this node loses the leadership, the whole task is aborted.
-    async fn commit(&self, progress_command: Command) {
+    async fn commit(&self, progress: RecordDelivery) {
         while !self
             .term
-            .propose(progress_command.clone())
+            .propose(Command::RecordDelivery(progress.clone()))
             .await
             .is_ok_and(|applied| applied.reply.into_result().is_ok())
         {

@@ -30,11 +30,13 @@ pub(crate) struct ServiceError {
     pub(crate) reason: String,
     /// How long the service asks us to wait before retrying.
     pub(super) retry_after: Duration,
+    /// The HTTP or SMTP status, unless the rest of the answer shows that something is wrong with the channel itself.
+    pub(super) status: Option<u16>,
 }
 
 impl ServiceError {
     pub(super) fn new(reason: impl ToString) -> Self {
-        Self { reason: reason.to_string(), retry_after: Duration::ZERO }
+        Self { reason: reason.to_string(), retry_after: Duration::ZERO, status: None }
     }
 
     pub(super) fn timed_out() -> Self {
@@ -120,7 +122,7 @@ pub(super) fn build_client(_: Permit, proxy: Option<&Proxy>) -> Result<Client, S
 
 /// Sends a request and returns the response. A status other than 2xx is an error.
 ///
-/// `explain` gets that status and the JSON body, and can return a better reason than the status gives. It must not quote the body.
+/// `explain` gets that status and the JSON body, and returns what is wrong with the channel if they show it. It must not quote the body.
 pub(super) async fn fetch_explained(
     request: RequestBuilder,
     explain: impl FnOnce(u16, &Value) -> Option<String>,
@@ -135,9 +137,10 @@ pub(super) async fn fetch_explained(
     let body =
         tokio::time::timeout(ERROR_BODY_TIMEOUT, response.chunk()).await.ok().and_then(Result::ok).flatten();
     let body = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+    let explanation = explain(response.status().as_u16(), &body);
     Err(ServiceError {
-        reason: explain(response.status().as_u16(), &body)
-            .unwrap_or_else(|| describe_status(response.status())),
+        status: explanation.is_none().then(|| response.status().as_u16()),
+        reason: explanation.unwrap_or_else(|| describe_status(response.status())),
         retry_after: Duration::from_secs(retry_after_secs.unwrap_or(0)),
     })
 }

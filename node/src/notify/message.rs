@@ -120,6 +120,18 @@ impl Message {
         }
     }
 
+    /// Creates the notice that is sent in place of this message, which the service has refused with `answer`. The notice has
+    /// nothing of the message's text, since that might be what the service refuses.
+    pub(super) fn notice_of_refusal(&self, channel: &ChannelRecord, answer: &str) -> Self {
+        let title = format!("A notification is missing: this service refused it ({answer})");
+        Self {
+            id: message_id(channel, &("refused", &self.id)),
+            hint: "stratavore notify list".into(),
+            events: vec![json!({"type": "notification.gap"})],
+            ..Self::new("notification.gap", self.at, self.priority, &title, "")
+        }
+    }
+
     /// Returns the hint, if there is one, and the message id.
     pub(super) fn footer(&self) -> String {
         if self.hint.is_empty() { self.id.clone() } else { format!("{}\n{}", self.hint, self.id) }

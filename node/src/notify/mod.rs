@@ -9,6 +9,7 @@
 //! module submits the answer on behalf of the channel's owner.
 
 mod address;
+pub(crate) mod alarms;
 pub(crate) mod answer;
 mod classify;
 pub(crate) mod deliver;

@@ -24,6 +24,8 @@ const BURST_MAX: u32 = 5;
 const BACKOFF_MAX: Duration = Duration::from_secs(300);
 /// The longest delay that is accepted when a server asks for one.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3600);
+/// How often a message must be refused before it is set aside. A receiver that is being deployed can refuse anything once.
+const REFUSALS_MIN: u32 = 3;
 pub(super) const REMINDER_PRIORITY: Priority = Priority::High;
 
 /// An event that waits to be sent. `question` is set if the event reports a new question, and holds that question's id.
@@ -77,6 +79,8 @@ pub(super) struct Outbox {
     queue: VecDeque<QueuedEvent>,
     /// The number of failed attempts in a row.
     failures: u32,
+    /// How often the service has refused the message that is being sent.
+    refusals: u32,
     /// The earliest time for the next attempt, on the scale of [`SendContext::elapsed`].
     retry_at: Duration,
     /// The time from which [`BURST_MAX`] messages in a row may be sent again.
@@ -95,6 +99,7 @@ impl Outbox {
             read_until: progress.done.event,
             queue: VecDeque::new(),
             failures: 0,
+            refusals: 0,
             retry_at: Duration::ZERO,
             burst_restored_at: Duration::ZERO,
             delivered_at: BTreeMap::new(),
@@ -133,7 +138,7 @@ impl Outbox {
         self.delivered_until = cursor;
     }
 
-    /// Returns the batch to send now, if any. The same batch is returned until [`Self::record_delivery`] is called.
+    /// Returns the batch to send now, if any. The same batch is returned until it is delivered or split.
     pub(super) fn next_batch(&mut self, context: &SendContext<'_>) -> Option<Batch> {
         if context.elapsed < self.retry_at {
             return None;
@@ -213,14 +218,14 @@ impl Outbox {
         last.map(|(asked_at, _)| *asked_at)
     }
 
-    /// Records that the batch from [`Self::next_batch`] was delivered.
+    /// Records that the batch from [`Self::next_batch`] was delivered or set aside.
     pub(super) fn record_delivery(&mut self, context: &SendContext<'_>) {
         let Some(end) = self.sending_until.take() else { return };
         let count = self.queue.partition_point(|queued| queued.event <= end.event);
         self.delivered_at
             .extend(self.queue.drain(..count).filter_map(|queued| Some((queued.question?, context.now))));
         self.delivered_at.retain(|id, _| context.is_open(id));
-        (self.delivered_until, self.failures) = (end, 0);
+        (self.delivered_until, self.failures, self.refusals) = (end, 0, 0);
         self.burst_restored_at = (self.burst_restored_at.max(context.elapsed) + RATE_LIMIT_PERIOD)
             .min(context.elapsed + RATE_LIMIT_PERIOD * BURST_MAX);
     }
@@ -228,6 +233,24 @@ impl Outbox {
     pub(super) fn record_failure(&mut self, elapsed: Duration, retry_after: Duration) {
         self.retry_at = elapsed + backoff(self.failures, retry_after);
         self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Records that the service has refused the batch, possibly for its content or its size. A batch of several events is
+    /// halved, so that only the event at fault is set aside in the end.
+    pub(super) fn record_refusal(&mut self, elapsed: Duration) {
+        let Some(end) = self.sending_until else { return };
+        let count = self.queue.partition_point(|queued| queued.event <= end.event);
+        if count > 1 {
+            self.sending_until = Some(Cursor { event: self.queue[count / 2 - 1].event, ..end });
+        } else {
+            self.refusals = self.refusals.saturating_add(1);
+            self.record_failure(elapsed, Duration::ZERO);
+        }
+    }
+
+    /// Whether the batch can be set aside if the next attempt is refused too.
+    pub(super) const fn is_last_attempt(&self) -> bool {
+        self.refusals >= REFUSALS_MIN - 1
     }
 }
 
@@ -327,6 +350,7 @@ mod tests {
             if let Some(batch) = outbox.next_batch(&context_at(second, &[])) {
                 assert_eq!(batch, first);
                 outbox.record_failure(Duration::from_secs(second), Duration::ZERO);
+                assert!(!outbox.is_last_attempt());
                 attempts += 1;
             }
         }
@@ -342,6 +366,34 @@ mod tests {
         enqueue(&mut successor, 2..=9, Priority::Default);
         assert_eq!(successor.next_batch(&context_at(0, &[])), Some(first));
         assert_eq!(deliver_all(&mut successor, &context_at(0, &[])), [2, 7]);
+    }
+
+    #[test]
+    fn only_the_refused_events_of_a_joined_message_are_set_aside_and_the_others_keep_their_order() {
+        for refused in [vec![1], vec![17], vec![30], vec![31], vec![4, 5, 40], Vec::from_iter(1..=40)] {
+            let mut outbox = empty_outbox();
+            enqueue(&mut outbox, 1..=40, Priority::Default);
+            let (mut delivered, mut set_aside, mut attempts_alone) = (Vec::new(), Vec::new(), 0);
+            for second in 0..600 {
+                let context = context_at(second, &[]);
+                let Some(batch) = outbox.next_batch(&context) else { continue };
+                let indexes = Vec::from_iter(batch.events.iter().map(|event| event.index));
+                if !indexes.iter().any(|index| refused.contains(index)) {
+                    delivered.extend(indexes);
+                    outbox.record_delivery(&context);
+                    continue;
+                }
+                attempts_alone += usize::from(indexes.len() == 1);
+                if outbox.is_last_attempt() {
+                    set_aside.extend(indexes);
+                    outbox.record_delivery(&context);
+                } else {
+                    outbox.record_refusal(context.elapsed);
+                }
+            }
+            assert_eq!(delivered, Vec::from_iter((1..=40).filter(|index| !refused.contains(index))));
+            assert_eq!((attempts_alone, &set_aside), (3 * refused.len(), &refused));
+        }
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use model::inbox::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
-    Service,
+    RefusedMessage, Service,
 };
 use stratavore_model as model;
 use stratavore_proto::raft as pb;
@@ -37,7 +37,9 @@ message!(QuietHours as QuietHours { from, until });
 // `Progress` says how far the Raft leader has got in delivering the channel's messages. A person can answer a coding agent's
 // question by pressing a button in a message. `last_answer_id` identifies the last such answer that the leader has handled.
 message!(Progress as ChannelProgress {
-    done, sending, delivered, delivered_at: delivered_at_ms, failure, last_answer_id: heard, answers_failure
+    done, sending, delivered, delivered_at: delivered_at_ms, failure, last_answer_id: heard, answers_failure,
+    set_aside_count, set_aside
 });
+message!(RefusedMessage as RefusedMessage { title, event, answer, at: at_ms });
 message!(Cursor as ChannelCursor { event, reminded: reminded_ms });
 message!(Failure as ChannelFailure { why, since: since_ms });

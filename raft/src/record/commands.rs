@@ -143,7 +143,7 @@ commands! {
     // (a cluster's only host has no deadlines), and after a maintenance window ends (deadlines are extended during the window).
     MarkLeaseBounded as LeaseBounded { host, host_epoch, maintenance: maintenance_index }
     InitStore as OpenStore {}
-    RecordDelivery as NoteDelivery { channel, done, sending, delivered, failure }
+    RecordDelivery as NoteDelivery { channel, done, sending, delivered, failure, set_aside }
     // `spki` is the hash of the host's public key.
     RecordForgottenHost as NoteForgotten { host, spki }
     RecordExportProgress as NoteHistory { upto, at: at_ms, bytes_max, relay }

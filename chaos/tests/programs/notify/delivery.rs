@@ -68,6 +68,46 @@ fn nothing_is_lost_or_reordered_while_the_receiver_fails_and_stalls_and_the_lead
 }
 
 #[test]
+fn a_refused_message_is_set_aside_and_shown_but_a_broken_channel_skips_nothing() {
+    let mut farm = Plan::default().agents(0).start();
+    let receiver = webhook(&farm, "hook", "--events project.created");
+    receiver.behave(Behaviour::Status(400));
+    for project in ["first", "second", "poison", "third"] {
+        create(&farm, project);
+    }
+    eventually_true("two refused notices", SOON * 3, || {
+        receiver.requests().iter().filter(|request| request.json()["type"] == "notification.gap").count() >= 2
+    });
+    await_channel(&farm, "hook", |channel| channel["state"] == "failing" && channel["set_aside_count"] == 0);
+
+    receiver.behave(Behaviour::Refuse("poison"));
+    // The new leader has only what the old one has stored.
+    farm.kill_node();
+    farm.start_node();
+    receiver.accepted("A notification is missing");
+    receiver.accepted("third");
+    assert_eq!(column(&receiver.events(), "project"), ["first", "second", "-", "third"]);
+    await_channel(&farm, "hook", |channel| channel["state"] == "ok" && channel["set_aside_count"] == 1);
+
+    farm.kill_node();
+    farm.start_node();
+    let events = farm.events();
+    let refused =
+        events.iter().find(|event| event["type"] == "project.created" && event["project"] == "poison");
+    let id = text(refused.unwrap(), "id");
+    assert_eq!(await_channel(&farm, "hook", |_| true)["set_aside"][0]["event"], id);
+    assert_eq!(events.iter().filter(|event| event.to_string().contains("was set aside")).count(), 1);
+    let table = farm.cli(&words("notify list")).ok().stdout;
+    for words in ["Set aside by channel hook", "poison", &id, "HTTP 400"] {
+        assert!(table.contains(words), "{table}");
+    }
+    for command in ["status", "doctor"] {
+        let shown = farm.cli(&[command, "-o", "json"]).stdout;
+        assert!(shown.contains("channel hook of admin has set a message aside"), "{shown}");
+    }
+}
+
+#[test]
 fn events_are_not_trimmed_until_a_channel_has_delivered_them() {
     let mut farm = Plan::default().agents(0).configured("history:\n  keep_events: 1024\n").start();
     let flood = |farm: &LocalFarm, events: usize| {

@@ -155,7 +155,8 @@ fn to_service_error(error: &lettre::transport::smtp::Error) -> ServiceError {
     if let Some(certificate_error) = ServiceError::from_certificate_error(error) {
         return certificate_error;
     }
-    ServiceError::new(match error.status().map(u16::from) {
+    let status = error.status().map(u16::from);
+    let reason = match status {
         Some(code @ (530 | 534 | 535)) => format!("the server refuses the login (SMTP {code})"),
         Some(code @ ..500) => format!("the server cannot take mail at the moment (SMTP {code})"),
         Some(code) => format!("the server refuses the message (SMTP {code})"),
@@ -164,5 +165,33 @@ fn to_service_error(error: &lettre::transport::smtp::Error) -> ServiceError {
         None => {
             "the server cannot be reached, or does not speak SMTP with the TLS that the URL asks for".into()
         }
-    })
+    };
+    ServiceError {
+        status: status.filter(|_| !blames_mailbox(&error.to_string())),
+        ..ServiceError::new(reason)
+    }
+}
+
+/// Whether the reply's enhanced status code (RFC 3463) says that an address is wrong, or that the mailbox is disabled or full.
+fn blames_mailbox(reply: &str) -> bool {
+    reply.split_whitespace().any(|word| word.starts_with("5.1.") || ["5.2.1", "5.2.2"].contains(&word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_or_unknown_mailbox_is_not_the_fault_of_a_message() {
+        for (reply, expected) in [
+            ("permanent error (550): 5.1.1 user unknown", true),
+            ("permanent error (550): 5.2.1 account disabled", true),
+            ("permanent error (552): 5.2.2 mailbox full", true),
+            ("permanent error (552): 5.3.4 message too big", false),
+            ("permanent error (554): 5.7.1 looks like spam", false),
+            ("permanent error (554): rejected", false),
+        ] {
+            assert_eq!(blames_mailbox(reply), expected, "{reply}");
+        }
+    }
 }

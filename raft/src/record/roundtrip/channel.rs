@@ -3,7 +3,7 @@
 
 use stratavore_model::inbox::channel::{
     ChannelRecord, Cursor, Destination, Disclosure, Failure, Preferences, Priority, Progress, QuietHours,
-    Service,
+    RefusedMessage, Service,
 };
 use stratavore_model::{Millis, Row, SecretBytes};
 
@@ -46,6 +46,13 @@ pub(super) fn sample_row() -> Row {
             failure: failure("cannot send"),
             last_answer_id: "answer-id".into(),
             answers_failure: failure("cannot receive answers"),
+            set_aside_count: 12,
+            set_aside: vec![RefusedMessage {
+                title: "title".into(),
+                event: Some(super::EVENT),
+                answer: "SMTP 554".into(),
+                at: Millis(13),
+            }],
         },
     })
 }
