@@ -100,6 +100,9 @@ impl Thread {
         (self.in_turn, self.turn_began_ms, self.error) = (true, self.last_line_ms, None);
         self.task.is_turn_unfinished = false;
         self.last_tool_call.clear();
+        if self.parent.is_none() {
+            self.call_events.push(CallEvent::Continued);
+        }
     }
 
     /// Ends the current turn. Repeated calls count once, because a coding agent might report the end of one turn in several

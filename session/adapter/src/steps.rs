@@ -11,8 +11,19 @@ const CALLS_MAX: usize = 64;
 /// What a line of a transcript says about a tool call that can change files.
 #[derive(Debug, Clone)]
 pub(crate) enum CallEvent {
-    Began { id: String, description: String },
-    Ended { id: String },
+    Began {
+        id: String,
+        description: String,
+    },
+    Ended {
+        id: String,
+    },
+    /// The coding agent has written the result itself, because it was interrupted.
+    Aborted {
+        id: String,
+    },
+    /// A turn or a response begins, so the model has seen the results so far.
+    Continued,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -22,6 +33,8 @@ pub struct Steps {
     recent: VecDeque<String>,
     /// The ids and descriptions of the calls without a result, the newest last.
     running: VecDeque<(String, String)>,
+    /// Likewise, the calls that were aborted since the model last went on. They count as steps too.
+    aborted: Vec<(String, String)>,
 }
 
 impl CallEvent {
@@ -31,6 +44,10 @@ impl CallEvent {
 
     pub(crate) fn ended(id: &str) -> Self {
         Self::Ended { id: one_line(id) }
+    }
+
+    pub(crate) fn aborted(id: &str) -> Self {
+        Self::Aborted { id: one_line(id) }
     }
 }
 
@@ -50,8 +67,14 @@ impl Steps {
         self.running.iter().map(|(_, description)| description.as_str())
     }
 
+    /// The ids and descriptions of the calls that have not run to their end, if the coding agent has stopped here.
+    pub fn unfinished(&self) -> impl Iterator<Item = &(String, String)> {
+        self.aborted.iter().chain(&self.running)
+    }
+
     pub(crate) fn forget_running(&mut self) {
         self.running.clear();
+        self.aborted.clear();
     }
 
     pub(crate) fn see(&mut self, event: CallEvent) {
@@ -68,6 +91,15 @@ impl Steps {
                     self.finish(index);
                 }
             }
+            CallEvent::Aborted { id } => {
+                if let Some(index) = self.running.iter().position(|(known, _)| *known == id) {
+                    if self.aborted.len() < CALLS_MAX {
+                        self.aborted.push(self.running[index].clone());
+                    }
+                    self.finish(index);
+                }
+            }
+            CallEvent::Continued => self.aborted.clear(),
         }
     }
 
@@ -131,6 +163,52 @@ mod tests {
             assert_eq!(Vec::from_iter(steps.after(0).map(last_word)), ["quick", "slow"]);
             assert_eq!(Vec::from_iter(steps.after(1).map(last_word)), ["slow"]);
             assert_eq!(Vec::from_iter(steps.running().map(last_word)), ["open"]);
+        }
+    }
+
+    #[test]
+    fn a_call_is_unfinished_if_an_interruption_wrote_its_result_and_the_model_has_not_gone_on() {
+        let claude = |text: &str, is_error: bool| {
+            let block =
+                json!({"type": "tool_result", "tool_use_id": "c", "content": text, "is_error": is_error});
+            (Kind::Claude, json!({"type": "user", "message": {"content": [block]}}))
+        };
+        let codex = |text: &str| {
+            let payload = json!({"type": "function_call_output", "call_id": "c", "output": text});
+            (Kind::Codex, json!({"type": "response_item", "payload": payload}))
+        };
+        let mut marked = claude("words of a later version", true);
+        marked.1["toolCallEnded"] = "stopped_during_run".into();
+        for ((kind, result), is_unfinished) in [
+            (
+                claude(
+                    "The user doesn't want to proceed with this tool use. The tool use was rejected",
+                    true,
+                ),
+                true,
+            ),
+            (claude("Exit code 137\n\n\nThis command was cut off: it was killed", true), true),
+            (claude("Exit code 143", true), true),
+            (claude("[Request interrupted by user for tool use]", true), true),
+            (marked, true),
+            (claude("Exit code 1\n1 test failed", true), false),
+            (claude("Exit code 137 is what the manual says", false), false),
+            (codex("aborted by user after 2.1s"), true),
+            (codex("Wall time: 2.1 seconds\naborted by user"), true),
+            (codex("Wall time: 2.1 seconds\nOutput:\nthe build was aborted by user ann"), false),
+        ] {
+            let mut reader = Reader::new(kind);
+            for line in [&call(kind, "c", false), &result] {
+                reader.read("transcript", line.to_string().as_bytes());
+            }
+            assert_eq!(reader.steps().count(), 1, "{result}");
+            assert_eq!(reader.steps().unfinished().count(), usize::from(is_unfinished), "{result}");
+            let next_turn = match kind {
+                Kind::Claude => json!({"type": "user", "message": {"content": "go on"}}),
+                _ => json!({"type": "event_msg", "payload": {"type": "task_started"}}),
+            };
+            reader.read("transcript", next_turn.to_string().as_bytes());
+            assert_eq!(reader.steps().unfinished().count(), 0, "{result}");
         }
     }
 }

@@ -16,6 +16,10 @@ const SYNTHETIC_MODEL: &str = "<synthetic>";
 /// The start of the message that Claude Code writes when the user interrupts a turn.
 pub(super) const INTERRUPTED_PREFIX: &str = "[Request interrupted";
 
+/// How the result of an aborted call begins. The exit codes are those of SIGINT, SIGKILL and SIGTERM.
+const ABORTED_PREFIXES: [&str; 5] =
+    [INTERRUPTED_PREFIX, "The user doesn't want to", "Exit code 130", "Exit code 137", "Exit code 143"];
+
 /// These tools change no file. Any other can, including those of MCP servers.
 const READ_ONLY_TOOLS: [&str; 10] = [
     "AskUserQuestion",
@@ -53,7 +57,7 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
             ],
         );
     if matches!(kind, "user" | "assistant") {
-        thread.call_events.extend(call_events(&message["content"]));
+        thread.call_events.extend(call_events(line));
     }
     if !is_main_thread {
         return message_entries(line).into_iter().map(TranscriptEntry::into_sub_agent_entry).collect();
@@ -97,7 +101,16 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
     message_entries(line)
 }
 
-fn call_events(content: &Value) -> Vec<CallEvent> {
+/// Whether Claude Code wrote this result because it was interrupted or its command was killed.
+fn is_aborted(line: &Value, result: &Value) -> bool {
+    let text = result["content"].content_text();
+    result["is_error"] == true
+        && (line["toolCallEnded"].text().starts_with("stopped")
+            || ABORTED_PREFIXES.iter().any(|prefix| text.starts_with(prefix)))
+}
+
+fn call_events(line: &Value) -> Vec<CallEvent> {
+    let content = &line["message"]["content"];
     // A user can run a command with `!`.
     let typed = content.as_str().and_then(|text| match text.strip_prefix('<')?.split('>').next()? {
         "bash-input" => Some(CallEvent::began("!", &user_entry(text).text)),
@@ -107,6 +120,9 @@ fn call_events(content: &Value) -> Vec<CallEvent> {
     let of_block = |block: &Value| match (block["type"].text(), block["name"].text()) {
         ("tool_use", name) if !READ_ONLY_TOOLS.contains(&name) => {
             Some(CallEvent::began(block["id"].text(), &transcript_text::describe_call(name, &block["input"])))
+        }
+        ("tool_result", _) if is_aborted(line, block) => {
+            Some(CallEvent::aborted(block["tool_use_id"].text()))
         }
         ("tool_result", _) => Some(CallEvent::ended(block["tool_use_id"].text())),
         _ => None,

@@ -58,7 +58,10 @@ pub(super) fn apply_line(thread: &mut Thread, line: &Value) -> Vec<TranscriptEnt
             }
         }
         ("response_item", "function_call_output" | "custom_tool_call_output") => {
-            thread.call_events.push(CallEvent::ended(payload["call_id"].text()))
+            let id = payload["call_id"].text();
+            let last_line = payload["output"].text().lines().next_back().unwrap_or_default();
+            let is_aborted = last_line == "aborted" || last_line.starts_with("aborted by user");
+            thread.call_events.push(if is_aborted { CallEvent::aborted(id) } else { CallEvent::ended(id) });
         }
         // A task is Codex's term for a turn.
         ("event_msg", "task_started") => thread.begin_turn(),
