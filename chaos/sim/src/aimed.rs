@@ -22,6 +22,7 @@ impl World {
             FaultKind::BackAtFence => {
                 Fault { whom: machine, lasts: hold + hold / 100 + fault.other % SECOND, ..fault }
             }
+            FaultKind::Blackout => Fault { lasts: hold + 4 * SECOND, ..fault },
             FaultKind::DoneUnheard => Fault { whom: machine, ..fault },
             _ => fault,
         }

@@ -110,6 +110,9 @@ kinds! {
     SilentRestore = "silent-restore", 15;
     /// The hello of a boot that is over reaches the log once more.
     LateHello = "late-hello", 50;
+    /// For longer than a hold, no host reaches a node. In half of the cases the nodes do not reach each other either. Only when
+    /// asked for.
+    Blackout = "blackout", 0;
 }
 
 impl FaultKind {
@@ -123,6 +126,7 @@ impl FaultKind {
                 | Self::Copy
                 | Self::SecondCluster
                 | Self::Crowd
+                | Self::Blackout
                 | Self::SilentRestore
         )
     }
@@ -199,6 +203,7 @@ impl World {
                     }
                 }
             }
+            FaultKind::Blackout => self.black_out(fault, on),
             FaultKind::LinkCut => {
                 let machine = self.machine_of(fault.other);
                 self.network.cut(Endpoint::Node(node), Endpoint::Machine(machine), on);
@@ -239,6 +244,17 @@ impl World {
             FaultKind::LateHello if on => self.repeat_old_hello(node, machine),
             FaultKind::Crowd if on => self.prepare_crowd(machine),
             _ => {}
+        }
+    }
+
+    fn black_out(&mut self, fault: &Fault, on: bool) {
+        let keeps_quorum = fault.other.is_multiple_of(2);
+        for node in (0..self.nodes.len()).map(Endpoint::Node) {
+            for other in self.endpoints() {
+                if matches!(other, Endpoint::Machine(_)) || !keeps_quorum {
+                    self.network.cut(node, other, on);
+                }
+            }
         }
     }
 

@@ -193,12 +193,14 @@ impl World {
         let forgets_fences = self.is(Mutant::GrantAfterFence);
         loop {
             let now = self.nodes[node].clock.at(self.now);
+            // The real node confirms this with a round before it checks the timers (rule P13).
+            let has_quorum = self.has_quorum(node);
             let subject = &mut self.nodes[node];
             let Some(lead) = subject.lead.as_mut().filter(|lead| !lead.busy && !lead.asking) else { return };
             let Some(leases) = &mut lead.leases else { return };
             if let Some(task) = lead.tasks.pop_front() {
                 self.run_task(node, task);
-            } else if lead.tick_due {
+            } else if lead.tick_due && has_quorum {
                 lead.tick_due = false;
                 let now = moment(now, lead.origin);
                 let mut due = leases.on_tick(now, &subject.state);

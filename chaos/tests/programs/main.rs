@@ -79,6 +79,7 @@ mod survive_host_cut;
 mod survive_host_removal;
 mod survive_leader_freeze;
 mod survive_leader_kill;
+mod survive_nodes_cut;
 mod survive_reboot;
 mod survive_restore;
 mod survive_second_incarnation;

@@ -7,7 +7,8 @@
 //! `keep` has no deadline: it keeps running when its host loses contact.
 //!
 //! Each host epoch has one timer. The timer runs from the last renewal received in this Raft term, or from the term's first
-//! commit if that is later. All timers are discarded when the term ends.
+//! commit if that is later. All timers are discarded when the term ends. Silence that might be the leader's own does not count:
+//! the timers start again after a stall, after a loss of the quorum, and after an [`Outage`].
 //!
 //! An *extended grant* gives runners more time than usual. There are two cases. If the cluster has only one host, the grant sets
 //! no deadlines. During maintenance, the grant lengthens the holds.
@@ -15,6 +16,8 @@
 //! When a second host joins or the maintenance ends, the leader sends *bounding grants*, which bring the deadlines back to normal.
 //! One unbroken series of bounding grants is a *phase*, and has a number. Once its deadlines are normal again, the host confirms
 //! this by sending the phase number in a renewal (rule P13). The leader records the confirmation with `MarkLeaseBounded`.
+
+mod outage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,6 +31,8 @@ use stratavore_model::state::query::{Coverable, GrantTerms};
 use stratavore_model::{
     Command, DEAD_RUNNERS_PER_ENTRY_MAX, Epoch, FencedRun, HostId, has_silence_outlasted,
 };
+
+use self::outage::Outage;
 
 /// The time since an arbitrary fixed starting point. It never decreases.
 pub type Moment = Duration;
@@ -61,6 +66,11 @@ pub struct HostView {
 impl HostView {
     fn epochs(&self) -> impl Iterator<Item = Epoch> {
         [self.current_epoch, self.fenced_epoch, self.earlier_boot_epoch].into_iter().flatten()
+    }
+
+    /// The host epoch that a fence of this host would name.
+    fn fenceable_epoch(&self) -> Option<Epoch> {
+        self.current_epoch.or(self.fenced_epoch)
     }
 }
 
@@ -135,6 +145,7 @@ pub struct Leases {
     /// For each host, when the leader last proposed `StopWaitingForHost`. That command ends the cluster's wait for the host's
     /// list of runners (rule P30).
     stop_waiting_proposed_at: BTreeMap<HostId, Moment>,
+    outage: Outage,
 }
 
 impl Leases {
@@ -147,6 +158,7 @@ impl Leases {
             fences_in_flight: BTreeMap::new(),
             bounding_phases: BTreeMap::new(),
             stop_waiting_proposed_at: BTreeMap::new(),
+            outage: Outage::default(),
         }
     }
 
@@ -166,6 +178,7 @@ impl Leases {
         }
         let timer = self.timers.entry(key).or_insert(self.timers_started_at);
         *timer = (*timer).max(renewal.received_at);
+        self.outage.remove(key);
         let is_bounding = terms.must_shorten_deadlines;
         let phase = self.update_phase(key, is_bounding, renewal.applied_index);
         // Only a confirmation of the current phase counts. After an earlier phase, an extended grant might have extended the
@@ -195,6 +208,9 @@ impl Leases {
 
     /// Checks every timer and returns the commands to propose. This method runs twenty times per lease length, and there can be
     /// 20,000 hosts. So it does not look up the runners of hosts that renew in time.
+    ///
+    /// A majority of the nodes must have just confirmed that this node leads. Time without a quorum is then a gap between two
+    /// calls, which restarts the timers like any other stall (rule P13).
     pub fn on_tick(&mut self, now: Moment, state: &impl LeaseState) -> Vec<Command> {
         let hosts = state.hosts();
         let min_ttl_ms = hosts.iter().map(|view| view.ttl_ms).min().unwrap_or(u64::MAX);
@@ -204,10 +220,12 @@ impl Leases {
         if was_stalled(gap, min_ttl_ms) {
             self.restart_timers(now, gap, &hosts);
         }
+        self.track_outage(now, Duration::from_millis(min_ttl_ms), &hosts);
         // `has_silence_outlasted(limit, waited)` is true once `waited` reaches `limit` plus the 1 % for clock drift.
         let is_overdue = |since: Moment| has_silence_outlasted(min_ttl_ms, millis(now.saturating_sub(since)));
-        let overdue: BTreeSet<HostId> =
+        let mut overdue: BTreeSet<HostId> =
             self.timers.iter().filter(|(_, since)| is_overdue(**since)).map(|((host, _), _)| *host).collect();
+        overdue.extend(self.fences_in_flight.keys().map(|(host, _)| *host));
         let mut commands = Vec::new();
         for view in hosts.iter().filter(|view| view.is_runner_list_missing || overdue.contains(&view.host)) {
             self.check_host(now, view, state, &mut commands);
@@ -232,11 +250,38 @@ impl Leases {
     /// After this leader was stalled for `gap`, restarts the timers of the hosts whose renewals it might have
     /// missed (rule P13).
     fn restart_timers(&mut self, now: Moment, gap: Duration, hosts: &[HostView]) {
-        tracing::warn!(gap_ms = gap.as_millis(), "this leader was stalled; its lease timers restart");
+        tracing::warn!(
+            gap_ms = gap.as_millis(),
+            "this leader was stalled or had no quorum; its lease timers restart"
+        );
         for view in hosts.iter().filter(|view| was_stalled(gap, view.ttl_ms)) {
             self.timers.extend(view.epochs().map(|epoch| ((view.host, epoch), now)));
         }
         self.timers_started_at = self.timers_started_at.max(now);
+    }
+
+    /// Tells the [`Outage`] which hosts are lost, and restarts their timers when it ends (rule P13).
+    fn track_outage(&mut self, now: Moment, lease: Duration, hosts: &[HostView]) {
+        let mut answering = 0;
+        let mut unreachable = BTreeSet::new();
+        for view in hosts {
+            let Some(host_epoch) = view.fenceable_epoch() else { continue };
+            let key = (view.host, host_epoch);
+            let since = self.silent_since(view.host, host_epoch).unwrap_or(now);
+            if !view.is_reachable || view.current_epoch.is_none() {
+                unreachable.insert(key);
+            } else if has_silence_outlasted(view.ttl_ms, millis(now.saturating_sub(since))) {
+                unreachable.insert(key);
+                self.outage.add(key, since);
+            } else {
+                answering += 1;
+            }
+        }
+        // A host that has returned with another host epoch is no longer lost.
+        self.outage.retain(|key| unreachable.contains(key));
+        for key in self.outage.update(now, lease, answering) {
+            self.timers.insert(key, now);
+        }
     }
 
     /// Adds to `commands` what one host's silence calls for: mark it unreachable, fence its runners
@@ -249,17 +294,15 @@ impl Leases {
         commands: &mut Vec<Command>,
     ) {
         let host = view.host;
-        if let Some(host_epoch) = view.current_epoch.or(view.fenced_epoch) {
+        if let Some(host_epoch) = view.fenceable_epoch() {
             let waited_ms = self.silence_ms(now, host, host_epoch);
             let lease_expired = has_silence_outlasted(view.ttl_ms, waited_ms);
             if lease_expired && view.is_reachable && view.current_epoch.is_some() {
                 commands.push(Command::HostUnreachable(HostUnreachable { host, host_epoch }));
             }
-            let runners = if lease_expired {
-                self.runners_to_fence(host, host_epoch, waited_ms, state)
-            } else {
-                Vec::new()
-            };
+            let is_to_blame = lease_expired && !self.outage.excuses((host, host_epoch));
+            let candidates = if is_to_blame { state.coverable_runners(host) } else { Vec::new() };
+            let runners = self.runners_to_fence(host, host_epoch, waited_ms, candidates);
             if !runners.is_empty() {
                 // From here on the host gets no reply until the outcome is known.
                 self.fences_in_flight.insert((host, host_epoch), runners.clone());
@@ -285,16 +328,16 @@ impl Leases {
         }
     }
 
-    /// The runners whose holds have expired. Without any, a fence of unknown outcome is repeated although it will be refused:
+    /// The candidates whose holds have expired. Without any, a fence of unknown outcome is repeated although it might be refused:
     /// only an outcome lets the host have grants again (rule P7).
     fn runners_to_fence(
         &self,
         host: HostId,
         host_epoch: Epoch,
         waited_ms: u64,
-        state: &impl LeaseState,
+        candidates: Vec<Coverable>,
     ) -> Vec<FencedRun> {
-        let expired = with_expired_hold(state.coverable_runners(host), waited_ms);
+        let expired = with_expired_hold(candidates, waited_ms);
         match self.fences_in_flight.get(&(host, host_epoch)) {
             Some(proposed) if expired.is_empty() => proposed.clone(),
             _ => expired,
@@ -353,5 +396,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
+#[cfg(test)]
+mod outage_tests;
 #[cfg(test)]
 mod tests;

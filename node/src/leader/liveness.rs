@@ -207,7 +207,10 @@ impl LivenessTask {
         self.propose(follow_up_commands).await;
     }
 
+    /// Without a quorum, hosts cannot renew and are sent away, so their silence means nothing. The wait for the quorum makes the
+    /// timers start again (rule P13).
     async fn check_timers(&self) {
+        self.wait_for_quorum().await;
         let now = self.now();
         let commands = self.term.raft.read(|state| self.leases().on_tick(now, state));
         self.propose(commands).await;

@@ -106,6 +106,18 @@ fn p11_paused_runners_are_fenced_like_others_and_follow_their_orders() {
     }
 }
 
+#[test]
+fn p13_a_blackout_of_the_nodes_fences_no_host() {
+    for seed in 1..5 {
+        let outcome = holds(&Case { only: vec![FaultKind::Blackout], ..Case::new(seed, 4) });
+        assert_eq!(
+            (outcome.faults.get("blackout"), outcome.tally.get("host.fenced")),
+            (Some(&1), None),
+            "{seed}"
+        );
+    }
+}
+
 /// The cluster of this seed is created at the oldest supported cluster version and is never finalized.
 #[test]
 fn p22_invariants_hold_in_a_cluster_that_is_not_finalized() {

@@ -206,6 +206,19 @@ fn p13_a_stalled_leader_restarts_all_timers() {
     assert!(!fences(&tick_through(&mut leases, &state, 560_500, 561_000)).is_empty());
 }
 
+#[test]
+fn p7_a_fence_of_unknown_outcome_is_repeated_at_once_when_the_timers_restart() {
+    let state = FakeState::new();
+    let mut leases = Leases::new(at(0));
+    let (_, first) = fences(&tick_through(&mut leases, &state, 0, 61_000)).remove(0);
+    leases.on_proposal_outcome(&Command::FenceHost(first.clone()), NOT_YET_APPLIED);
+    let (_, again) = fences(&tick_through(&mut leases, &state, 200_000, 200_000)).remove(0);
+    assert_eq!((&again.runners, again.waited_ms), (&first.runners, 0));
+    assert_eq!(leases.on_renewal(&renewal(200_100)).0, RenewalAnswer::NoAnswer);
+    leases.on_proposal_outcome(&Command::FenceHost(again), APPLIED);
+    assert_eq!(leases.on_renewal(&renewal(200_200)).0, GRANT);
+}
+
 /// Sends a renewal that confirms `phase` (0 for none), at the log index `index`. `bound` and `shorten` are as in
 /// [`terms`]. Returns the phase of the grant, and whether the leader proposes `MarkLeaseBounded`.
 fn bounding(leases: &mut Leases, phase: u64, index: u64, bound: LeaseBound, shorten: bool) -> (u64, bool) {

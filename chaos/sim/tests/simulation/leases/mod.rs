@@ -69,6 +69,11 @@ fn p7_a_fence_is_valid_only_in_the_term_that_proposed_it() {
 }
 
 #[test]
+fn p13_timers_that_restart_keep_the_fences_in_flight() {
+    two_incarnations_follow_from(Mistake::RestartForgetsFence);
+}
+
+#[test]
 fn p8_a_reboot_is_confirmed_only_after_the_old_boot_has_been_silent() {
     two_incarnations_follow_from(Mistake::NewBootIsDeath);
 }

@@ -32,6 +32,8 @@ pub(crate) enum Mistake {
     GrantAfterFenceProposal,
     /// A new leader keeps the previous leader's uncommitted proposal (rule P7).
     ForwardedFence,
+    /// A leader that regains its quorum begins with new timers, and so forgets the fence that it has proposed (rules P7, P13).
+    RestartForgetsFence,
     /// A new boot id is taken as proof that the runners of the old boot are dead (rule P8).
     NewBootIsDeath,
     /// A start order is accepted under any host epoch (rules P3, P10).
@@ -53,6 +55,8 @@ pub(crate) struct Protocol {
 pub(crate) enum Action {
     /// Half a lease goes by.
     TimePasses,
+    /// The leader has no quorum for half a lease, and then regains it in the same term.
+    QuorumLapses,
     /// `node` is elected with its neighbour's vote, so that each node votes, wins, or does not learn of the election.
     /// A pending proposal is either in the winner's log or permanently lost.
     Elected {
@@ -87,6 +91,7 @@ impl Protocol {
     fn act(&self, world: &mut World, action: Action) -> Option<()> {
         match action {
             Action::TimePasses => self.time_passes(world),
+            Action::QuorumLapses => self.quorum_lapses(world),
             Action::Elected { node, proposal_survives } => self.elected(world, node, proposal_survives),
             Action::ProposalIsCommitted => {
                 is_led(world).then(|| world.proposed.take())?.map(|proposal| world.applied.apply(proposal))
@@ -101,12 +106,32 @@ impl Protocol {
     }
 
     /// Advances time. The kernel kills a process at its deadline, even if its agent or shim is stopped or dead (rule P11).
-    fn time_passes(&self, world: &mut World) -> Option<()> {
+    fn advance_time(&self, world: &mut World) {
         world.now += 1;
         let now_ns = self.clock_ns(world.now);
         for host in &mut world.hosts {
             host.deadline_ns.take_if(|deadline_ns| *deadline_ns <= now_ns && !self.is(Mistake::NoTimer));
         }
+    }
+
+    /// The leader checks no timer without its quorum, and the gap makes it restart them (rule P13).
+    fn quorum_lapses(&self, world: &mut World) -> Option<()> {
+        // The other bugs are found without lapses, in fewer states.
+        self.mistake.is_none_or(|mistake| mistake == Mistake::RestartForgetsFence).then_some(())?;
+        let leader = (0..NODES).find(|node| has_quorum(world, *node))?;
+        self.advance_time(world);
+        let now = leader_clock(world.now);
+        let leases = world.nodes[leader].leases.as_mut()?;
+        if self.is(Mistake::RestartForgetsFence) {
+            *leases = Leases::new(now);
+        }
+        // All that it can propose now is the fence that it has proposed before.
+        leases.on_tick(now, &world.applied);
+        Some(())
+    }
+
+    fn time_passes(&self, world: &mut World) -> Option<()> {
+        self.advance_time(world);
         let leader = (0..NODES).find(|node| has_quorum(world, *node));
         leader.map_or(Some(()), |leader| self.tick(world, leader))
     }
@@ -292,7 +317,7 @@ impl Model for Protocol {
 
     fn actions(&self, _: &World, actions: &mut Vec<Action>) {
         use Action as A;
-        actions.extend([A::TimePasses, A::ProposalIsCommitted]);
+        actions.extend([A::TimePasses, A::QuorumLapses, A::ProposalIsCommitted]);
         for node in 0..NODES {
             actions.extend((0..HOSTS).map(|host| A::HostRenews { host, node }));
             actions.extend([true, false].map(|proposal_survives| A::Elected { node, proposal_survives }));

@@ -122,7 +122,7 @@ impl Applied for State {
         let view = |(host, row): (usize, &HostRow)| HostView {
             host: host_id(host),
             current_epoch: row.live.map(epoch),
-            // Whether a host is shown as reachable does not matter in this model.
+            // Only reachable hosts can begin an outage, which postpones fences. Without it, they come as early as they can.
             is_reachable: false,
             // With only one runner, no fence needs a second entry.
             fenced_epoch: None,
