@@ -51,9 +51,8 @@ pub(crate) struct Response {
 impl Steward<'_> {
     /// Adds to `findings` what fails in a fresh sandbox, unless something fails already. Returns [`Response::review`].
     pub(super) fn assess(&mut self, findings: &mut Vec<Finding>, round: u32) -> io::Result<Option<String>> {
-        let is_due = self.work.is_assessed()
-            && !findings.iter().any(Finding::counts)
-            && self.branch().is_none_or(|branch| branch.has_changes());
+        let is_due =
+            self.work.is_assessed() && !findings.iter().any(Finding::counts) && self.has_work_to_check();
         // The end of the run reports a commit that fails.
         if !is_due || self.commit_early().is_err() {
             return Ok(None);

@@ -99,10 +99,8 @@ impl CommittedView {
 
 /// The id of a git tree with the files that would be delivered.
 pub(super) fn delivered_tree(git: Git<'_>) -> io::Result<String> {
-    let live = LiveTree::read(git.0, &[]).map_err(io::Error::other)?;
-    live.ok_or_else(|| io::Error::other("the files are not a git repository"))?
-        .tree()
-        .map_err(io::Error::other)
+    let tree = LiveTree::read_tree(git.0).map_err(io::Error::other)?;
+    tree.ok_or_else(|| io::Error::other("the files are not a git repository"))
 }
 
 /// The id of a git tree with all files that are not ignored, including the setup's. `home` gets a temporary directory.

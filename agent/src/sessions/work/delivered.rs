@@ -88,10 +88,12 @@ impl Steward<'_> {
             return None;
         }
         let branch = self.any_branch();
-        let refusals = branch.clean_and_read_files().map(|live| live.refusals(branch.route));
+        let live = branch.clean_and_read_files();
         // The commit and `pull` have the same guards, and report the rest.
-        let refusals =
-            refusals.inspect_err(|error| say(&format!("the files cannot be examined: {error}"))).ok()?;
+        let live = live.inspect_err(|error| say(&format!("the files cannot be examined: {error}"))).ok()?;
+        let refusals = live.refusals(branch.route);
+        // A hook can change files.
+        self.examined = (!self.hooks.exist(branch.git)).then_some(live);
         let repairable = refusals.iter().filter(|refusal| refusal.is_repairable()).take(REFUSALS_MAX);
         let texts = Vec::from_iter(repairable.map(|refusal| redact(&self.secrets, refusal.to_string())));
         self.refusal = Some(texts.first()?.clone());
@@ -100,19 +102,35 @@ impl Steward<'_> {
 
     /// Names what the setup has edited in the result, and all that is left out in the pull request.
     pub(super) fn note_left_out(&mut self) {
-        let Some(Ok(live)) = self.delivers_commit().then(|| self.any_branch().read_files()) else { return };
+        let examined = self.examined.take();
+        let read = || self.delivers_commit().then(|| self.any_branch().read_files().ok()).flatten();
+        let Some(live) = examined.or_else(read) else { return };
         self.strays.setup_edits =
             setup_edits::paths(&live).iter().map(|path| path.display().to_string()).collect();
-        if self.work.publishing.is_some() && !self.holds_back() {
+        if self.takes_statements() && !self.holds_back() {
             self.report.notes.extend_from_slice(live.describe_left_out());
         }
     }
 
-    /// Includes what was uncommitted when the session began. `top` is the tree, or the linked worktree that has the work.
-    pub(super) fn changed_files(&self, top: &Path) -> Option<BTreeSet<String>> {
+    /// Whether there is work to check. A session that publishes has none while its branch equals the base.
+    pub(super) fn has_work_to_check(&self) -> bool {
+        self.branch().is_none_or(|branch| {
+            self.examined.as_ref().is_some_and(LiveTree::has_uncommitted) || branch.has_changes()
+        })
+    }
+
+    /// The delivered tree of `top`, which is the session's tree or the linked worktree that has the work. Call it before any check.
+    pub(super) fn take_delivered_tree(&mut self, top: &Path) -> Option<String> {
+        match self.examined.take() {
+            Some(live) if top == self.start.tree => live.tree().ok(),
+            _ => committed_view::delivered_tree(Git(top)).ok(),
+        }
+    }
+
+    /// Includes what was uncommitted when the session began. `files` is the delivered tree of `top`.
+    pub(super) fn changed_files(&self, top: &Path, files: &str) -> Option<BTreeSet<String>> {
         let base = self.any_branch().fork_point()?;
-        let files = committed_view::delivered_tree(Git(top)).ok()?;
-        let changed = Git(top).paths("diff-tree -r -z --name-only", &[&base, &files]).ok()?;
+        let changed = Git(top).paths("diff-tree -r -z --name-only", &[&base, files]).ok()?;
         Some(changed.iter().map(|path| path.display().to_string()).collect())
     }
 }

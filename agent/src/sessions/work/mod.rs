@@ -100,6 +100,8 @@ pub struct Steward<'a> {
     merge_problem: Option<io::Error>,
     /// What the model has still to repair before its work can be committed.
     refusal: Option<String>,
+    /// The files as this round's guards have read them, until the program or a check can change them. A commit reads them again.
+    examined: Option<stratavore_checkpoint::LiveTree>,
     /// By commit, for the first of the project's checks.
     base_runs: BTreeMap<String, Vec<Finding>>,
     /// `None` if what the program leaves running is meant to run.
@@ -145,6 +147,7 @@ impl<'a> Steward<'a> {
             secrets: secret_values(start),
             merge_problem: None,
             refusal: None,
+            examined: None,
             base_runs: BTreeMap::new(),
             skipped: Vec::new(),
             unchecked: Vec::new(),
@@ -304,6 +307,7 @@ impl<'a> Steward<'a> {
 
     /// Runs the program, and notes what a task leaves behind.
     fn watch(&mut self, program: impl FnOnce() -> stratavore_adapter::Result<u8>) -> io::Result<u8> {
+        self.examined = None;
         let before = (self.program_mark.is_some() && self.work.owns_tree)
             .then(|| strays::Listing::of(&self.start.tree));
         let code = leftovers::run_marked(self.program_mark.as_deref(), program).map_err(io::Error::other)?;
@@ -346,6 +350,7 @@ impl<'a> Steward<'a> {
     /// Also returns the reviewer's message, if there is one.
     fn examine(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         self.refusal = None;
+        self.examined = None;
         self.skipped.clear();
         self.unchecked.clear();
         self.gaps = Gaps::default();

@@ -36,8 +36,7 @@ struct Round<'a> {
 impl Steward<'_> {
     /// Also returns the reviewer's message, if there is one. After an error the tree may have the base's files, so nothing must be committed.
     pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
-        let is_due =
-            self.work.has_check_commands() && self.branch().is_none_or(|branch| branch.has_changes());
+        let is_due = self.work.has_check_commands() && self.has_work_to_check();
         let (mut findings, review) = self.check_and_assess(is_due, round)?;
         if is_due {
             self.find_named_failures(&mut findings);
@@ -107,7 +106,9 @@ impl Steward<'_> {
         if let Some(worktree) = top.strip_prefix(&self.start.tree).ok().filter(|_| top != self.start.tree) {
             say(&format!("the work is in {}, so the checks run there", worktree.display()));
         }
-        let mut order = self.choose_checks(fresh.changed.clone().or_else(|| self.changed_files(&top)));
+        let delivered = self.take_delivered_tree(&top);
+        let changed = fresh.changed.clone().or_else(|| self.changed_files(&top, delivered.as_ref()?));
+        let mut order = self.choose_checks(changed);
         let policy = self.work.policy(self.list_edits(&top), order.changed.clone());
         order
             .files_to_list
@@ -122,10 +123,12 @@ impl Steward<'_> {
         let mut findings = if self.confirms_fresh_failures(&round) {
             round.fresh.findings
         } else {
-            if round.fresh.findings.iter().any(Finding::counts) {
+            let has_failed = round.fresh.findings.iter().any(Finding::counts);
+            if has_failed {
                 say("a check has failed in the fresh sandbox, so the checks run again here for comparison");
             }
-            let runs = self.run_until_stable(&round);
+            // The attempt to confirm a failure can have changed files.
+            let runs = self.run_until_stable(&round, delivered.filter(|_| !has_failed));
             self.judge_runs(&round, &runs)?
         };
         self.note_by_products(&untracked);
@@ -169,10 +172,11 @@ impl Steward<'_> {
         alone.is_some_and(|alone| found.is_confirmed_by(&alone))
     }
 
-    fn run_until_stable(&mut self, round: &Round<'_>) -> Vec<Finding> {
+    /// `delivered` is the delivered tree as it is now, if that is known.
+    fn run_until_stable(&mut self, round: &Round<'_>, delivered: Option<String>) -> Vec<Finding> {
         let mut files = Files::of(round.top);
         let content = || committed_view::delivered_tree(Git(round.top)).ok();
-        let before = content();
+        let before = delivered.or_else(content);
         let findings = self.run_checks(round.top, &round.order);
         let mut changed = files.take_changed();
         // A generator may have written the same content again. A file that only the checks make is still reported.

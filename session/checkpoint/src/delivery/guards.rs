@@ -1,7 +1,7 @@
 //! Finds what must not be delivered as it is, in the newest files and in the session's commits. Every commit counts, since a push also
 //! sends what a later one removes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fs::File;
 use std::io::Read;
 
@@ -137,8 +137,10 @@ pub(crate) struct Guard<'a> {
     state: &'a RepositoryState,
     base: Option<String>,
     /// What other people's commits have.
-    known_paths: BTreeSet<Vec<u8>>,
-    known_ids: BTreeSet<String>,
+    known_paths: HashSet<Vec<u8>>,
+    known_ids: HashSet<String>,
+    /// Those commits, in the order in which they were added.
+    known_commits: Vec<String>,
     /// The contents of the files that the session was given to carry.
     carried_ids: BTreeSet<String>,
     /// The contents that the person had staged, such as a file that their git-crypt has encrypted.
@@ -177,8 +179,9 @@ impl<'a> Guard<'a> {
             work,
             state,
             base: known.first().cloned(),
-            known_paths: BTreeSet::new(),
-            known_ids: BTreeSet::new(),
+            known_paths: HashSet::new(),
+            known_ids: HashSet::new(),
+            known_commits: Vec::new(),
             carried_ids: BTreeSet::new(),
             given_ids: BTreeSet::new(),
             carry_rules: None,
@@ -207,10 +210,18 @@ impl<'a> Guard<'a> {
         Ok(guard)
     }
 
-    /// Returns the commit's files.
+    /// Returns all files of the first commit. Of a later one, only those are listed in which it differs from the first.
     fn add_known(&mut self, commit: Option<&str>) -> Result<Vec<Entry>> {
-        let Some(commit) = commit else { return Ok(Vec::new()) };
-        let files = list_tree_files(self.work.store.git("ls-tree"), commit)?;
+        let is_unknown = |commit: &&str| self.known_commits.iter().all(|known| known != commit);
+        let Some(commit) = commit.filter(is_unknown) else { return Ok(Vec::new()) };
+        let files = match self.known_commits.first() {
+            None => list_tree_files(self.work.store.git("ls-tree"), commit)?,
+            Some(first) => {
+                let changes = differences(self.work.store, &[first, commit])?;
+                changes.into_iter().map(|change| change.new).filter(|file| file.mode != ABSENT).collect()
+            }
+        };
+        self.known_commits.push(commit.into());
         self.known_paths.extend(files.iter().map(|file| file.path.clone()));
         self.known_ids.extend(files.iter().map(|file| file.id.clone()));
         Ok(files)

@@ -31,6 +31,12 @@ pub struct LiveTree {
     _dir: tempfile::TempDir,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Delivery,
+    Comparison,
+}
+
 impl std::fmt::Debug for LiveTree {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LiveTree").field("top", &self.repository.top).finish_non_exhaustive()
@@ -41,6 +47,15 @@ impl LiveTree {
     /// Returns `None` if `top` is no repository. `known` names the commits that other people have, and first the one that the session
     /// began with. A name that the repository lacks is ignored. If none is left, no commit is searched.
     pub fn read(top: &Path, known: &[&str]) -> Result<Option<Self>> {
+        Self::read_for(Purpose::Delivery, top, known)
+    }
+
+    /// Like [`Self::tree`], for a caller that delivers nothing and so needs no guards.
+    pub fn read_tree(top: &Path) -> Result<Option<String>> {
+        Self::read_for(Purpose::Comparison, top, &[])?.map(|live| live.tree()).transpose()
+    }
+
+    fn read_for(purpose: Purpose, top: &Path, known: &[&str]) -> Result<Option<Self>> {
         let Some(repository) = open_repository(top)? else { return Ok(None) };
         let dir = tempfile::tempdir().with_path(&std::env::temp_dir())?;
         let store = Store::open(dir.path(), repository.format)?;
@@ -65,12 +80,15 @@ impl LiveTree {
 
         let known = Vec::from_iter(commits.iter().map(String::as_str));
         let delivery = work.deliver(b"")?;
-        let mut refusals = work.file_refusals(b"", &delivery, &known)?;
-        if let Some(head) = delivery.head.as_ref().filter(|_| !known.is_empty()) {
-            refusals.extend(work.commit_refusals(b"", head, &known)?);
+        let (mut refusals, mut notes) = (Vec::new(), Vec::new());
+        if purpose == Purpose::Delivery {
+            refusals = work.file_refusals(b"", &delivery, &known)?;
+            if let Some(head) = delivery.head.as_ref().filter(|_| !known.is_empty()) {
+                refusals.extend(work.commit_refusals(b"", head, &known)?);
+            }
+            refusals = without_repetitions(refusals);
+            notes = work.describe_left_out(b"", &delivery)?;
         }
-        let refusals = without_repetitions(refusals);
-        let notes = work.describe_left_out(b"", &delivery)?;
         let large_files = find_large_files(&work, &delivery)?;
         Ok(Some(Self { repository, delivery, refusals, notes, large_files, store, _dir: dir }))
     }
@@ -100,6 +118,12 @@ impl LiveTree {
 
     /// Writes the delivered tree into the repository's objects, and returns its id. The index and HEAD stay as they are.
     pub fn tree(&self) -> Result<String> {
+        if self.delivery.changes.is_empty()
+            && self.large_files.is_empty()
+            && let Some(head) = &self.delivery.head
+        {
+            return self.repository.query("rev-parse").args([format!("{head}^{{tree}}")]).run_to_string();
+        }
         let index = tempfile::tempdir_in(&self.store.scratch).with_path(&self.store.scratch)?;
         let git = |arguments| self.git(arguments).env("GIT_INDEX_FILE", index.path().join("index"));
         git("read-tree").args([self.delivery.head.as_deref().unwrap_or("--empty")]).run()?;
@@ -127,7 +151,9 @@ impl LiveTree {
             self.repository.git("unpack-objects -q").stdin_from(&pack)?.run()?;
         }
         git("update-index -z --index-info").run_with_input(&index_records(entries.iter()))?;
-        git("update-index --add --replace -z --stdin").run_with_input(&join_terminated(from_disk, 0))?;
+        if !from_disk.is_empty() {
+            git("update-index --add --replace -z --stdin").run_with_input(&join_terminated(from_disk, 0))?;
+        }
         git("write-tree --missing-ok").run_to_string()
     }
 
