@@ -6,6 +6,7 @@ pub mod batched;
 pub mod burst;
 pub mod control_rss;
 pub mod crowd;
+pub mod delivery;
 pub mod docker;
 pub mod durable;
 pub mod events;
@@ -104,7 +105,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 54] = [
+pub const ALL: [Benchmark; 55] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -123,6 +124,7 @@ pub const ALL: [Benchmark; 54] = [
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "evidence", run: evidence::run },
+    Benchmark { name: "delivery", run: |_| delivery::run() },
     Benchmark { name: "slow-suite", run: |_| slow_suite::run() },
     Benchmark { name: "test-report", run: |_| test_report::run() },
     Benchmark { name: "container", run: sandbox::container },
