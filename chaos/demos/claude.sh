@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
 # The real Claude Code outlives its host. It talks to a stub of its API on loopback, so this needs no login and costs nothing.
 # Usage: claude.sh STRATAVORE STUB DIRECTORY-OF-CLAUDE. Leaves nothing behind. Exit code 0 = every step held.
-# `up` leaves sessions.task_hold off, so the demo sets the value that a new farm has by itself.
 set -euo pipefail
 if [ -z "${own:-}" ]; then
   own=$(mktemp -d /tmp/svc.XXXXXX)
   exec env -i own="$own" HOME="$own/home" PATH="$(dirname "$(realpath "$1")"):$(realpath "$3"):$PATH" LANG=C.UTF-8 \
-    STRATAVORE_SESSIONS__TASK_HOLD=45s bash "$(realpath "$0")" "$(realpath "$2")"
+    bash "$(realpath "$0")" "$(realpath "$2")"
 fi
 stub=$1 machine=$(dirname "$0")/../machine.sh
 declare -A started

@@ -135,8 +135,6 @@ async fn init_first_node(
     let mut command = Command::new(&programs.node);
     command.arg("init").arg("--data-dir").arg(&node.data_dir).arg("--advertise").arg(listen.to_string());
     command.args(node.ports.map(Ports::to_flags).unwrap_or_default());
-    // One machine has nowhere to fail over to, and a short hold would stop its tasks at every short suspend.
-    command.env("STRATAVORE_SESSIONS__TASK_HOLD", "off");
     setup_commands::run(command, None, &layout.log_file(&node.name), "create the first node").await
 }
 

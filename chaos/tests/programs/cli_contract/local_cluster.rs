@@ -305,6 +305,11 @@ fn three_nodes_and_two_agents_come_up_restart_and_go_down_with_all_nodes_dead() 
     assert!(nodes.len() == 3 && nodes.iter().all(|node| node["voter"] == true), "{nodes:?}");
     let hosts = listed(&["hosts", "-o", "json"], "HostList");
     assert!(hosts.len() == 2 && hosts.iter().all(|host| host["state"] == "ready"), "{hosts:?}");
+    let export = farm.bare(&["cluster", "export"]).ok().stdout;
+    assert!(
+        export.contains(r#""began_with_task_hold":true"#),
+        "tasks would wait ten minutes for a dead host"
+    );
     let context = &listed(&["context", "list", "-o", "json"], "ContextList")[0];
     assert_eq!(context["endpoints"].as_array().map(Vec::len), Some(3), "{context}");
     let work = farm.work().to_string_lossy().into_owned();
