@@ -15,6 +15,8 @@ const LONG_DEAD: Range<u64> = 1..END;
 /// Its last renewal is at second 1000.
 const DIES: Range<u64> = 1001..END;
 const CUT_OFF: Range<u64> = 1001..1120;
+/// It reconnects as late as it can after a quorum that returns at second 1600.
+const BACK_LATE: Range<u64> = 1001..1613;
 
 /// Each host has one task, until it is fenced.
 struct Farm(Vec<HostView>);
@@ -149,8 +151,8 @@ fn p13_hosts_that_are_lost_at_once_are_fenced_only_if_they_stay_away() {
 #[test]
 fn p13_time_without_a_quorum_is_not_the_silence_of_a_host() {
     for (case, silences, without_quorum, expected) in [
-        ("one host returns late", &[1001..1613][..], 1001..1600, &[0][..]),
-        ("one of two is dead", &[1001..1613, DIES], 1001..1600, &[0, 1646]),
+        ("one host returns late", &[BACK_LATE][..], 1001..1600, &[0][..]),
+        ("one of two is dead", &[BACK_LATE, DIES], 1001..1600, &[0, 1646]),
         ("the hosts stay away for longer", &[1001..1700, 1001..1705], 1001..1600, &[0, 0]),
         ("a short loss delays nothing", &[DIES, HEALTHY], 1030..1035, &[1046, 0]),
     ] {
