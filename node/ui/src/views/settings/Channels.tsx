@@ -65,7 +65,7 @@ export function Channels() {
         <Table
           label="Your channels"
           columns={["Channel", "Tells of", "State", "Action"]}
-          rows={channels.map(({ name, destination, events, quiet_hours, state, failure, answers_failure }) => [
+          rows={channels.map(({ name, destination, events, quiet_hours, state, failure, answers_failure, set_aside }) => [
             <div>
               {name}
               <p class="quiet">{destination}</p>
@@ -77,6 +77,11 @@ export function Channels() {
             <div>
               <Badge tone={state === "failing" ? "failed" : "resting"}>{state}</Badge>
               <p class="quiet">{failure || answers_failure}</p>
+              {set_aside.map(({ title, answer }) => (
+                <p class="quiet">
+                  Set aside after {answer}: {title}
+                </p>
+              ))}
             </div>,
             <div class="actions">
               <button class="small" aria-label={`Test ${name}`} onClick={() => action.run(() => test(name))}>
