@@ -23,7 +23,9 @@ use crate::{client, view};
 /// Looks up a session by name, id or unique id prefix.
 pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
     let call = async |channel| {
-        client::sessions(channel).get_session(GetSessionRequest { session: name.into() }).await
+        client::sessions(channel)
+            .get_session(GetSessionRequest { session: name.into(), ..Default::default() })
+            .await
     };
     Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
 }

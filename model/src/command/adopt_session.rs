@@ -203,6 +203,8 @@ fn connect(
         on_disconnect: if orphan.spec.hold_ms > 0 { OnDisconnect::Stop } else { OnDisconnect::Keep },
         ..orphan
     };
+    let request = session.request().map(String::from);
+    session.task.keep_request(tx.state(), request.as_deref(), &runner.spec);
     (session.runner, session.name, session.spec) =
         (Some(runner.id), runner.name.clone(), runner.spec.clone());
     tx.emit_runner_event(EventKind::RunnerAdopted, &runner, "it runs a session");

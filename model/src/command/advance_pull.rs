@@ -112,7 +112,17 @@ impl CommandHandler for AdvancePull {
 }
 
 impl AdvancePull {
-    fn apply_to_session(&self, tx: &mut Tx<'_>, session: SessionRecord) -> Result<(), Rejected> {
+    fn apply_to_session(&self, tx: &mut Tx<'_>, mut session: SessionRecord) -> Result<(), Rejected> {
+        // Work that was asked for on the forge gets its request as its first message.
+        let is_first_run = self.launch.is_some()
+            && session.resume_point.is_none()
+            && session.spec.session.as_ref().is_some_and(|spec| !spec.resumes);
+        if let Some(first) = self.messages.first().filter(|_| is_first_run && session.request().is_none()) {
+            session.task.keep_request(tx.state(), Some(&first.text), &session.spec);
+            if session.task.request.is_some() {
+                tx.put(session.clone().into());
+            }
+        }
         for PullMessage { id, text } in &self.messages {
             mailbox::add_from_cluster(tx, &session, id, text)
                 .map_err(|refusal| refusal.with_field("launch"))?;

@@ -232,12 +232,12 @@ impl<'task> Launcher<'_, '_, 'task> {
             session.guarded |= source.spec.is_guarded();
             spec.file = spec.file.or_else(|| source.spec.file.clone());
             // Its pull request goes into the branch that the work began from.
-            let began_from = source.spec.session.as_ref().and_then(|theirs| theirs.repository.as_ref());
-            if let Some(from) = began_from.filter(|_| project.repository.is_some() && spec.workdir.is_empty())
+            if let Some(branch) =
+                source.source_branch().filter(|_| project.repository.is_some() && spec.workdir.is_empty())
             {
                 session.repository.get_or_insert_with(|| {
                     Box::new(crate::repository::SessionRepository {
-                        branch: from.branch.clone(),
+                        branch: branch.into(),
                         ..Default::default()
                     })
                 });

@@ -92,6 +92,7 @@ impl RecordSessionSummaries {
             return;
         }
         let before = replace_summary(&mut session, summary);
+        session.note_new_target(tx.state());
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
         let checks_became = |state| after.check_state() == state && before.check_state() != state;

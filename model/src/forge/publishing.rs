@@ -135,10 +135,12 @@ pub(crate) fn complete(state: &State, spec: &mut RunnerSpec, project: &ProjectNa
     Ok(())
 }
 
-/// Makes the session the one that works on the pull in its spec, which is created if need be.
+/// Makes the session the one that works on the pull in its spec, which is created if need be. A new one goes into `branch`, or
+/// else into the branch that the session was cloned from.
 pub(crate) fn attach(
     tx: &mut Tx<'_>,
     session: &mut SessionSpec,
+    branch: Option<&str>,
     project: &ProjectName,
     name: &RunnerName,
     person: &Actor,
@@ -149,8 +151,8 @@ pub(crate) fn attach(
         let cause = format!("{} {}", session.id, tx.epoch());
         let mut pull =
             ContributionRecord::new(ContributionRecord::id_for(project.as_str(), &cause), project.clone());
-        let start =
-            session.repository.as_ref().map(|from| from.branch.as_str()).filter(|name| !name.is_empty());
+        let cloned = session.repository.as_ref().map(|from| from.branch.as_str());
+        let start = branch.or(cloned).filter(|name| !name.is_empty());
         pull.status.base =
             start.or_else(|| Some(state.forge(project)?.base_branch(state))).unwrap_or_default().into();
         pull
@@ -172,7 +174,7 @@ pub(crate) fn attach_later(tx: &mut Tx<'_>, mut session: SessionRecord, pull: St
     let before = Arc::clone(&session.spec);
     if let Some(spec) = Arc::make_mut(&mut session.spec).session.as_deref_mut() {
         spec.publishing.get_or_insert_default().pull = pull;
-        attach(tx, spec, &session.project, &session.name, &person);
+        attach(tx, spec, session.task.branch.as_deref(), &session.project, &session.name, &person);
     }
     session.task.keep_pull(tx.state(), &before, &session.spec);
     let id = session.spec.publishing().map(|publishing| publishing.pull.clone()).unwrap_or_default();

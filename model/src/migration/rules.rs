@@ -125,6 +125,8 @@ pub(crate) enum OldRule {
     SessionsNeedFeatures,
     /// Whether a session is a task is guessed from its spec and its summary: see [`super::tasks`].
     GuessedTasks,
+    /// A resume can replace a session's request, and only the branch that its own launch names counts for its pull request.
+    RequestsAndTargetsAreLost,
     /// A session forgets a pull request when it gets another.
     OnlyNewestPull,
     /// A check or an update needs its coding agent and a budget from the start, and no task has check runs.
@@ -204,6 +206,7 @@ impl OldRule {
             | Self::WholeDollars => 10,
             Self::SessionsNeedFeatures
             | Self::GuessedTasks
+            | Self::RequestsAndTargetsAreLost
             | Self::OnlyNewestPull
             | Self::ChecksForgetStops
             | Self::FixedDefaultBranch

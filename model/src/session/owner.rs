@@ -177,8 +177,17 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
     if previous.as_ref().is_some_and(|previous| previous.spec.host.is_empty()) {
         (runner.pinned, spec.host) = (None, String::new());
     }
+    let mut task = TaskRecord::for_run(tx.state(), &runner, previous.as_ref());
     if let Some(session) = spec.session.as_deref_mut() {
-        crate::forge::publishing::attach(tx, session, &runner.project, &runner.name, &runner.created_by);
+        let branch = task.branch.as_deref();
+        crate::forge::publishing::attach(
+            tx,
+            session,
+            branch,
+            &runner.project,
+            &runner.name,
+            &runner.created_by,
+        );
     }
     runner.spec = Arc::new(spec);
     let now = tx.now();
@@ -194,8 +203,6 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
         .unwrap_or_default();
     let allowed_hosts = previous.as_ref().map(|previous| previous.allowed_hosts.clone()).unwrap_or_default();
     let step = previous.as_ref().and_then(|previous| previous.step.clone());
-    let earlier_task = previous.as_ref().map(|previous| previous.task.clone());
-    let mut task = TaskRecord::for_run(tx.state(), &runner.spec, earlier_task);
     if let Some(previous) = &previous {
         task.keep_pull(tx.state(), &previous.spec, &runner.spec);
         task.kept_stop = previous.stop_to_keep(tx.state(), &runner.spec);

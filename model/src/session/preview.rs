@@ -183,10 +183,9 @@ impl SessionRecord {
         let Some(source) = state.session(spec.source).filter(|source| !source.deleted) else { return false };
         let summary = &source.summary;
         // The first files are no longer the base once it has moved.
-        let base = summary.change.as_ref().and_then(|change| change.base.as_ref());
         let shows_first_files = spec.is_base
             && spec.base_commit.is_none()
-            && (spec.source_base.is_none() || spec.source_base.as_ref() == base);
+            && (spec.source_base.is_none() || spec.source_base.as_deref() == source.base());
         let has_newer_result =
             source.settled_checkpoint(state).is_some() || summary.checkpoint_turn > spec.turn;
         shows_first_files || !has_newer_result || summary.checkpoint == spec.checkpoint

@@ -164,7 +164,8 @@ impl Predecessor {
     }
 
     /// The session, or the attempts.
-    pub(crate) fn sessions<'a>(&self, state: &'a State) -> Vec<&'a SessionRecord> {
+    #[must_use]
+    pub fn sessions<'a>(&self, state: &'a State) -> Vec<&'a SessionRecord> {
         state
             .session(self.id)
             .filter(|session| !session.deleted)

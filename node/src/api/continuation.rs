@@ -241,9 +241,11 @@ impl Api {
         name: &str,
     ) -> Result<ContinueTaskResponse, ApiError> {
         // This is the session as the caller may see it, with the last report of a run that has just ended.
-        let found =
-            Box::pin(self.get_session(caller.clone(), v1::GetSessionRequest { session: name.into() }))
-                .await?;
+        let found = Box::pin(self.get_session(
+            caller.clone(),
+            v1::GetSessionRequest { session: name.into(), ..Default::default() },
+        ))
+        .await?;
         let session = found.session.ok_or_else(|| session::not_found(name))?;
         let launch = stratavore_launch::next_run(&session, request).map_err(rejected)?;
         let launched = self.launch_runners(caller.clone(), launch).await?;

@@ -470,6 +470,7 @@ impl Api {
 
 /// Removes the fields that can be long. The calling runner does not need them.
 pub(super) fn remove_long_fields(session: &mut v1::Session) {
+    session.request = None;
     if let Some(spec) = &mut session.spec {
         spec.env.clear();
         spec.command.truncate(1);

@@ -91,7 +91,7 @@ impl Api {
             }
             return Ok((None, request.like_text.clone()));
         }
-        let wanted = GetSessionRequest { session: request.like_session.clone() };
+        let wanted = GetSessionRequest { session: request.like_session.clone(), ..Default::default() };
         let session = self.get_session(caller.clone(), wanted).await?.session.unwrap_or_default();
         let text = store.sample_text(&session.id).await?;
         if !has_words(&text) {

@@ -34,9 +34,9 @@ pub(super) fn to_proto(session: &SessionRecord, state: &State) -> v1::SessionCha
     let wording =
         state.contribution_of(session).and_then(|pull| pull.wording.as_deref()).cloned().unwrap_or_default();
     v1::SessionChange {
-        tree: change.tree.clone().unwrap_or_default(),
-        base: change.base.clone(),
-        branch: change.branch.clone(),
+        tree: session.head().unwrap_or_default().into(),
+        base: session.base().map(String::from),
+        branch: session.target(state).map(String::from),
         title: wording.title.or_else(|| change.title.clone()),
         description_is_cut: change.description_is_cut && wording.description.is_none(),
         description: wording.description.or_else(|| change.description.clone()),

@@ -164,6 +164,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         is_archived: record.task.is_archived,
         result: result::to_proto(record, state),
         change: Some(change::to_proto(record, state).into()),
+        request: record.request().map(session::task::shortened_request),
         stage: task_status.stage.as_str().into(),
         status_reason: status::Subject::session(record, state).reason_to_proto(&task_status),
         next: task_status.actions.iter().map(|action| change::next_to_proto(action, record)).collect(),

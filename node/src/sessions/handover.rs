@@ -93,14 +93,14 @@ fn task_runs(
 
 /// Whether the task has asked for a branch. Otherwise it has that of a predecessor or, if none has any, the project's.
 fn names_own_branch(state: &State, session: &SessionRecord) -> bool {
-    let repository = |row: &SessionRecord| row.spec.session.as_ref()?.repository.clone();
-    let theirs = Vec::from_iter(session.handed().filter_map(|run| repository(state.session(run.session)?)));
-    repository(session).is_some_and(|own| {
+    let theirs =
+        Vec::from_iter(session.handed().filter_map(|run| state.session(run.session)?.source_branch()));
+    session.spec.session.as_ref().and_then(|spec| spec.repository.as_ref()).is_some_and(|own| {
         if own.is_named {
             return !inherits_branch(state, session, &own.branch);
         }
         // A stored launch may have named the branch without recording that.
-        theirs.iter().all(|other| other.branch != own.branch)
+        theirs.iter().all(|other| *other != own.branch)
             && (!theirs.is_empty() || own.branch != own.base_branch)
     })
 }

@@ -17,8 +17,8 @@ pub(crate) fn merged_pull(state: &State, session: &SessionRecord) -> Option<Merg
         // Published commits stay, and work that was asked for on the forge keeps to the tip of its base anyway.
         Some(pull) if !pull.status.pushed.is_empty() || pull.status.issue > 0 => return None,
         Some(pull) => pull.status.base.as_str(),
-        None => match &session.spec.session.as_ref()?.repository {
-            Some(start) if !start.branch.is_empty() => start.branch.as_str(),
+        None => match session.source_branch() {
+            Some(branch) if !branch.is_empty() => branch,
             _ => state.forge(&session.project)?.base_branch(state),
         },
     };

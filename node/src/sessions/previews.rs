@@ -114,7 +114,7 @@ impl Sessions {
         let spec = PreviewSpec {
             source: source.id,
             turn: source.summary.checkpoint_turn,
-            source_base: source.summary.change.as_ref().and_then(|change| change.base.clone()),
+            source_base: source.base().map(String::from),
             is_base,
             checkpoint: version.record.checkpoint.commit,
             base_commit,

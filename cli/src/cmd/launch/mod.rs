@@ -275,6 +275,7 @@ async fn build_request_with(
         choices: None,
         no_queue: args.no_queue,
         action: None,
+        include_uncommitted: false,
     };
     (request.spec, request.choices) =
         Box::pin(session_args::prepare_session(app, args, spec, uploads)).await?;

@@ -31,8 +31,10 @@ impl Api {
         caller: &Authorized<Operate>,
         name_or_id: String,
     ) -> Result<Session, ApiError> {
-        let response =
-            Box::pin(self.get_session(caller.clone(), GetSessionRequest { session: name_or_id })).await?;
+        let response = Box::pin(
+            self.get_session(caller.clone(), GetSessionRequest { session: name_or_id, ..Default::default() }),
+        )
+        .await?;
         Ok(response.session.unwrap_or_default())
     }
 

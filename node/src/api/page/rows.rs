@@ -145,8 +145,8 @@ fn row_of_status(status: &Status<'_>, subject: Subject<'_>) -> OverviewRow {
 
 fn task_title(record: &SessionRecord) -> Option<String> {
     let stated = record.summary.change.as_ref().and_then(|change| change.title.as_deref());
-    let prompt = record.spec.session.as_ref().and_then(|spec| spec.prompt.as_deref()?.lines().next());
-    let mut titles = stated.into_iter().chain(prompt).chain([record.summary.title.as_str()]);
+    let request = record.request().filter(|_| record.is_task()).and_then(|request| request.lines().next());
+    let mut titles = stated.into_iter().chain(request).chain([record.summary.title.as_str()]);
     titles.find(|title| !title.trim().is_empty()).filter(|_| record.spec.has_coding_agent()).map(truncate)
 }
 

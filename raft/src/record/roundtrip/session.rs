@@ -118,6 +118,8 @@ fn task_record() -> model::TaskRecord {
     model::TaskRecord {
         kind: model::session::task::Kind::Task,
         earlier_pulls: vec!["p".into()],
+        request: Some("q".into()),
+        branch: Some("b".into()),
         kept_acceptance: Some(kept_acceptance()),
         kept_stop: Some(Box::new(model::session::result::KeptStop {
             runner: runner_id(),
