@@ -49,6 +49,27 @@ pub(crate) fn session_for(viewer: &Actor, row: &SessionRecord, state: &State) ->
     session
 }
 
+/// A session as the forge loop wakes it for `person`. A guarded run has no personal variables, except its own person's for the model
+/// proxy (rule G5).
+pub(crate) fn session_to_wake(
+    person: &Actor,
+    row: &SessionRecord,
+    is_guarded: bool,
+    state: &State,
+) -> v1::Session {
+    let is_same_person = row.person(state) == person;
+    let may_stay = |var: &v1::EnvVar| {
+        !is_guarded
+            || !is_personal(&var.name, &var.value)
+            || (is_same_person && crate::convert::runner::is_for_model_proxy(&var.name))
+    };
+    let mut session = crate::convert::session::to_proto(row, state);
+    if let Some(spec) = &mut session.spec {
+        spec.env.retain(|var| var.value != HIDDEN && may_stay(var));
+    }
+    session
+}
+
 /// The spec under which `caller` runs a command beside a session.
 pub(crate) fn spec_for_exec(caller: &Actor, row: &SessionRecord, state: &State) -> RunnerSpec {
     let mut spec = (*row.spec).clone();

@@ -8,12 +8,10 @@ use stratavore_proto::v1;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
-use crate::convert::{id, profile, project, runner};
+pub(crate) use crate::convert::defaults::rejected;
+use crate::convert::defaults::{Channel, Requester};
+use crate::convert::{id, project, runner};
 use crate::error::ApiError;
-
-pub(crate) fn rejected(refusal: Refusal) -> Rejected {
-    Rejected::bad_argument(refusal.field, format!("{}: {}", refusal.what, refusal.why), refusal.next)
-}
 
 /// Puts the model and the cost limit that a resume has chosen into its spec.
 pub(super) fn prepare_resume(request: &mut v1::LaunchRunnersRequest) -> Result<(), Rejected> {
@@ -55,9 +53,9 @@ impl Api {
         request: &mut v1::LaunchRunnersRequest,
         creates: &[v1::CreateProjectRequest],
     ) -> Result<(), ApiError> {
-        let Some(mut choices) = request.choices.take() else { return Ok(()) };
+        let Some(choices) = request.choices.take() else { return Ok(()) };
         let name: ProjectName = id::parse("project", &request.project)?;
-        let mut spec = request.spec.take().unwrap_or_default();
+        let spec = request.spec.take().unwrap_or_default();
         self.confirm_state_is_current().await?;
         request.spec = Some(self.raft.read(|state| {
             caller.require_permission(state, Some(&name))?;
@@ -68,8 +66,8 @@ impl Api {
                 }
                 None => project::defaults(query::require_project(state, &name)?),
             };
-            profile::merge(state, (caller.actor(), &name), &mut spec, &mut choices)?;
-            stratavore_launch::complete(spec, choices, defaults).map_err(rejected)
+            let requester = Requester { person: caller.actor(), project: &name, channel: Channel::Api };
+            requester.complete(state, spec, choices, defaults)
         })?);
         Ok(())
     }

@@ -11,8 +11,8 @@ use super::Api;
 use super::caller::{Authorized, Operate};
 use super::launch::rejected;
 use super::runners::launch_response;
-use crate::convert::defaults::NewTask;
-use crate::convert::{id, isolation, profile};
+use crate::convert::defaults::{Channel, Requester};
+use crate::convert::id;
 use crate::error::ApiError;
 use crate::persons;
 
@@ -123,24 +123,11 @@ impl Api {
         let project: ProjectName = id::parse("project", &request.project)?;
         caller.require_permission(state, Some(&project))?;
         let mut launch = stratavore_launch::first_run(request.clone()).map_err(rejected)?;
-        let spec = launch.spec.get_or_insert_default();
-        let choices = launch.choices.get_or_insert_default();
-        // The launch merges its profile itself, so these are copies.
-        let (mut merged_spec, mut merged_choices) = (spec.clone(), choices.clone());
-        profile::merge(state, (caller.actor(), &project), &mut merged_spec, &mut merged_choices)?;
-        let task = NewTask {
-            person: caller.actor(),
-            project: &project,
-            spec: &merged_spec,
-            choices: &merged_choices,
-            unattended: request.unattended,
-        };
-        let defaults = task.defaults(state, self.cluster_isolation())?;
-        choices.agent = defaults.agent;
-        spec.isolation = isolation::to_explicit_proto(defaults.isolation);
-        spec.unattended = defaults.unattended;
-        if request.chat_if_unchecked && !stratavore_launch::needs_an_end(&merged_choices) {
-            stratavore_launch::begin_as_chat(choices);
+        let requester = Requester { person: caller.actor(), project: &project, channel: Channel::Api };
+        let choices =
+            requester.add_task_defaults(state, self.cluster_isolation(), &mut launch, request.unattended)?;
+        if request.chat_if_unchecked && !stratavore_launch::needs_an_end(&choices) {
+            stratavore_launch::begin_as_chat(launch.choices.get_or_insert_default());
         }
         Ok(launch)
     }

@@ -1,19 +1,17 @@
-//! Builds the launch with which the cluster starts or wakes a contribution's session.
+//! Starts or wakes a contribution's session. Like every interface, this says only what was asked for, and the code behind `StartTask`
+//! and `ContinueTask` builds the run. It then adds what only the cluster may set.
 
 use stratavore_contributions::{Contribution, PlanStep, Run};
-use stratavore_launch::ANY_AGENT;
 use stratavore_model::command::PullLaunch;
 use stratavore_model::forge::{ForgeRecord, Publishing, require_forge};
-use stratavore_model::session::change::ChangeAction;
-use stratavore_model::session::plan::Plan;
 use stratavore_model::state::query::require_project;
-use stratavore_model::{
-    Actor, Isolation, ProjectName, Rejected, RunnerName, RunnerSpec, SessionRecord, State,
-};
-use stratavore_proto::v1;
+use stratavore_model::{Actor, Isolation, ProjectName, Rejected, RunnerName, RunnerSpec, State};
+use stratavore_proto::v1::change_action::Action;
+use stratavore_proto::v1::continue_task_request::Purpose;
+use stratavore_proto::v1::{self, LaunchRunnersRequest, StartTaskRequest};
 
-use crate::convert::defaults::NewTask;
-use crate::convert::{command, id, profile, project, runner};
+use crate::convert::defaults::{Channel, Requester};
+use crate::convert::{command, id, project};
 use crate::{config, persons};
 
 pub(super) fn build(
@@ -23,95 +21,94 @@ pub(super) fn build(
     contribution: &Contribution,
     run: Run,
 ) -> Result<PullLaunch, Rejected> {
-    let Run { person, is_guarded, merges_base, subject, requester, plan, only_checks, .. } = run;
-    let person = Actor::User(id::parse("person", &person)?);
-    let mut launch = command::parse_launch(v1::LaunchRunnersRequest {
-        project: project.to_string(),
-        ..Default::default()
-    })?;
-    if let Some(session) = super::facts::session_of(state, project, contribution) {
-        launch.spec = woken(state, session, is_guarded, *session.person(state) == person)?;
-        if launch.spec.token_limit == 0 && launch.spec.has_coding_agent() && is_guarded {
-            launch.spec.token_limit = token_limit(require_forge(state, project)?);
+    let person = Actor::User(id::parse("person", &run.person)?);
+    let forge = require_forge(state, project)?;
+    let session = super::facts::session_of(state, project, contribution);
+    let request = match session {
+        Some(row) => {
+            let session = persons::session_to_wake(&person, row, run.is_guarded, state);
+            stratavore_launch::woken_run(&session, purpose(&run))
         }
-    } else {
-        launch.spec = first(state, config, (&person, project), contribution)?;
-        let name = format!("{project}-{}", contribution.session_name(require_forge(state, project)?))
-            .parse::<RunnerName>();
-        launch.name = name.ok().filter(|name| state.live_runner_named(name).is_none());
+        None => {
+            let requester = Requester { person: &person, project, channel: Channel::Forge };
+            start(state, config, requester, start_request(state, forge, contribution, &run)?)?
+        }
+    };
+    let mut launch = command::parse_launch(request)?;
+    let spec = &mut launch.spec;
+    // A later run keeps the limit that it has.
+    if session.is_none() || (run.is_guarded && spec.token_limit == 0 && spec.has_coding_agent()) {
+        limit_tokens(spec, forge);
     }
-    if let Some(session) = &mut launch.spec.session {
-        let publishing = Publishing {
+    if let Some(session) = &mut spec.session {
+        session.guarded = run.is_guarded;
+        session.publishing = Some(Box::new(Publishing {
             pull: contribution.id.clone(),
-            subject,
-            requester,
-            merges_base,
+            subject: run.subject,
+            requester: run.requester,
+            merges_base: run.merges_base,
             woken: true,
             ..Publishing::default()
-        };
-        (session.publishing, session.guarded) = (Some(Box::new(publishing)), is_guarded);
-        session.run.action = only_checks.then(|| ChangeAction::Check.into());
-        match plan {
-            Some(PlanStep::Propose) => session.plan = Some(Plan::Unapproved),
-            Some(PlanStep::Approve(id)) => session.approve(id),
-            None => {}
-        }
+        }));
     }
     Ok(PullLaunch { person, launch })
 }
 
-/// Apply itself gives a session the budget in dollars.
-const fn token_limit(forge: &ForgeRecord) -> u64 {
-    if forge.rules.micro_usd_limit.is_some() { 0 } else { forge.rules.token_limit }
+fn purpose(run: &Run) -> Option<Purpose> {
+    match &run.plan {
+        Some(PlanStep::Propose) => Some(Purpose::Plan(true)),
+        Some(PlanStep::Approve(id)) => Some(Purpose::ApprovePlan(id.clone())),
+        None if run.only_checks => {
+            Some(Purpose::Action(v1::ChangeAction { action: Some(Action::Check(true)) }))
+        }
+        None => None,
+    }
 }
 
-fn first(
+fn start_request(
     state: &State,
-    config: &config::Sessions,
-    (person, name): (&Actor, &ProjectName),
+    forge: &ForgeRecord,
     contribution: &Contribution,
-) -> Result<RunnerSpec, Rejected> {
-    let (project, forge) = (require_project(state, name)?, require_forge(state, name)?);
-    let (branch, profile) = (contribution.status.base.clone(), contribution.notes.profile.clone());
-    let mut choices = v1::LaunchChoices { agent: ANY_AGENT.into(), branch, profile, ..Default::default() };
-    // With a terminal, for the person who resumes it.
-    let mut spec = v1::RunnerSpec { tty: true, ..Default::default() };
-    // A guarded session has no personal settings, so no person's profile counts (rule G5).
-    profile::merge(state, (&Actor::System, name), &mut spec, &mut choices)?;
-    let cluster_level = Isolation::parse(&config.isolation).unwrap_or_default();
-    let task = NewTask { person, project: name, spec: &spec, choices: &choices, unattended: None };
-    let defaults = task.defaults(state, cluster_level)?;
-    choices.agent = defaults.agent;
-    // The session is published anyway, and its checks run whenever the cluster wakes it.
-    choices.pull_request = choices.checks.is_some();
-    let spec = stratavore_launch::complete(spec, choices, project::defaults(project));
-    let mut spec =
-        spec.map_err(|refusal| Rejected::bad_argument(refusal.field, refusal.what, refusal.next))?;
-    config.fill_in_hold(state, &mut spec);
-    let spec = runner::spec_from_proto(spec)?;
-    let token_limits = [spec.token_limit, token_limit(forge)].into_iter().filter(|limit| *limit > 0);
-    Ok(RunnerSpec {
-        // It reads text from the forge, so neither a profile nor the project can take its sandbox away.
-        isolation: defaults.isolation.max(cluster_level).max(Isolation::Sandbox),
-        unattended: true,
-        token_limit: token_limits.min().unwrap_or_default(),
-        ..spec
+    run: &Run,
+) -> Result<StartTaskRequest, Rejected> {
+    if matches!(run.plan, Some(PlanStep::Approve(_))) {
+        let message = "the session that has proposed the plan no longer exists";
+        return Err(Rejected::bad_argument("plan", message, "ask for a new plan"));
+    }
+    let name = format!("{}-{}", forge.project, contribution.session_name(forge));
+    let is_free = name.parse::<RunnerName>().is_ok_and(|name| state.live_runner_named(&name).is_none());
+    Ok(StartTaskRequest {
+        project: forge.project.to_string(),
+        name: if is_free { name } else { String::new() },
+        branch: contribution.status.base.clone(),
+        profile: contribution.notes.profile.clone(),
+        plan: run.plan.is_some(),
+        pull_request: true,
+        ..Default::default()
     })
 }
 
-/// The spec of the session's next run, without the variables that are personal to somebody.
-fn woken(
+fn start(
     state: &State,
-    session: &SessionRecord,
-    is_guarded: bool,
-    is_same_person: bool,
-) -> Result<RunnerSpec, Rejected> {
-    let mut spec = stratavore_launch::woken_run(&crate::convert::session::to_proto(session, state));
-    let may_stay = |name: &str, value: &str| {
-        !is_guarded
-            || !persons::is_personal(name, value)
-            || (is_same_person && runner::is_for_model_proxy(name))
-    };
-    spec.env.retain(|var| var.value != persons::HIDDEN && may_stay(&var.name, &var.value));
-    runner::spec_from_proto(spec)
+    config: &config::Sessions,
+    requester: Requester<'_>,
+    request: StartTaskRequest,
+) -> Result<LaunchRunnersRequest, Rejected> {
+    let defaults = project::defaults(require_project(state, requester.project)?);
+    let cluster_level = Isolation::parse(&config.isolation).unwrap_or_default();
+    let unattended = request.unattended;
+    let mut launch = stratavore_launch::first_woken_run(request);
+    requester.add_task_defaults(state, cluster_level, &mut launch, unattended)?;
+    let choices = launch.choices.take().unwrap_or_default();
+    let mut spec = requester.complete(state, launch.spec.take().unwrap_or_default(), choices, defaults)?;
+    config.fill_in_hold(state, &mut spec);
+    launch.spec = Some(spec);
+    Ok(launch)
+}
+
+/// Lowers the limit to the forge's. Apply itself gives a session a budget in dollars.
+fn limit_tokens(spec: &mut RunnerSpec, forge: &ForgeRecord) {
+    let of_forge = if forge.rules.micro_usd_limit.is_some() { 0 } else { forge.rules.token_limit };
+    let limits = [spec.token_limit, of_forge].into_iter().filter(|limit| *limit > 0);
+    spec.token_limit = limits.min().unwrap_or_default();
 }

@@ -1,12 +1,98 @@
 //! Decides what a task gets where its launch names nothing: the project's coding agent, in a sandbox, without permission prompts.
+//! Every launch from choices gets its spec here, whether it comes through the API or from a forge.
 
 use stratavore_adapter::{AgentChoice, CodingAgent, Kind, recognise_kind};
-use stratavore_launch::{ANY_AGENT, ProjectDefaults};
+use stratavore_launch::{ANY_AGENT, ProjectDefaults, Refusal};
 use stratavore_model::{Actor, HostState, Isolation, ProjectName, ProjectRecord, Rejected, State};
 use stratavore_proto::v1;
 
 use super::credentials::Run;
-use super::{isolation, project};
+use super::{isolation, profile, project};
+
+pub(crate) fn rejected(refusal: Refusal) -> Rejected {
+    Rejected::bad_argument(refusal.field, format!("{}: {}", refusal.what, refusal.why), refusal.next)
+}
+
+/// The way by which a person has asked for a launch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Channel {
+    Api,
+    /// The session will read text from the forge, so it always gets a sandbox, and no person's own profile (rule G5).
+    Forge,
+}
+
+/// Who asks for a launch, and where.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Requester<'a> {
+    pub(crate) person: &'a Actor,
+    pub(crate) project: &'a ProjectName,
+    pub(crate) channel: Channel,
+}
+
+impl Requester<'_> {
+    fn merge_profile(
+        self,
+        state: &State,
+        spec: &mut v1::RunnerSpec,
+        choices: &mut v1::LaunchChoices,
+    ) -> Result<(), Rejected> {
+        let holder = match self.channel {
+            Channel::Api => self.person,
+            Channel::Forge => &Actor::System,
+        };
+        profile::merge(state, (holder, self.project), spec, choices)
+    }
+
+    /// Gives the first run of a task its defaults. Returns its choices as they will be with those of its profile.
+    pub(crate) fn add_task_defaults(
+        self,
+        state: &State,
+        cluster_level: Isolation,
+        launch: &mut v1::LaunchRunnersRequest,
+        unattended: Option<bool>,
+    ) -> Result<v1::LaunchChoices, Rejected> {
+        let spec = launch.spec.get_or_insert_default();
+        let choices = launch.choices.get_or_insert_default();
+        // `complete` merges the profile itself, so these are copies.
+        let (mut merged_spec, mut merged_choices) = (spec.clone(), choices.clone());
+        self.merge_profile(state, &mut merged_spec, &mut merged_choices)?;
+        if self.channel == Channel::Forge {
+            // Neither a profile nor the project can take its sandbox away.
+            let named = isolation::from_proto("isolation", merged_spec.isolation)?;
+            let of_image = (!merged_spec.image.is_empty()).then_some(Isolation::Container);
+            let level = named.or(of_image).unwrap_or_default().max(cluster_level).max(Isolation::Sandbox);
+            merged_spec.isolation = isolation::to_explicit_proto(level);
+        }
+        let task = NewTask {
+            person: self.person,
+            project: self.project,
+            spec: &merged_spec,
+            choices: &merged_choices,
+            unattended,
+        };
+        let defaults = task.defaults(state, cluster_level)?;
+        choices.agent = defaults.agent;
+        spec.isolation = isolation::to_explicit_proto(defaults.isolation);
+        spec.unattended = defaults.unattended;
+        Ok(merged_choices)
+    }
+
+    /// The spec that `choices` and their profile make of `spec`.
+    pub(crate) fn complete(
+        self,
+        state: &State,
+        mut spec: v1::RunnerSpec,
+        mut choices: v1::LaunchChoices,
+        project: ProjectDefaults<'_>,
+    ) -> Result<v1::RunnerSpec, Rejected> {
+        self.merge_profile(state, &mut spec, &mut choices)?;
+        let completed = match self.channel {
+            Channel::Api => stratavore_launch::complete(spec, choices, project),
+            Channel::Forge => stratavore_launch::complete_woken(spec, choices, project),
+        };
+        completed.map_err(rejected)
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct TaskDefaults {

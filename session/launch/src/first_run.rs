@@ -2,13 +2,52 @@
 
 use stratavore_proto::v1::{LaunchChoices, LaunchRunnersRequest, RunnerSpec, StartTaskRequest, Upload};
 
-use crate::Refusal;
+use crate::{ProjectDefaults, Refusal};
 
 /// The launch of a task, without a terminal. Its agent, its isolation and `unattended` are still only what the person has named.
 ///
 /// # Errors
 /// Refuses an empty prompt.
 pub fn first_run(request: StartTaskRequest) -> Result<LaunchRunnersRequest, Refusal> {
+    if request.prompt.trim().is_empty() {
+        return Err(Refusal {
+            field: "prompt",
+            what: "the task is empty",
+            why: "the coding agent would have nothing to do",
+            next: "give it a prompt",
+        });
+    }
+    Ok(build(request))
+}
+
+/// Like [`first_run`], for a task that the cluster wakes. It gets its prompt as a message, and has a terminal for the person who
+/// resumes it.
+#[must_use]
+pub fn first_woken_run(request: StartTaskRequest) -> LaunchRunnersRequest {
+    let mut launch = build(request);
+    launch.spec.get_or_insert_default().tty = true;
+    launch.choices.get_or_insert_default().task = None;
+    launch
+}
+
+/// [`crate::complete`] for a [`first_woken_run`], which can plan although it has no prompt.
+///
+/// # Errors
+/// The same.
+pub fn complete_woken(
+    spec: RunnerSpec,
+    mut choices: LaunchChoices,
+    project: ProjectDefaults<'_>,
+) -> Result<RunnerSpec, Refusal> {
+    let plan = std::mem::take(&mut choices.plan);
+    let mut spec = crate::complete(spec, choices, project)?;
+    if let Some(session) = &mut spec.session {
+        session.plan = plan;
+    }
+    Ok(spec)
+}
+
+fn build(request: StartTaskRequest) -> LaunchRunnersRequest {
     // Every field is listed, so that a new one does not compile until it has a meaning.
     let StartTaskRequest {
         request_id,
@@ -36,18 +75,11 @@ pub fn first_run(request: StartTaskRequest) -> Result<LaunchRunnersRequest, Refu
         home,
         no_queue,
         god,
+        include_uncommitted,
         // These two depend on the profile, so the node decides them.
         unattended: _,
         chat_if_unchecked: _,
     } = request;
-    if prompt.trim().is_empty() {
-        return Err(Refusal {
-            field: "prompt",
-            what: "the task is empty",
-            why: "the coding agent would have nothing to do",
-            next: "give it a prompt",
-        });
-    }
     let Upload { origin, inputs, file, workdir } = upload.unwrap_or_default();
     let spec = RunnerSpec {
         command,
@@ -80,15 +112,16 @@ pub fn first_run(request: StartTaskRequest) -> Result<LaunchRunnersRequest, Refu
         plan,
         ..Default::default()
     };
-    Ok(LaunchRunnersRequest {
+    LaunchRunnersRequest {
         request_id,
         project,
         name,
         spec: Some(spec),
         no_queue,
         choices: Some(choices),
+        include_uncommitted,
         ..Default::default()
-    })
+    }
 }
 
 /// Whether the choices ask for something that happens when a task ends, which a chat never does by itself.

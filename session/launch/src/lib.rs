@@ -20,7 +20,7 @@ use stratavore_proto::v1::{
 
 pub use self::command::change_model;
 use self::command::{build_command, names_model, takes_task_as_message};
-pub use self::first_run::{begin_as_chat, first_run, needs_an_end};
+pub use self::first_run::{begin_as_chat, complete_woken, first_run, first_woken_run, needs_an_end};
 pub use self::mode::{continue_from, is_agent_task, mode_of};
 pub use self::next_run::{changes_settings, next_run, woken_run};
 pub use self::profile::with_profile;

@@ -36,12 +36,12 @@ pub fn next_run(session: &Session, request: &ContinueTaskRequest) -> Result<Laun
     Ok(build(session, request, style))
 }
 
-/// The spec with which the cluster wakes `session` for its pull request.
+/// Like [`next_run`], for a run with which the cluster wakes `session` for its pull request. Its messages wait in its mailbox.
 #[must_use]
-pub fn woken_run(session: &Session) -> RunnerSpec {
-    let mut spec = build(session, &ContinueTaskRequest::default(), Style::Woken).spec.unwrap_or_default();
-    spec.set_restart(RestartPolicy::Never);
-    spec
+pub fn woken_run(session: &Session, purpose: Option<Purpose>) -> LaunchRunnersRequest {
+    let mut launch = build(session, &ContinueTaskRequest { purpose, ..Default::default() }, Style::Woken);
+    launch.spec.get_or_insert_default().set_restart(RestartPolicy::Never);
+    launch
 }
 
 fn build(session: &Session, request: &ContinueTaskRequest, style: Style) -> LaunchRunnersRequest {

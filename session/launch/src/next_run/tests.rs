@@ -192,7 +192,28 @@ fn a_woken_run_keeps_the_mode_and_drops_the_orders_of_the_last_run() {
         spec.god = "urgent".into();
         spec.set_restart(RestartPolicy::OnFailure);
         spec.session.as_mut().unwrap().message = "earlier".into();
-        assert_eq!(woken_run(&last), expected);
+        assert_eq!(woken_run(&last, None).spec, Some(expected));
+    }
+}
+
+#[test]
+fn a_woken_run_gets_the_same_orders_for_its_purpose_as_any_other() {
+    let last = session(
+        RunnerSpec::default(),
+        LaunchChoices { task: Some("fix it".into()), workspace: Workspace::Worktree.into(), ..claude() },
+    );
+    let orders = |launch: LaunchRunnersRequest| {
+        let own = launch.spec.unwrap().session.unwrap();
+        (own.id, own.plan, own.approves_plan, launch.action)
+    };
+    let plain = orders(woken_run(&last, None));
+    for purpose in
+        [Purpose::Plan(true), Purpose::ApprovePlan("1".into()), Purpose::Action(Default::default())]
+    {
+        let request = ContinueTaskRequest { purpose: Some(purpose.clone()), ..Default::default() };
+        let woken = orders(woken_run(&last, Some(purpose)));
+        assert_eq!(woken, orders(next_run(&last, &request).unwrap()));
+        assert_ne!(woken, plain);
     }
 }
 
