@@ -8,17 +8,19 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::test_edits::{Body, ends_with_title};
 use crate::verdict::title;
-use crate::{Judgement, Listing, Report, Status, TestVerdict};
+use crate::{JudgedTest, Judgement, Listing, Report, Status, TestEdits, TestVerdict};
 
 /// For each check.
 const TESTS_MAX: usize = 1000;
 
-/// Searches the task's files, for runners that name only failed tests.
+/// Searches the task's files for what no report says.
 pub trait Sources {
     /// A changed file that contains `text`.
     fn find(&self, text: &str) -> Option<String>;
     fn contains(&self, file: &str, text: &str) -> bool;
+    fn edits(&self) -> &TestEdits;
 }
 
 /// What one round has shown about one check.
@@ -75,44 +77,55 @@ struct CheckHistory {
 #[serde(default)]
 struct Dropped {
     names: BTreeSet<String>,
-    /// How many more there are whose names are not known.
+    /// How many more there are that the runner does not name.
     unnamed: u32,
+    /// See [`TestEdits::deleted`]. These may also be among the others.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    deleted: BTreeSet<String>,
 }
 
 impl Dropped {
-    /// Missing tests count as renamed if at least as many are new. Evidence shows whether the old ones would still pass.
+    /// A renamed test is left out. Evidence shows whether its old version would still pass.
     fn of(judgement: &Judgement, presence: &Presence<'_>) -> Self {
         let mut skipped = Vec::new();
         let mut missing = Vec::new();
-        let mut new = 0;
-        for judged in &judgement.tests {
-            let name = &judged.test.name;
-            match judged.verdict {
-                TestVerdict::NoLongerRun if presence.statuses.contains_key(name.as_str()) => {
-                    skipped.push(name)
+        let mut new = Vec::new();
+        for JudgedTest { test, verdict, .. } in &judgement.tests {
+            match verdict {
+                TestVerdict::NoLongerRun if presence.statuses.contains_key(test.name.as_str()) => {
+                    skipped.push(test);
                 }
-                TestVerdict::NoLongerRun => missing.push(name),
+                TestVerdict::NoLongerRun => missing.push(test),
                 // A regression can be a new test that does not pass yet.
                 TestVerdict::New
                 | TestVerdict::NewNotices
                 | TestVerdict::NewPassesEitherWay
-                | TestVerdict::Regression => new += 1,
+                | TestVerdict::Regression => new.push(test),
                 _ => {}
             }
         }
-        if missing.len() <= new {
-            missing.clear();
+        if !missing.is_empty() && !new.is_empty() {
+            missing = presence.sources.edits().without_renamed(missing, &new);
         }
+        // A new test makes up for a deleted one in the totals.
+        let has_only_totals = presence.seen.report.is_some_and(|report| report.listing == Listing::Failures);
+        let deleted = if has_only_totals { presence.sources.edits().deleted() } else { Vec::new() };
         let surplus = (skipped.len() + missing.len()).saturating_sub(TESTS_MAX);
         Self {
-            names: skipped.into_iter().chain(missing).take(TESTS_MAX).cloned().collect(),
+            names: skipped.into_iter().chain(missing).take(TESTS_MAX).map(|test| test.name.clone()).collect(),
             unnamed: judgement.unnamed_missing.saturating_add(surplus.try_into().unwrap_or(u32::MAX)),
+            deleted: deleted.into_iter().take(TESTS_MAX).collect(),
         }
     }
 
     fn is_empty(&self) -> bool {
-        self.names.is_empty() && self.unnamed == 0
+        self.names.is_empty() && self.unnamed == 0 && self.deleted.is_empty()
     }
+}
+
+/// Whether a runner's `name` is that of a test in [`Dropped::deleted`].
+fn is_deleted_as(name: &str, deleted: &str) -> bool {
+    deleted.split_once(" > ").is_some_and(|(_, title)| ends_with_title(name, title))
 }
 
 const fn is_zero(count: &u32) -> bool {
@@ -131,6 +144,9 @@ struct Watched {
     is_gone: bool,
     /// A file, and the part of the test's name that stands in it.
     place: Option<(String, String)>,
+    /// A sample of its code. `None` if that was not found, as for a generated test.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<Body>,
 }
 
 /// What an [`Observation`] says about the presence of tests.
@@ -228,6 +244,7 @@ impl CheckHistory {
                 !running.contains(name.as_str())
                     && presence.statuses.get(name.as_str()).is_none_or(|status| *status == Status::Skipped)
             });
+            dropped.deleted.retain(|deleted| !running.iter().any(|name| is_deleted_as(name, deleted)));
         }
     }
 
@@ -253,9 +270,15 @@ impl CheckHistory {
                 let is_absent = !presence.statuses.contains_key(name.as_str());
                 let moved = arrivals.iter().position(|other| title(other) == title(name));
                 // Renaming a test that passes hides nothing.
-                let renamed = (!watched.is_failing && !watched.is_gone && !arrivals.is_empty()).then_some(0);
+                let may_be_renamed = !watched.is_failing && !watched.is_gone;
                 watched.is_gone = true;
-                moved.or(renamed).filter(|_| is_absent).map(|at| arrivals.swap_remove(at)).is_none()
+                let has_same_code = |other: &&str| match &watched.body {
+                    Some(old) => presence.sources.edits().body(other).is_some_and(|new| old.resembles(&new)),
+                    None => true,
+                };
+                let renamed = || arrivals.iter().position(has_same_code);
+                let successor = if may_be_renamed { moved.or_else(renamed) } else { moved };
+                successor.filter(|_| is_absent).map(|at| arrivals.swap_remove(at)).is_none()
             }
         });
     }
@@ -273,6 +296,7 @@ impl CheckHistory {
         self.inherited_unnamed_skipped = self.inherited_unnamed_skipped.max(other.all_unnamed_skipped());
         let inherited = &mut self.inherited_dropped;
         inherited.names.extend(other.inherited_dropped.names.union(&other.dropped.names).cloned());
+        inherited.deleted.extend(other.inherited_dropped.deleted.union(&other.dropped.deleted).cloned());
         inherited.unnamed = inherited.unnamed.max(other.all_unnamed_dropped());
     }
 
@@ -318,8 +342,9 @@ impl CheckHistory {
                 seen.files.filter(|_| is_failing && one.verdict != AlreadyFailing).map(String::from);
             let is_compared = one.verdict != Failing;
             let place = presence.locate(name);
-            self.tests
-                .insert(name.clone(), Watched { is_failing, failed_on, is_compared, is_gone: false, place });
+            let body = presence.sources.edits().body(name).map(|body| body.sample());
+            let watched = Watched { is_failing, failed_on, is_compared, is_gone: false, place, body };
+            self.tests.insert(name.clone(), watched);
         }
     }
 }
@@ -428,6 +453,14 @@ impl TestHistory {
             let vanished = check.tests.iter().filter(is_counted).count().try_into().unwrap_or(u32::MAX);
             unnamed = unnamed.saturating_add(check.all_unnamed_dropped().saturating_sub(vanished));
         }
+        let all = || self.checks.values().flat_map(|check| [&check.dropped, &check.inherited_dropped]);
+        let named = all().flat_map(|dropped| &dropped.names).map(String::as_str);
+        let named = Vec::from_iter(named.chain(gone.iter().copied()));
+        for deleted in all().flat_map(|dropped| &dropped.deleted) {
+            if !named.iter().any(|name| is_deleted_as(name, deleted)) && names.insert(deleted.as_str()) {
+                unnamed = unnamed.saturating_sub(1);
+            }
+        }
         (names.into_iter().collect(), unnamed)
     }
 
@@ -460,7 +493,18 @@ mod tests {
     use crate::{Counts, Policy, Test, judge};
 
     /// One changed file, with the names of its tests.
-    struct File(Vec<String>);
+    struct File(Vec<String>, TestEdits);
+
+    impl File {
+        /// Each test has its own code, except that `renamed` has that of `two`, and `retitled` that of `new`.
+        fn source(&self) -> String {
+            let declare = |name: &String| {
+                let code = title(name).replace("renamed", "two").replace("retitled", "new");
+                format!("#[test]\nfn {}() {{\n    check_{code}();\n}}\n", title(name))
+            };
+            self.0.iter().map(declare).collect()
+        }
+    }
 
     impl Sources for File {
         fn find(&self, text: &str) -> Option<String> {
@@ -469,6 +513,10 @@ mod tests {
 
         fn contains(&self, _: &str, text: &str) -> bool {
             self.0.iter().any(|name| title(name) == text)
+        }
+
+        fn edits(&self) -> &TestEdits {
+            &self.1
         }
     }
 
@@ -480,7 +528,7 @@ mod tests {
             (name, _) => Test::new(name, Status::Passed),
         };
         let mut tests = Vec::from_iter(tests.split_whitespace().map(parse));
-        let file = File(tests.iter().map(|test| test.name.clone()).collect());
+        let file = File(tests.iter().map(|test| test.name.clone()).collect(), TestEdits::default());
         let counts = Counts::of(&tests);
         tests.retain(|test| listing == Listing::All || test.status == Status::Failed);
         (Report { counts, tests, listing, ..Report::default() }, file)
@@ -488,10 +536,13 @@ mod tests {
 
     /// Each round is `FILES: TESTS`.
     fn play(base: Option<&str>, rounds: &[&str], listing: Listing) -> TestHistory {
+        let old = report(base.unwrap_or_default(), listing).1.source();
         let base = base.map(|tests| report(tests, listing).0);
         let mut history = TestHistory::default();
         for (files, tests) in rounds.iter().filter_map(|round| round.split_once(':')) {
-            let (report, file) = report(tests, listing);
+            let (report, mut file) = report(tests, listing);
+            let new = file.source();
+            file.1.add("a.rs", &old, &new);
             let judgement = judge(&[&report], &Vec::from_iter(&base), &Policy::default());
             let seen = Observation {
                 check: "unit",
@@ -522,7 +573,8 @@ mod tests {
             (&["1: old a::new!", "2: old b::new"], ["", "", ""]),
             (&["1: old new", "2: old"], ["", "new", ""]),
             (&["1: old new", "2: old new? other"], ["", "new", ""]),
-            (&["1: old new", "2: old renamed"], ["", "", ""]),
+            (&["1: old new", "2: old retitled"], ["", "", ""]),
+            (&["1: old new", "2: old other"], ["", "new", ""]),
             (&["1: old new", "2: old", "3: old other"], ["", "new", ""]),
             (&["1: old!", "1: old"], ["", "", "old"]),
             (&["1: old!", "1: old", "2: old", "3: old"], ["", "", "old"]),
@@ -537,12 +589,17 @@ mod tests {
             (Listing::All, &["1: a::one two"][..], (vec![], 0)),
             (Listing::All, &["1: a::one two new"], (vec![], 0)),
             (Listing::All, &["1: a::one renamed"], (vec![], 0)),
+            (Listing::All, &["1: a::one new"], (vec!["two"], 0)),
+            (Listing::All, &["1: new renamed"], (vec!["a::one"], 0)),
             (Listing::All, &["1: b::one two"], (vec![], 0)),
             (Listing::All, &["1: a::one"], (vec!["two"], 0)),
             (Listing::All, &["1: a::one two? new"], (vec!["two"], 0)),
             (Listing::All, &["1: a::one", "2: a::one two"], (vec![], 0)),
             (Listing::All, &["1: a::one two!", "2: a::one"], (vec![], 0)),
-            (Listing::Failures, &["1: a::one"], (vec![], 1)),
+            (Listing::Failures, &["1: a::one"], (vec!["a.rs > two"], 0)),
+            (Listing::Failures, &["1: a::one new"], (vec!["a.rs > two"], 0)),
+            (Listing::Failures, &["1: a::one new", "2: a::one two new"], (vec![], 0)),
+            (Listing::Failures, &["1: a::one two?"], (vec![], 1)),
             (Listing::Failures, &["1: a::one renamed"], (vec![], 0)),
             (Listing::Failures, &["1: a::one two!", "2: a::one"], (vec![], 0)),
         ] {

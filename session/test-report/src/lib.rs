@@ -22,6 +22,7 @@ mod rust_tests;
 mod select;
 mod settings_files;
 mod summary;
+mod test_edits;
 mod test_files;
 mod text;
 mod verdict;
@@ -43,6 +44,7 @@ pub use rust_tests::with_rust_tests;
 pub use select::select;
 pub use settings_files::{SHARED_FILES, Tool};
 pub use summary::{Group, Summary};
+pub use test_edits::TestEdits;
 pub use test_files::{Execution, TestFile};
 pub use verdict::{JudgedTest, Judgement, Policy, TestVerdict, judge};
 

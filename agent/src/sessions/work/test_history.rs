@@ -8,9 +8,10 @@ use std::path::Path;
 
 use stratavore_adapter::Reader;
 use stratavore_journal::names::with_content_hash;
-use stratavore_test_report::{Observation, Sources, names_test};
+use stratavore_test_report::{Observation, Sources, TestEdits, names_test};
 
 use super::Steward;
+use super::git::Git;
 use crate::isolation::say;
 use crate::sessions::core::request::own_words;
 use crate::sessions::core::verdict::Finding;
@@ -21,10 +22,11 @@ const SOURCE_BYTES_MAX: u64 = 1 << 20;
 /// Of all changed files that are searched for the names of tests.
 const SEARCHED_BYTES_MAX: usize = 4 << 20;
 
-struct ChangedFiles<'a, F> {
+struct ChangedFiles<'a, F, G> {
     top: &'a Path,
     /// Paths and their texts.
     texts: LazyCell<Vec<(String, String)>, F>,
+    edits: LazyCell<TestEdits, G>,
 }
 
 pub(super) fn read_source(path: &Path) -> Option<String> {
@@ -45,7 +47,7 @@ fn read_sources(top: &Path, changed: &BTreeSet<String>) -> Vec<(String, String)>
         .collect()
 }
 
-impl<F: FnOnce() -> Vec<(String, String)>> Sources for ChangedFiles<'_, F> {
+impl<F: FnOnce() -> Vec<(String, String)>, G: FnOnce() -> TestEdits> Sources for ChangedFiles<'_, F, G> {
     fn find(&self, text: &str) -> Option<String> {
         self.texts.iter().find(|(_, source)| source.contains(text)).map(|(path, _)| path.clone())
     }
@@ -53,9 +55,32 @@ impl<F: FnOnce() -> Vec<(String, String)>> Sources for ChangedFiles<'_, F> {
     fn contains(&self, file: &str, text: &str) -> bool {
         read_source(&self.top.join(file)).is_some_and(|source| source.contains(text))
     }
+
+    fn edits(&self) -> &TestEdits {
+        &self.edits
+    }
 }
 
 impl Steward<'_> {
+    /// A file that is too large or cannot be read is left out.
+    fn read_test_edits(&self, top: &Path, changed: &BTreeSet<String>) -> TestEdits {
+        let mut edits = TestEdits::default();
+        let Some(base) = self.any_branch().fork_point() else { return edits };
+        let checks = self.work.all_checks();
+        let may_have_tests =
+            |path: &&String| path.ends_with(".rs") || stratavore_checkpoint::is_test(path, &checks);
+        for path in changed.iter().filter(may_have_tests) {
+            let file = top.join(path);
+            let new = if file.exists() { read_source(&file) } else { Some(String::new()) };
+            let Some(new) = new else { continue };
+            let Ok(old) = Git(top).file(&base, path).map(Option::unwrap_or_default) else { continue };
+            if old.len() as u64 <= SOURCE_BYTES_MAX {
+                edits.add(path, &String::from_utf8_lossy(&old), &new);
+            }
+        }
+        edits
+    }
+
     /// Equal for the same change on the same base, whether or not it is committed.
     fn digest_of(&self, top: &Path, changed: &BTreeSet<String>) -> String {
         let is_by_product =
@@ -83,8 +108,13 @@ impl Steward<'_> {
             .unwrap_or_else(|_| self.start.tree.clone());
         let changed = self.changed.take();
         let digest = changed.as_ref().map(|changed| self.digest_of(top, changed));
-        let sources =
-            ChangedFiles { top, texts: LazyCell::new(|| read_sources(top, &changed.unwrap_or_default())) };
+        let changed = changed.unwrap_or_default();
+        let mut history = std::mem::take(&mut self.test_history);
+        let sources = ChangedFiles {
+            top,
+            texts: LazyCell::new(|| read_sources(top, &changed)),
+            edits: LazyCell::new(|| self.read_test_edits(top, &changed)),
+        };
         let mut round = Vec::new();
         for found in findings.iter().filter(|found| found.check.is_some()) {
             // A timeout, a missing program or a failure of the base says nothing about these files.
@@ -101,10 +131,12 @@ impl Steward<'_> {
         for check in &self.skipped {
             round.push(Observation { check, files: None, has_failed: None, report: None, judgement: None });
         }
-        round.iter().for_each(|seen| self.test_history.observe(*seen, &sources));
+        round.iter().for_each(|seen| history.observe(*seen, &sources));
         if round.len() >= self.work.planned_checks().count() {
-            self.test_history.retire_other_checks(&round);
+            history.retire_other_checks(&round);
         }
+        drop(sources);
+        self.test_history = history;
     }
 
     /// Sets [`Finding::named`].

@@ -11,7 +11,7 @@ use stratavore_journal::{
     Begin, CheckpointReason, CheckpointRecord, Ending, Handover, Predecessor, Record, Terms, Verdict,
 };
 use stratavore_proto::{CheckStatus, v1};
-use stratavore_test_report::{Listing, Observation, Policy, Report, Sources, Status, Test, judge};
+use stratavore_test_report::{Listing, Observation, Policy, Report, Sources, Status, Test, TestEdits, judge};
 
 use crate::sessions::core::{Entry, History};
 
@@ -30,7 +30,8 @@ pub(super) struct Task {
     pub(super) accepted_despite: Option<&'static str>,
 }
 
-struct NoSources;
+#[derive(Default)]
+struct NoSources(TestEdits);
 
 impl Sources for NoSources {
     fn find(&self, _: &str) -> Option<String> {
@@ -39,6 +40,10 @@ impl Sources for NoSources {
 
     fn contains(&self, _: &str, _: &str) -> bool {
         false
+    }
+
+    fn edits(&self) -> &TestEdits {
+        &self.0
     }
 }
 
@@ -233,7 +238,7 @@ impl Task {
                 report: Some(&found),
                 judgement: Some(&judgement),
             };
-            tests.observe(seen, &NoSources);
+            tests.observe(seen, &NoSources::default());
         }
         self.record(Event::Tests(tests).into());
     }
