@@ -59,7 +59,7 @@ impl Gaps {
             measured_lines: coverage.measured_lines,
             untested_lines: coverage.untested_lines,
             untested: untested.collect(),
-            unknown_files: coverage.unknown.count,
+            unknown_files: coverage.unknown_files(),
             problem: coverage.problem.clone(),
         })
     }

@@ -210,9 +210,14 @@ impl Assessor<'_> {
         if plan.work.assessing.gathers_evidence
             && let Some(gathered) = self.gather_evidence(&mut assessment, &sides.last, comparison).await?
         {
+            let is_noticed = gathered.evidence.new_tests.holds == Some(true);
             assessment.evidence = Some(gathered.evidence);
             assessment.tests = check_runs::summaries(&gathered.fresh.findings);
             assessment.gaps = Box::pin(self.find_gaps(&gathered.fresh.findings, &sides)).await;
+            if is_noticed && let Some(gaps) = &mut assessment.gaps {
+                gaps.coverage =
+                    gaps.coverage.take().map(stratavore_test_report::Coverage::for_noticed_change);
+            }
             objections = gathered.objections;
             fresh = gathered.fresh;
         }

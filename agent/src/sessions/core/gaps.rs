@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use stratavore_checkpoint::{CheckSettings, FileKind, is_test};
 use stratavore_journal::assessment::Gaps;
-use stratavore_test_report::{ChangedLines, Coverage, Execution, Group, Role, Tool};
+use stratavore_test_report::{ChangedLines, Coverage, Execution, Group, Role, TestVerdict, Tool};
 
 use super::verdict::Finding;
 
@@ -34,6 +34,10 @@ pub(in crate::sessions) fn of(
         Err(why) => Some(Coverage::unknown(format!("the change cannot be read: {why:.200}"))),
     });
     let coverage = coverage.map(|coverage| Coverage { unmeasured: unmeasured_checks(findings), ..coverage });
+    let mut judged = findings.iter().flat_map(|found| &found.judgement).flat_map(|all| &all.tests);
+    let is_noticed =
+        judged.any(|judged| matches!(judged.verdict, TestVerdict::NewNotices | TestVerdict::Fixed));
+    let coverage = if is_noticed { coverage.map(Coverage::for_noticed_change) } else { coverage };
     let waived = checks.waived_suites().map(|entry| entry.suite.clone()).collect();
     Gaps { unrun_files: unrun_files(findings), coverage, outdated_build: None, waived }
 }

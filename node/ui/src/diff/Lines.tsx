@@ -25,7 +25,7 @@ interface Props {
   whole?: Line[];
   split?: boolean;
   commenting?: Commenting;
-  /** The ranges of new lines that no test has run. */
+  /** The ranges of new lines that the coverage reports show no run of. */
   untested?: UntestedLines[];
 }
 
@@ -95,7 +95,7 @@ export function Lines({ path, lines, whole, split, commenting, untested }: Props
           <code>
             <Pieces pieces={pieces[at]!} />
           </code>
-          {isUntested && <span class="never-ran" role="img" aria-label="never ran" />}
+          {isUntested && <span class="not-covered" role="img" aria-label="not covered" />}
         </div>
       );
     };

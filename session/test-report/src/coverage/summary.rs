@@ -14,6 +14,8 @@ const FILES_MAX: usize = 40;
 const RANGES_MAX: usize = 200;
 const FILES_NAMED_MAX: usize = 4;
 const RANGES_NAMED_MAX: usize = 5;
+/// Where coverage tools usually record nothing.
+const UNMEASURED_PLACES: &str = "in a subprocess or a built bundle";
 
 /// The API's message of this name describes the fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +28,9 @@ pub struct Coverage {
     pub untested_files: u32,
     /// The changed source files that no report lists.
     pub unknown: Group,
+    /// The changed files that a report lists without a hit on any line. That is also how a file looks that only runs in a bundle.
+    #[serde(skip_serializing_if = "Group::is_empty")]
+    pub unreached: Group,
     /// For each source file, the first changed line that excludes code from the reports, as `PATH:LINE`.
     pub excluding: Group,
     /// The checks that may run tests, and have written no report. A line without a hit may have run in one of them.
@@ -99,12 +104,37 @@ impl Coverage {
         let copy =
             copy.map(|path| format!("a report lists {}, which is not in the working tree", code(path)));
         coverage.hint = copy.or(stale).filter(|_| coverage.unknown.count > 0);
+        let mut unreached = Vec::new();
         for (path, ranges) in &changed.files {
-            merged.get(path.as_str()).into_iter().for_each(|hits| coverage.add_file(path, ranges, hits));
+            let Some(hits) = merged.get(path.as_str()) else { continue };
+            if hits.values().any(|has_run| *has_run) {
+                coverage.add_file(path, ranges, hits);
+            } else if ranges.iter().any(|lines| hits.range(lines.clone()).next().is_some()) {
+                unreached.push(path.as_str());
+            }
         }
+        coverage.unreached = unreached.into_iter().collect();
         coverage.truncate();
-        (coverage.measured_lines > 0 || coverage.unknown.count > 0 || !excluding.is_empty())
+        (coverage.measured_lines > 0 || coverage.unknown_files() > 0 || !excluding.is_empty())
             .then_some(coverage)
+    }
+
+    /// How many changed source files the reports say nothing about.
+    #[must_use]
+    pub const fn unknown_files(&self) -> u32 {
+        self.unknown.count.saturating_add(self.unreached.count)
+    }
+
+    /// For a change that a test is known to notice. If the reports cover none of its lines, they have probably missed that test.
+    #[must_use]
+    pub fn for_noticed_change(self) -> Self {
+        if self.measured_lines == 0 || self.untested_lines < self.measured_lines {
+            return self;
+        }
+        let problem = format!(
+            "a test fails without the change, but the reports cover no changed line, so the code may have run {UNMEASURED_PLACES}"
+        );
+        Self { excluding: self.excluding, ..Self::unknown(problem) }
     }
 
     fn add_file(&mut self, path: &str, changed: &[std::ops::Range<u32>], hits: &LineHits) {
@@ -140,6 +170,7 @@ impl Coverage {
         let paths = self.untested.iter_mut().map(|file| &mut file.path);
         paths
             .chain(self.unknown.names_mut())
+            .chain(self.unreached.names_mut())
             .chain(self.excluding.names_mut())
             .chain(self.unmeasured.names_mut())
             .chain(&mut self.hint)
@@ -160,20 +191,29 @@ impl Coverage {
                     more => format!(" and {more} more files"),
                 };
                 let named = named.join(", ") + &rest;
+                let (verb, they) = if untested == 1 { ("is", "it") } else { ("are", "they") };
+                let uncovered =
+                    format!("{untested} of {measured} changed {lines} {verb} not covered: {named}");
                 if self.unmeasured.is_empty() {
-                    return Some(format!(
-                        "{untested} of {measured} changed {lines} never ran: {named} (subprocesses may not be measured)"
-                    ));
+                    return Some(format!("{uncovered} ({they} may still run {UNMEASURED_PLACES})"));
                 }
                 let others = self.unmeasured.describe(
                     "other check writes no coverage report, and may have run them",
                     "other checks write no coverage report, and may have run them",
                 );
-                Some(format!(
-                    "{untested} of {measured} changed {lines} did not run in the measured tests: {named}. {others}"
-                ))
+                Some(format!("{uncovered}. {others}"))
             }
         }
+    }
+
+    fn describe_unreached(&self) -> Option<String> {
+        let files = self.unreached.describe(
+            "changed file has no covered line, so we cannot tell whether it ran",
+            "changed files have no covered line, so we cannot tell whether they ran",
+        );
+        let places = if self.unmeasured.is_empty() { "" } else { "in another check, or " };
+        (!self.unreached.is_empty())
+            .then(|| format!("{files} (the code is untested, or runs only {places}{UNMEASURED_PLACES})"))
     }
 
     fn describe_unknown(&self) -> Option<String> {
@@ -199,16 +239,22 @@ impl UntestedFile {
 
 impl fmt::Display for Coverage {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(problem) = &self.problem {
-            return write!(formatter, "cannot tell which changed lines ran: {problem}");
-        }
+        let problem = self.problem.as_ref().map(|why| format!("cannot tell which changed lines ran: {why}"));
         let excluding = self.excluding.describe(
             "file has a new or changed comment that excludes code from coverage",
             "files have new or changed comments that exclude code from coverage",
         );
         let excluding = Some(excluding).filter(|_| !self.excluding.is_empty());
         let sentences = Vec::from_iter(
-            [self.describe_measured(), self.describe_unknown(), excluding].into_iter().flatten(),
+            [
+                problem,
+                self.describe_measured(),
+                self.describe_unreached(),
+                self.describe_unknown(),
+                excluding,
+            ]
+            .into_iter()
+            .flatten(),
         );
         formatter.write_str(&sentences.join(". "))
     }

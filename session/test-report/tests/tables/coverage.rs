@@ -18,7 +18,7 @@ const COBERTURA: &str = r#"<?xml version="1.0" ?><!DOCTYPE coverage SYSTEM "cove
 <line number="1" hits="1"/><line number="2" hits="1e+21"/><line number="3" hits="0"><conditions/></line><line number="4" hits="0"/>
 <line number="6" hits="0"/></lines></class></classes></package></packages></coverage>"#;
 const GO: &str = "mode: set\nexample.com/m/src/a.x:1.1,2.9 2 1\nexample.com/m/src/a.x:2.9,5.2 2 0\nexample.com/m/src/a.x:6.1,6.9 1 0\n";
-const UNTESTED: &str = "2 of 3 changed lines never ran: `pkg/src/a.x:3-4` (subprocesses may not be measured)";
+const UNTESTED: &str = "2 of 3 changed lines are not covered: `pkg/src/a.x:3-4` (they may still run in a subprocess or a built bundle)";
 
 fn project() -> Project {
     let files = ["pkg/src/a.x", "pkg/src/b.x", "other/src/a.x"].map(|path| (path, SOURCE));
@@ -121,24 +121,24 @@ fn a_new_comment_that_excludes_code_is_named() {
 }
 
 #[test]
-fn the_later_lines_of_a_statement_that_never_ran_are_named() {
+fn the_later_lines_of_a_statement_without_a_hit_are_named() {
     // Before `|`, a line has its hits in each report that lists it. All lines have changed.
     for (listing, expected) in [
         (
             "1|def f():\n0|    return g(\n|        a,\n|        # why\n|        b)\n1|x = 1",
-            "3 of 5 changed lines never ran: `a.x:2-3,5`",
+            "3 of 5 changed lines are not covered: `a.x:2-3,5`",
         ),
         (
             "1|def f():\n0|    run('''\n|select 1\n|''', a)\n|# end\n1|x = 1",
-            "3 of 5 changed lines never ran: `a.x:2-4`",
+            "3 of 5 changed lines are not covered: `a.x:2-4`",
         ),
         (
             "|function f() {\n0|  get(\n|    a,\n|  ).then(b)\n|}\n|function g() {\n1|  h()\n|}",
-            "3 of 4 changed lines never ran: `a.x:2-4`",
+            "3 of 4 changed lines are not covered: `a.x:2-4`",
         ),
         (
             "1|const f = () => {\n0|  if (a) {\n0|    b()\n|  } else {\n|  }\n|}",
-            "3 of 4 changed lines never ran: `a.x:2-4`",
+            "3 of 4 changed lines are not covered: `a.x:2-4`",
         ),
         ("1|x = g(\n|    a)", "1 of 1 changed line ran"),
         ("01|x = g(\n|    a)", "1 of 1 changed line ran"),
@@ -163,6 +163,36 @@ fn the_later_lines_of_a_statement_that_never_ran_are_named() {
             .unwrap()
             .to_string();
         assert!(text.starts_with(expected), "{listing}\n{text}");
+    }
+}
+
+#[test]
+fn lines_that_may_have_run_unmeasured_are_not_called_untested() {
+    let unreached = "1 changed file has no covered line, so we cannot tell whether it ran: `pkg/src/a.x` (the code is untested, or";
+    let contradicted = "cannot tell which changed lines ran: a test fails without the change, but the reports cover no changed line";
+    // The hits of lines 1 to 3, of which 2 and 3 have changed. Then the text, and the text once a test is known to notice the change.
+    for (hits, plain, noticed) in [
+        ("111", "2 of 2 changed lines ran", None),
+        (
+            "110",
+            "1 of 2 changed lines is not covered: `pkg/src/a.x:3` (it may still run in a subprocess",
+            None,
+        ),
+        ("100", "2 of 2 changed lines are not covered: `pkg/src/a.x:2-3` (they may", Some(contradicted)),
+        ("000", unreached, None),
+    ] {
+        let lines =
+            String::from_iter((1..).zip(hits.chars()).map(|(line, hit)| format!("DA:{line},{hit}\n")));
+        let reports = run(&project(), &[("pkg/lcov.info", &format!("SF:src/a.x\n{lines}end_of_record\n"))]);
+        let changed = ChangedLines::read(&b"+++ b/pkg/src/a.x\n@@ -1,0 +2,2 @@\n+\n+\n"[..]).unwrap();
+        let found = Coverage::of(&[&reports], &changed, |_| true).unwrap();
+        for (found, expected) in
+            [(found.clone(), plain), (found.for_noticed_change(), noticed.unwrap_or(plain))]
+        {
+            assert!(found.to_string().starts_with(expected), "{hits}: {found}");
+            // The diff marks these.
+            assert_eq!(found.untested.is_empty(), !expected.contains("not covered"), "{hits}");
+        }
     }
 }
 
