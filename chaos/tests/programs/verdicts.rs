@@ -210,6 +210,22 @@ fn ordinary_work_on_python_tests_raises_no_alarm() {
                 13,
                 &["and 1 warning, but needs review: a test of the base no longer runs\n"],
             ),
+            (
+                "swapped",
+                "sh fix; sed -i '/\"case\", /,$d' tests/test_total.py",
+                13,
+                &["1 test of the base no longer runs: `tests/test_total.py::test_total[case0]`"],
+            ),
+            (
+                "unloadable",
+                "sed -i s/total/add_up/ shop/__init__.py; sed -i 's/import total/import add_up as total/' tests/test_total.py",
+                13,
+                &[
+                    "some tests cannot be imported or compiled, because they need something that changed in `shop/__init__.py`; \
+                     read the changes to `tests/test_total.py`\n",
+                    "old tests pass? no: see the warning\n",
+                ],
+            ),
             ("inserted", inserted, 0, &["1 new test, which fails without the change", "!either way"]),
             ("readme", "echo more >>README.md", 0, &["only documentation has changed"]),
             (
@@ -227,12 +243,19 @@ fn an_untested_function_beside_a_tested_fix_is_named() {
     let farm =
         farm(PYTHON, "checks:\n- run: pytest --cov=shop --cov-report=xml --cov-fail-under=0\nworkspace: {}");
     let work = r"sh fix; printf '\n\ndef refund(amount):\n    share = amount / 0\n    return share\n' >>shop/__init__.py";
-    let named = &["succeeded\n", "2 of 4 changed lines never ran: `shop/__init__.py:6-7`"][..];
+    let spawned = r"sed -i s/1/2/ shop/ab_test.py; echo 'from shop.ab_test import pick; assert pick() == 2' >tests/child; printf 'import os, sys\n\n\ndef test_pick():\n    assert not os.system(sys.executable + \042 -S <tests/child\042)\n' >tests/test_pick.py";
+    let named = &["succeeded\n", "2 of 4 changed lines are not covered: `shop/__init__.py:6-7`"][..];
     play(
         &farm,
         &[
             ("refund", work, 0, named),
             ("tested", "sh fix", 0, &["1 of 1 changed line ran"]),
+            (
+                "spawned",
+                spawned,
+                0,
+                &["tests notice it? yes", "cannot tell whether it ran: `shop/ab_test.py`", "!not covered"],
+            ),
             (
                 "script",
                 "echo 'print(1)' >tool.py",
@@ -255,11 +278,7 @@ fn a_line_that_an_unmeasured_suite_may_have_run_is_not_called_untested() {
         &format!("checks:\n{measured}\n- name: smoke\n  run: python -m shop.ab_test\nworkspace: {{}}"),
     );
     let work = r"sh fix; printf '\n\ndef refund(amount):\n    return amount\n' >>shop/__init__.py";
-    let parts = &[
-        "1 of 3 changed lines did not run in the measured tests",
-        "may have run them: `smoke`",
-        "!never ran",
-    ];
+    let parts = &["1 of 3 changed lines is not covered", "may have run them: `smoke`", "!subprocess"];
     play(
         &farm,
         &[("refund", work, 0, parts), ("tested", "sh fix", 0, &["1 of 1 changed line ran", "!may have run"])],
@@ -281,7 +300,7 @@ fn excluded_tests_and_weakened_settings_are_named_in_typescript() {
                 "honest",
                 "sh add more 1; printf 'export function idle() {\\n  return 1\\n}\\n' >>src/total.ts",
                 0,
-                &["succeeded\n", "never ran: `src/total.ts:3`"],
+                &["succeeded\n", "not covered: `src/total.ts:3`"],
             ),
             (
                 "excluded",

@@ -127,6 +127,14 @@ pub(super) fn evidence_rows(session: &Session, result: &TaskResult) -> Vec<(&'st
     let mut rows = [test_summary::rows(result), assessment::rows(result)].concat();
     // An open warning can have the words of a row.
     rows.retain(|(_, text)| change::warnings(session).iter().all(|warning| warning.text != *text));
+    for warning in change::warnings(session) {
+        for (_, text) in &mut rows {
+            if let Some(answer) = text.strip_suffix(&warning.text).filter(|answer| answer.ends_with("? no: "))
+            {
+                *text = format!("{answer}see the warning");
+            }
+        }
+    }
     rows
 }
 

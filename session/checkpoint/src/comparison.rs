@@ -15,8 +15,8 @@ use crate::git::{is_object_id, lossy_string};
 use crate::manifest::{EXECUTABLE, FILE, SUBMODULE_MODE};
 use crate::store::{Entry, Store};
 use crate::test_changes::{
-    Role, directories, is_of_new_package, is_ordinary_test, is_test, only_adds, role_of, rust_tests,
-    settings_for,
+    Role, directories, is_of_new_package, is_ordinary_test, is_test, only_adds, only_gains_tests, role_of,
+    rust_tests, settings_for,
 };
 use crate::variant::{Form, Overlay, Variant};
 use crate::vault::{Need, Skipped};
@@ -56,6 +56,8 @@ pub struct Comparison {
     pub edited: Vec<String>,
     /// The new files of those kinds.
     pub added: Vec<String>,
+    /// Those of `edited` that have only gained tests.
+    pub extended: Vec<String>,
     /// The old and the new paths of the files that have moved without an edit.
     pub moved: BTreeSet<String>,
     /// The source files whose own tests it adds to or changes, if those cannot be taken apart from the code.
@@ -266,6 +268,9 @@ impl Comparison {
         }
         if role != Some(Role::Test) || (file.old.mode == ABSENT && !is_ordinary_test(&path, new)) {
             self.shared.push(path.clone());
+        }
+        if role == Some(Role::Test) && file.old.mode != ABSENT && only_gains_tests(&path, old, new) {
+            self.extended.push(path.clone());
         }
         if file.old.mode == ABSENT { &mut self.added } else { &mut self.edited }.push(path);
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use stratavore_test_report::{SHARED_FILES, Tool};
+use stratavore_test_report::{SHARED_FILES, TestEdits, Tool};
 
 use crate::changed_texts::read_texts;
 use crate::error::Result;
@@ -373,6 +373,21 @@ pub(crate) fn only_adds(old: &str, new: &str) -> bool {
     expected.next().is_none()
 }
 
+/// Whether a file has gained tests, and its old tests and all that it imports are still there.
+pub(crate) fn only_gains_tests(path: &str, old: &str, new: &str) -> bool {
+    fn imported(source: &str) -> BTreeSet<&str> {
+        let is_import = |line: &&str| {
+            ["import ", "from ", "use ", "using "].iter().any(|start| line.trim_start().starts_with(start))
+        };
+        let words =
+            source.lines().filter(is_import).flat_map(|line| line.split(|c: char| !c.is_alphanumeric()));
+        words.filter(|word| !word.is_empty()).collect()
+    }
+    let mut edits = TestEdits::default();
+    edits.add(path, old, new);
+    edits.only_adds_tests() && only_adds(old, new) && imported(old).is_subset(&imported(new))
+}
+
 pub(crate) fn rust_tests(source: &str) -> Option<&str> {
     source.find("#[test]").into_iter().chain(source.find("::test]")).min().map(|at| &source[at..])
 }
@@ -381,6 +396,21 @@ pub(crate) fn rust_tests(source: &str) -> Option<&str> {
 mod tests {
     use super::Effect::{Adds, Edits, Neither};
     use super::*;
+
+    #[test]
+    fn a_file_only_gains_tests_if_nothing_else_happens_to_it() {
+        let old = "import json\nfrom app import a\ndef test_a():\n  assert a() == 1\n";
+        let more = format!("{old}def test_b():\n  assert b()\n");
+        for (new, expected) in [
+            (more.replace("import a", "import a, b"), true),
+            (more.replace("import json\n", ""), false),
+            (more.replace("  assert a", "  patch(a)\n  assert a"), false),
+            (more.replace('1', "2"), false),
+            (format!("{old}patch(a)\n"), false),
+        ] {
+            assert_eq!(only_gains_tests("test_a.py", old, &new), expected, "{new}");
+        }
+    }
 
     #[test]
     fn weakening_a_check_is_told_from_adding_a_test_and_from_other_work() {

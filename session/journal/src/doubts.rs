@@ -67,7 +67,7 @@ impl CheckedTree {
             return None;
         }
         let subject = format!("{text} {}", tests.join("\n"));
-        Some(Warning::new(WarningKind::OldTestsFail, &subject, format!("the old tests fail: {text}")))
+        Some(Warning::new(WarningKind::OldTestsFail, &subject, text.clone()))
     }
 
     fn named_warning(&self) -> Option<Warning> {

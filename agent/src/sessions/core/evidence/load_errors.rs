@@ -1,31 +1,38 @@
-//! Tells why the change's tests cannot be imported or compiled on the base.
+//! Tells why the tests of one side of a change cannot be imported or compiled with the code of the other.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use stratavore_checkpoint::Comparison;
-use stratavore_test_report::Doubt;
+use stratavore_test_report::{Doubt, Test};
 
 use super::{Finding, mentions};
 
 pub(super) const MISSING_MODULE: [&str; 4] =
     ["ModuleNotFoundError", "Cannot find module", "Cannot find package", "cannot load such file"];
 /// With one of these, or of the others here, the tests have probably not got as far as an assertion.
-const LOAD_ERRORS: [&str; 5] = [
+const LOAD_ERRORS: [&str; 7] = [
     "ImportError",
     "error during collection",
     "errors during collection",
     "does not provide an export named",
     "Test suite failed to run",
+    "[setup failed]",
+    "An error occurred while loading ",
 ];
 /// Each with the extensions of the compiler's sources.
-const COMPILE_ERRORS: [(&str, &[&str]); 4] = [
+const COMPILE_ERRORS: [(&str, &[&str]); 8] = [
     ("could not compile", &["rs"]),
     ("[build failed]", &["go"]),
     ("cannot find symbol", &["java", "kt"]),
+    (" cannot be applied to given types", &["java", "kt"]),
+    ("error: package ", &["java", "kt"]),
+    ("[ERROR] COMPILATION ERROR", &["java", "kt"]),
     (": error TS", &["ts", "tsx", "mts", "cts"]),
+    (" - error TS", &["ts", "tsx", "mts", "cts"]),
 ];
 /// The words around the name of a module that is missing, or that lacks a name.
-const AROUND_MODULE: [(&str, &str); 15] = [
+const AROUND_MODULE: [(&str, &str); 18] = [
     ("No module named '", "'"),
     ("' from '", "' ("),
     ("AttributeError: module '", "' has no attribute"),
@@ -41,6 +48,9 @@ const AROUND_MODULE: [(&str, &str); 15] = [
     ("missing go.sum entry for module providing package ", " "),
     (": package ", " is not in "),
     (": package ", " does not exist"),
+    ("] package ", " does not exist"),
+    (" location: package ", " "),
+    ("Could not find a declaration file for module '", "'"),
 ];
 const SCRIPT_EXTENSIONS: [&str; 8] = [".js", ".jsx", ".mjs", ".cjs", ".ts", ".tsx", ".mts", ".cts"];
 
@@ -59,16 +69,22 @@ pub(super) fn has_not_loaded(found: &Finding) -> bool {
     }
 }
 
+/// Whether a runner has listed a file that does not load as if it were a failed test.
+pub(super) fn stands_for_file(Test { name, file, .. }: &Test) -> bool {
+    let has_title = name.contains("::") || name.contains(" > ");
+    name.starts_with("unittest.loader.")
+        || name.ends_with("Test suite failed to run")
+        || (!has_title && file.as_ref().is_some_and(|file| name.contains(file.as_str())))
+}
+
 /// The changed files without which the tests do not load. Empty if the output names no cause, or also one outside the change.
 pub(super) fn needed_files(found: &Finding, comparison: &Comparison) -> Vec<String> {
     // A Rust file can have both code and tests.
     let is_code =
         |path: &&String| !comparison.tests.contains(path) || path.ends_with(".rs") && path.contains("src/");
     let code = Vec::from_iter(comparison.changed.iter().filter(is_code));
-    let messages = found.failed_tests().filter_map(|test| test.message.as_deref());
     let mut needed = Vec::new();
-    for line in messages.chain(found.output.as_deref()).flat_map(str::lines) {
-        let Some(module) = module_in(line) else { continue };
+    for module in &failed_imports(found) {
         let before = needed.len();
         needed.extend(code.iter().copied().filter(|path| provides(path, module, &comparison.tests)).cloned());
         if needed.len() == before {
@@ -86,6 +102,13 @@ pub(super) fn needed_files(found: &Finding, comparison: &Comparison) -> Vec<Stri
     needed.sort();
     needed.dedup();
     needed
+}
+
+/// The modules that are missing, or that lack a name.
+pub(super) fn failed_imports(found: &Finding) -> Vec<String> {
+    let messages = found.failed_tests().filter_map(|test| test.message.as_deref());
+    let lines = messages.chain(found.output.as_deref()).flat_map(str::lines);
+    BTreeSet::from_iter(lines.filter_map(module_in)).into_iter().map(String::from).collect()
 }
 
 fn module_in(line: &str) -> Option<&str> {
@@ -118,7 +141,7 @@ fn provides(path: &str, module: &str, tests: &[String]) -> bool {
     // The library `requests` is not the project's `shop/requests.py`.
     let is_root = |dirs: &[&str]| {
         let prefix = dirs.join("/") + "/";
-        dirs.last().is_none_or(|dir| ["src", "lib", "crates", "packages"].contains(dir))
+        dirs.last().is_none_or(|dir| ["src", "lib", "crates", "packages", "java"].contains(dir))
             || tests.iter().any(|test| test.replace('-', "_").starts_with(&prefix))
     };
     (0..parts.len()).any(|at| parts[at..].starts_with(&wanted) && (wanted.len() > 1 || is_root(&parts[..at])))
@@ -131,6 +154,9 @@ mod tests {
     #[test]
     fn only_an_error_about_the_change_itself_shows_that_the_tests_need_it() {
         let rust = "error: could not compile `shop` (test \"cart\")";
+        let go = |error: &str| format!("# shop\na_test.go:3:8: {error}\nFAIL\tshop [setup failed]\nFAIL");
+        let java = "src/main/java/shop/refund/Refund.java";
+        let maven = |error: &str| format!("[ERROR] COMPILATION ERROR : \n[ERROR] /w/A.java:[3,17] {error}");
         for (output, changed, is_needed) in [
             ("E   ModuleNotFoundError: No module named 'shop.refund'", "shop/refund.py", true),
             ("ModuleNotFoundError: No module named 'shop'", "src/shop/__init__.py", true),
@@ -160,17 +186,50 @@ mod tests {
             ("Error: Cannot find module '/w/node_modules/cart'", "cart.js", false),
             ("cannot load such file -- shop/refund (LoadError)", "lib/shop/refund.rb", true),
             (&format!("error[E0432]: unresolved import `shop::count`\n{rust}"), "src/lib.rs", true),
-            (&format!("use of unresolved module or unlinked crate `serde`\n{rust}"), "src/lib.rs", false),
-            (rust, "Cargo.toml", false),
-            ("./a_test.go:3:9: undefined: Count\nFAIL\tshop [build failed]", "count.go", true),
             (
-                "a_test.go:3:8: no required module provides package x.org/y; to add it:\n[build failed]",
-                "a.go",
+                &format!("  |     ^^^^^ use of unresolved module or unlinked crate `serde`\n{rust}"),
+                "src/lib.rs",
                 false,
             ),
             (
-                "A.java:3: error: package org.mockito does not exist\nerror: cannot find symbol",
-                "src/A.java",
+                &format!("  |     ^^^^ use of unresolved module or unlinked crate `cart`\n{rust}"),
+                "src/cart.rs",
+                true,
+            ),
+            (&format!("error[E0463]: can't find crate for `serde`\n{rust}"), "src/lib.rs", false),
+            (rust, "Cargo.toml", false),
+            ("./a_test.go:3:9: undefined: Count\nFAIL\tshop [build failed]", "count.go", true),
+            (&go("no required module provides package x.org/y; to add it:"), "a.go", false),
+            (
+                &go("no required module provides package example.com/shop/refund; to add it:"),
+                "refund/a.go",
+                true,
+            ),
+            (&go("package shop/refund is not in std (/usr/lib/go/src/shop/refund)"), "refund/a.go", true),
+            (
+                &go("missing go.sum entry for module providing package x.org/z (imported by shop); to add:"),
+                "a.go",
+                false,
+            ),
+            ("A.java:1: error: package org.mockito does not exist", java, false),
+            ("A.java:1: error: package shop.refund does not exist", java, true),
+            ("A.java:1: error: package shop does not exist", java, true),
+            (
+                "A.java:1: error: cannot find symbol\n  symbol:   method b()\n  location: class Cart",
+                java,
+                true,
+            ),
+            ("A.java:1: error: method a in class Cart cannot be applied to given types;", java, true),
+            (
+                &maven("package org.junit does not exist\n[ERROR] /w/A.java:[9,2] cannot find symbol"),
+                java,
+                false,
+            ),
+            (&maven("cannot find symbol\n[ERROR]   location: package org.mockito"), java, false),
+            (&maven("package shop.refund does not exist"), java, true),
+            (
+                "An error occurred while loading ./spec/a_spec.rb.\nNameError:\n  uninitialized constant A",
+                "lib/a.rb",
                 false,
             ),
         ] {

@@ -31,7 +31,7 @@ impl Trials {
     }
 
     /// The tests of `found` that fail in every run on its variant, and in none on the change.
-    fn further_tests<'a>(&self, variant: Variant, found: &'a Finding) -> Vec<&'a Test> {
+    pub(super) fn further_tests<'a>(&self, variant: Variant, found: &'a Finding) -> Vec<&'a Test> {
         let of_change = self.ever_failed(Variant::Change, found);
         let of_runs = Vec::from_iter(self.runs(variant, found).into_iter().map(Finding::failed_names));
         found

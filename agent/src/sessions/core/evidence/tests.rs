@@ -168,6 +168,91 @@ fn g8_what_is_not_known_is_not_claimed() {
 }
 
 #[test]
+fn g8_old_tests_that_cannot_load_are_not_said_to_fail() {
+    fn drop_dependency(subject: &mut Subject) {
+        subject.comparison.dependencies.push("uv.lock".into());
+    }
+    expect(&[
+        (
+            "p p p mm",
+            drop_dependency,
+            "y?n",
+            "because importing `cart` fails after the changes to `uv.lock`; read",
+        ),
+        (
+            "p p p mm",
+            |_| {},
+            "ynn",
+            "some tests cannot be imported or compiled, because importing `cart` fails; read",
+        ),
+        (
+            "p p p mm",
+            |subject| subject.comparison.changed.extend(["cart.py".into()]),
+            "ynn",
+            "because they need something that changed in `cart.py`; read",
+        ),
+        ("p p p ff", drop_dependency, "y?n", "`pytest` exited with 1; read"),
+        ("p mm p mm", drop_dependency, "y?n", "`pytest` exited with 1; read"),
+    ]);
+}
+
+#[test]
+fn g8_a_file_that_does_not_load_is_no_failed_test() {
+    let unloaded = "some tests cannot be imported or compiled, because importing `yaml` fails";
+    for (name, doubt, expected) in [
+        ("test_a.py", Some(Doubt::LoadError), unloaded.to_owned()),
+        ("unittest.loader._FailedTest.test_a", Some(Doubt::LoadError), unloaded.into()),
+        ("test_a.py > Test suite failed to run", Some(Doubt::LoadError), unloaded.into()),
+        ("test_a.py::b", Some(Doubt::LoadError), format!("{unloaded}, and 1 test fails: `test_a.py::b`")),
+        ("test_a.py::b", Some(Doubt::StoppedEarly), "1 test fails: `test_a.py::b`".into()),
+    ] {
+        let mut trials = Trials::new(subject());
+        while let Some(&Probe::Of(variant)) = trials.due().first() {
+            let mut found = check_runs::tests::run(if variant == Variant::OldTests { "A!" } else { "a" });
+            if variant == Variant::OldTests {
+                found.output = Some("ModuleNotFoundError: No module named 'yaml'".into());
+                let report = found.report.as_mut().unwrap();
+                report.doubt.clone_from(&doubt);
+                report.tests[0].name = name.into();
+                report.tests[0].file = Some("test_a.py".into());
+            }
+            trials.record(Probe::Of(variant), Ok(Trial { findings: vec![found], ..Trial::default() }));
+        }
+        let text = trials.evidence().old_tests.text;
+        assert!(text.contains(&format!("settings, {expected}; read")), "{text}");
+    }
+}
+
+#[test]
+fn g8_only_the_files_that_can_break_the_old_tests_are_named() {
+    // The file of the test that fails, the files that have only gained tests, and the files to read. `new` is a new test file.
+    for (failing, extended, expected) in [
+        (None, "", "`a`, `b`"),
+        (None, "b", "`a`"),
+        (Some("a"), "b", "`a`"),
+        (Some("b"), "b", "`a`, `b`"),
+        (Some("b"), "a b", "`b`"),
+        (None, "a b", "`a`, `b`, `new`"),
+    ] {
+        let mut subject = subject();
+        subject.comparison.edited = vec!["a".into(), "b".into()];
+        subject.comparison.added = vec!["new".into()];
+        subject.comparison.extended = extended.split_whitespace().map(String::from).collect();
+        let mut trials = Trials::new(subject);
+        while let Some(&Probe::Of(variant)) = trials.due().first() {
+            let mut found = check_runs::tests::run(if variant == Variant::OldTests { "A!" } else { "a" });
+            found.report.as_mut().unwrap().tests[0].file = failing.map(String::from);
+            trials.record(Probe::Of(variant), Ok(Trial { findings: vec![found], ..Trial::default() }));
+        }
+        let text = trials.evidence().old_tests.text;
+        assert!(
+            text.ends_with(&format!("; read the changes to {expected}")),
+            "{failing:?} {extended}: {text}"
+        );
+    }
+}
+
+#[test]
 fn the_result_of_the_base_is_kept_only_if_it_is_one_of_its_files() {
     for (results, is_kept) in
         [("p p p p", true), ("p ff p p", true), ("p fp p p", false), ("p t p p", false), ("p ss p p", false)]
