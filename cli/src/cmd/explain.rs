@@ -10,7 +10,7 @@ use super::describe::RunnerArg;
 use crate::app::App;
 use crate::args::Output;
 use crate::client;
-use crate::errors::{Exit, OK, Result};
+use crate::errors::{OK, Result};
 use crate::filter;
 use crate::session;
 use crate::view;
@@ -44,14 +44,10 @@ pub(super) struct VerdictJson {
 /// # Errors
 /// Fails when the runner is unknown, or when the cluster refuses the request.
 pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
-    let answer = match fetch_explanation(app, &args.runner).await {
-        Err(failure) if failure.exit_status() == Exit::NotFound => {
-            let attempt = Box::pin(session::leading_attempt(app, &args.runner)).await?;
-            let runner = attempt.map(|attempt| attempt.runner).filter(|runner| !runner.is_empty());
-            fetch_explanation(app, &runner.ok_or(failure)?).await?
-        }
-        found => found?,
-    };
+    let answer = fetch_explanation(app, &args.runner).await?;
+    if let Some(runner) = &answer.runner {
+        Box::pin(session::announce_attempt(app, &args.runner, &runner.name)).await;
+    }
     match app.output() {
         Output::Json => json::print(&Object::new("Explanation", to_json(&answer)))?,
         Output::Table => view::print(&format_explanation(&answer))?,

@@ -22,41 +22,38 @@ use crate::{client, view};
 
 /// Looks up a session by name, id or unique id prefix.
 pub(crate) async fn get(app: &App, name: &str) -> Result<Session> {
-    let call = async |channel| {
-        client::sessions(channel)
-            .get_session(GetSessionRequest { session: name.into(), ..Default::default() })
-            .await
-    };
-    Ok(Box::pin(app.client()?.read(&format!("find session {name}"), call)).await?.session.unwrap_or_default())
+    fetch(app, GetSessionRequest { session: name.into(), ..Default::default() }).await
 }
 
-/// The attempt whose status stands for the task `name`: the chosen one, or else one that still works or needs a person. It is for
-/// commands that only read, and the person is told which it is. `None` unless `name` is a task with attempts.
-pub(crate) async fn leading_attempt(app: &App, name: &str) -> Result<Option<Session>> {
-    let request = ListAttemptsRequest { session: name.into(), count_lines: false };
-    let task = match attempts(app, request).await {
-        Ok(task) if task.name.eq_ignore_ascii_case(name) => task,
-        Err(failure) if matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout) => {
-            return Err(failure);
-        }
-        _ => return Ok(None),
-    };
-    let mut all = Vec::new();
-    for attempt in &task.attempts {
-        all.push(get(app, &attempt.session).await?);
+/// Like [`get`], for commands that only read. A task's name stands for one of its attempts even before one is chosen.
+pub(crate) async fn get_to_read(app: &App, name: &str) -> Result<Session> {
+    let session =
+        fetch(app, GetSessionRequest { session: name.into(), session_or_task: name.into() }).await?;
+    if !session.chosen {
+        Box::pin(announce_attempt(app, name, &session.name)).await;
     }
-    let leading = all
-        .into_iter()
-        .min_by_key(|session| (!session.chosen, view::change::reason_kind(session) == "other_attempts"));
-    if let Some(session) = &leading {
+    Ok(session)
+}
+
+async fn fetch(app: &App, request: GetSessionRequest) -> Result<Session> {
+    let call = async |channel| client::sessions(channel).get_session(request.clone()).await;
+    let operation = format!("find session {}", request.session);
+    Ok(Box::pin(app.client()?.read(&operation, call)).await?.session.unwrap_or_default())
+}
+
+/// Tells the person if the cluster has answered for the task `asked` with its attempt `shown`.
+pub(crate) async fn announce_attempt(app: &App, asked: &str, shown: &str) {
+    if !shown.starts_with(&format!("{}-", asked.to_ascii_lowercase())) {
+        return;
+    }
+    let request = ListAttemptsRequest { session: asked.into(), count_lines: false };
+    if let Ok(task) = attempts(app, request).await {
         view::print_message(&format!(
-            "this is {}, one of {} attempts; `stratavore sessions attempts {}` compares them",
-            session.name,
+            "this is {shown}, one of {} attempts; `stratavore sessions attempts {}` compares them",
             task.attempts.len(),
             task.name
         ));
     }
-    Ok(leading)
 }
 
 /// Like [`get`], but if the session is `found`, also *adopts* it: the cluster adds it to the replicated state.

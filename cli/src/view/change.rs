@@ -147,13 +147,25 @@ pub(super) fn warning_rows(session: &Session) -> impl Iterator<Item = (&'static 
 /// The rows of `sessions show`. Some are empty.
 pub(super) fn rows(session: &Session) -> Vec<(&'static str, String)> {
     let change = session.change.as_deref().cloned().unwrap_or_default();
-    let branch = change.branch.map(|branch| format!(" of {branch}")).unwrap_or_default();
     let gap = if change.has_gap { "unknown for the turns that an earlier release ran" } else { "" };
     vec![
+        ("request", session.request.as_deref().map(first_words).unwrap_or_default()),
         ("change", change.title.unwrap_or_default()),
-        ("base", change.base.map(|commit| format!("{commit:.10}{branch}")).unwrap_or_default()),
+        ("target", change.branch.unwrap_or_default()),
+        ("base", change.base.map(|commit| format!("commit {commit:.10}")).unwrap_or_default()),
+        ("head", non_empty(&change.tree).map(|tree| format!("tree {tree:.10}")).unwrap_or_default()),
         ("warnings", gap.into()),
     ]
+}
+
+/// The beginning of a text, for one row.
+fn first_words(text: &str) -> String {
+    const CHARS_MAX: usize = 200;
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    match words.char_indices().nth(CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &words[..end]),
+        None => words,
+    }
 }
 
 /// The commands that the cluster advises, without those of the kinds in `omitted`.

@@ -41,6 +41,8 @@ pub(crate) struct SessionJson {
     command: Option<Vec<String>>,
     mode: Option<&'static str>,
     prompt: Option<String>,
+    /// What it was first asked to do, cut to 4 KiB.
+    request: Option<String>,
     result: Option<ResultJson>,
     preview: Option<PreviewJson>,
     /// The id that the coding agent itself gave the conversation.
@@ -137,6 +139,7 @@ impl From<&Session> for SessionJson {
                 .as_ref()
                 .map(|spec| if report.task { Mode::Task } else { stratavore_launch::mode_of(spec) }.name()),
             prompt: non_empty(&session_spec.prompt),
+            request: session.request.clone(),
             result: session.result.as_ref().map(ResultJson::from),
             preview: session.preview.as_ref().map(PreviewJson::from),
             own_id: non_empty(&report.own_id),

@@ -9,7 +9,7 @@ use stratavore_adapter::ChatCommand;
 use stratavore_journal::{names, remote};
 use stratavore_model::command::{SendMessages, WithdrawMessage};
 use stratavore_model::session::mailbox::{self, INLINE_BYTES_MAX, Message, MessageKind, Part, Piece};
-use stratavore_model::session::{SessionState, resolve, session_of_runner};
+use stratavore_model::session::{SessionState, session_of_runner};
 use stratavore_model::{Code, Command, Rejected, RunnerId, State};
 use stratavore_proto::v1::{
     ListMessagesRequest, ListMessagesResponse, SendInputRequest, SendInputResponse, WaitingMessage,
@@ -19,8 +19,8 @@ use uuid::Uuid;
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
+use crate::api::workflows::resolve_task;
 use crate::convert::id;
-use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
 
 /// The maximum number of bytes of input in one call.
@@ -295,7 +295,7 @@ impl Api {
     ) -> Result<ListMessagesResponse, ApiError> {
         self.prepare_read(None).await?;
         let mailbox = self.raft.read(|state| {
-            let session = resolve(state, &request.session)?;
+            let session = resolve_task(state, &caller, &request.session)?;
             caller.require_permission(state, Some(&session.project))?;
             Ok::<_, ApiError>(state.mailbox(session.id).cloned().unwrap_or_default())
         })?;
@@ -348,7 +348,7 @@ impl Api {
         caller: Authorized<Operate>,
         request: WithdrawMessageRequest,
     ) -> Result<WithdrawMessageResponse, ApiError> {
-        let session = parse_session_id(&request.session_id)?;
+        let session = self.session_id(&caller, &request.session_id).await?;
         let command = Command::WithdrawMessage(WithdrawMessage { session, id: request.message_id });
         self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
             Some(WithdrawMessageResponse {})

@@ -52,6 +52,7 @@ mod tasks;
 mod terminal;
 mod terminal_audit;
 mod tokens;
+mod uncommitted;
 mod unsaved;
 mod users;
 mod watch;

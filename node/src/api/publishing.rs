@@ -1,12 +1,12 @@
-//! What a node finds out before a person's work gets a pull request: where that goes, and what it would reveal.
+//! `PublishSession`, and where a new pull request goes.
 
 use std::time::Duration;
 
 use stratavore_contributions::default_branch;
 use stratavore_model::command::PublishSession;
 use stratavore_model::forge::Wording;
-use stratavore_model::{Command, ProjectName, Rejected, State};
-use stratavore_proto::v1::{self, GetDiffRequest, PublishSessionRequest, PublishSessionResponse};
+use stratavore_model::{Command, ProjectName, State};
+use stratavore_proto::v1::{PublishSessionRequest, PublishSessionResponse};
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
@@ -16,7 +16,6 @@ use crate::error::ApiError;
 
 /// A forge that is away must not hold up a launch. The leader asks again before it pushes.
 const FORGE_TIMEOUT: Duration = Duration::from_secs(2);
-const NAMES_MAX: usize = 8;
 
 impl Api {
     pub(crate) async fn publish_session(
@@ -24,13 +23,12 @@ impl Api {
         caller: Authorized<Operate>,
         request: PublishSessionRequest,
     ) -> Result<PublishSessionResponse, ApiError> {
-        let session = parse_session_id(&request.session_id)?;
         let current = self.get_session_checked(&caller, request.session_id.clone()).await?;
+        let session = parse_session_id(&current.id)?;
         if current.pull.is_none() {
-            let is_connected = Box::pin(self.follow_default_branch(&current.project)).await;
-            // Without a forge, the command itself is refused with a better reason.
-            if is_connected && !request.include_uncommitted {
-                Box::pin(self.refuse_uncommitted(&caller, &current)).await?;
+            Box::pin(self.follow_default_branch(&current.project)).await;
+            if !request.include_uncommitted {
+                Box::pin(self.refuse_uncommitted_of_session(session)).await?;
             }
         }
         let wording = Some(Wording { title: request.title, description: request.description });
@@ -49,44 +47,10 @@ impl Api {
         .await
     }
 
-    /// Refuses a session that began with somebody's uncommitted files, which no diff of it shows.
-    async fn refuse_uncommitted(
-        &self,
-        caller: &Authorized<Operate>,
-        session: &v1::Session,
-    ) -> Result<(), ApiError> {
-        let request = GetDiffRequest {
-            session: session.id.clone(),
-            by_file: true,
-            uncommitted_at_start: true,
-            ..GetDiffRequest::default()
-        };
-        let is_cloned = || {
-            let spec = session.spec.as_ref().and_then(|spec| spec.session.as_ref());
-            spec.is_some_and(|spec| spec.repository.is_some())
-        };
-        let name = &session.name;
-        let message = match Box::pin(self.get_diff(caller.clone(), request)).await?.uncommitted_at_start {
-            Some(work) if work.files == 0 => return Ok(()),
-            Some(work) => {
-                let names =
-                    work.paths.iter().take(NAMES_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
-                format!("the pull request would also have what was uncommitted when {name} began: {names}")
-            }
-            None if is_cloned() => return Ok(()),
-            None => format!(
-                "the files that were uncommitted when {name} began would be published, and cannot be listed yet"
-            ),
-        };
-        let next =
-            "to publish them too, set include_uncommitted, or pass --include-uncommitted to `stratavore pr`";
-        Err(Rejected::bad_argument("include_uncommitted", message, next).into())
-    }
-
-    /// Records the forge's default branch if that has changed, so that new work goes there. Returns whether the project has a forge.
-    pub(super) async fn follow_default_branch(&self, project: &str) -> bool {
+    /// Records the forge's default branch if that has changed, so that new work goes there.
+    pub(super) async fn follow_default_branch(&self, project: &str) {
         let stored = self.raft.read(|state| state.forge(&project.parse::<ProjectName>().ok()?).cloned());
-        let Some(stored) = stored else { return false };
+        let Some(stored) = stored else { return };
         let ask = async {
             let client = self.sessions.forges.client(&stored)?;
             default_branch::find_change(&*client, &stored).await
@@ -96,6 +60,5 @@ impl Api {
         {
             tracing::warn!(project, %error, "cannot record the forge's new default branch");
         }
-        true
     }
 }

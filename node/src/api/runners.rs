@@ -115,7 +115,9 @@ impl Api {
         caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
     ) -> Result<Vec<String>, ApiError> {
-        self.prepare_launch_among(caller, request, &[]).await
+        let notes = self.prepare_launch_among(caller, request, &[]).await?;
+        Box::pin(self.refuse_uncommitted_of_launch(caller, request)).await?;
+        Ok(notes)
     }
 
     /// [`Self::prepare_launch`] as if the projects of `creates` existed.
@@ -225,9 +227,11 @@ impl Api {
     ) -> Result<ExplainRunnerResponse, ApiError> {
         self.confirm_state_is_current().await?;
         let mut explained = self.raft.read(|state| {
-            caller
-                .resolve_runner(state, &request.runner)
-                .map(|record| explain::build_response(record, state, self.clock.now()))
+            let found = caller.resolve_runner(state, &request.runner).or_else(|refusal| {
+                let attempt = super::workflows::leading_attempt(state, &caller, &request.runner);
+                attempt.and_then(|attempt| state.runner(attempt.runner?)).ok_or(refusal)
+            });
+            found.map(|record| explain::build_response(record, state, self.clock.now()))
         })?;
         self.raft.read(|state| caller.redact(state, &mut explained.runner));
         if let (Err(trial), 1..) = (self.sessions.gate.admit_host(), explained.queue_position) {

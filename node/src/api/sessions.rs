@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
 use crate::api::similar::asks_for_similar;
-use crate::api::workflows::resolve_task;
+use crate::api::workflows::{leading_attempt, resolve_task};
 use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
 use crate::persons::session_for;
@@ -199,9 +199,14 @@ impl Api {
     pub(crate) async fn get_session(
         &self,
         caller: Authorized<Operate>,
-        request: GetSessionRequest,
+        mut request: GetSessionRequest,
     ) -> Result<GetSessionResponse, ApiError> {
         self.prepare_read(None).await?;
+        if !request.session_or_task.is_empty() {
+            let name = request.session_or_task;
+            let attempt = self.raft.read(|state| leading_attempt(state, &caller, &name).map(|row| row.id));
+            request.session = attempt.map_or(name, |id| id.to_string());
+        }
         self.await_final_reports(|state| {
             resolve(state, &request.session).is_ok_and(|row| is_final_report_imminent(row, state))
         })
@@ -255,7 +260,7 @@ impl Api {
         request: MoveSessionRequest,
     ) -> Result<MoveSessionResponse, ApiError> {
         let MoveSessionRequest { host, accept_loss, .. } = request;
-        let session = parse_session_id(&request.session_id)?;
+        let session = self.session_id(&caller, &request.session_id).await?;
         let may_move = |state: &State| {
             state.session(session).is_some_and(|row| caller.is_allowed(state, Some(&row.project)))
         };
@@ -274,8 +279,8 @@ impl Api {
         caller: Authorized<Operate>,
         request: DeleteSessionRequest,
     ) -> Result<DeleteSessionResponse, ApiError> {
-        let command =
-            Command::DeleteSession(DeleteSession { session: parse_session_id(&request.session_id)? });
+        let session = self.session_id(&caller, &request.session_id).await?;
+        let command = Command::DeleteSession(DeleteSession { session });
         self.propose_and_respond(&caller, &request.request_id, Ok(command), |_, _| {
             Some(DeleteSessionResponse {})
         })

@@ -1,12 +1,14 @@
 //! `WorkflowService`: launches tasks that wait for each other or compete, and compares attempts.
 
 use stratavore_model::command::{AcceptTask, ArchiveSession, ChooseAttempt, LaunchTasks};
-use stratavore_model::workflow::{self, ChoiceRule, Task, attempts};
+use stratavore_model::session::status::Reason;
+use stratavore_model::workflow::{self, Attempt, ChoiceRule, Task, attempts};
 use stratavore_model::{Code, Command, Rejected, SessionRecord, State, limits, session, spending};
 use stratavore_proto::v1;
+use uuid::Uuid;
 
 use crate::api::Api;
-use crate::api::caller::{Authorized, Operate};
+use crate::api::caller::{Authorized, Operate, RequiredPermission};
 use crate::api::launch::rejected;
 use crate::api::runners::launch_response;
 use crate::convert::{command, result};
@@ -38,21 +40,41 @@ fn drop_repeated_prompts(tasks: &mut [Task]) {
     }
 }
 
+/// The task with several attempts that has this name.
+fn task_with_attempts<'a>(
+    state: &'a State,
+    caller: &Authorized<impl RequiredPermission>,
+    text: &str,
+) -> Option<&'a Attempt> {
+    // A session's id is the usual case, and needs no search.
+    if text.parse::<Uuid>().is_ok() {
+        return None;
+    }
+    let is_visible = |session: &SessionRecord| caller.is_allowed(state, Some(&session.project));
+    workflow::named(state, text, is_visible)?.attempt().filter(|task| task.name.eq_ignore_ascii_case(text))
+}
+
+/// The attempt whose status stands for the task of this name: the chosen one, or else one that still works or needs a person. It is
+/// for calls that only read.
+pub(super) fn leading_attempt<'a>(
+    state: &'a State,
+    caller: &Authorized<impl RequiredPermission>,
+    text: &str,
+) -> Option<&'a SessionRecord> {
+    let attempts = state.attempts(task_with_attempts(state, caller, text)?.task);
+    attempts.into_iter().min_by_key(|attempt| {
+        let defers = matches!(attempt.status(state).reason, Some(Reason::OtherAttempts { .. }));
+        (!attempt.is_chosen(), defers)
+    })
+}
+
 /// Like [`session::resolve`], but the name of a task with several attempts stands for the chosen one.
 pub(super) fn resolve_task<'a>(
     state: &'a State,
     caller: &Authorized<Operate>,
     text: &str,
 ) -> Result<&'a SessionRecord, Rejected> {
-    // A session's id is the usual case, and needs no search.
-    let is_name = text.parse::<uuid::Uuid>().is_err();
-    let is_visible = |session: &SessionRecord| caller.is_allowed(state, Some(&session.project));
-    let named = is_name.then(|| workflow::named(state, text, is_visible));
-    let Some(task) =
-        named.flatten().and_then(SessionRecord::attempt).filter(|task| task.name.eq_ignore_ascii_case(text))
-    else {
-        return session::resolve(state, text);
-    };
+    let Some(task) = task_with_attempts(state, caller, text) else { return session::resolve(state, text) };
     state.attempts(task.task).into_iter().find(|attempt| attempt.is_chosen()).ok_or_else(|| {
         let message = format!("none of the attempts at {} is chosen", task.name);
         Rejected::new(
@@ -151,11 +173,13 @@ impl Api {
         let names_level = Vec::from_iter(launches.iter().map(|launch| {
             launch.spec.as_ref().is_some_and(|spec| spec.isolation() != v1::Isolation::Unspecified)
         }));
+        let consents = Vec::from_iter(launches.iter().map(|launch| launch.include_uncommitted));
         let (mut tasks, mut notes) = (Vec::new(), Vec::new());
         for launch in launches {
             tasks.push(Box::pin(self.prepare_task(caller, launch, creates, &mut notes)).await?);
         }
         let order = LaunchTasks::check(&tasks)?;
+        Box::pin(self.refuse_uncommitted_of_tasks(caller, &tasks, &consents)).await?;
         notes.extend(
             self.raft
                 .read(|state| super::isolation::inherit_sandboxes(state, &mut tasks, &order, &names_level)),
@@ -209,6 +233,20 @@ impl Api {
             rivals: prepared.into_iter().map(|rival| rival.spec).collect(),
             rule: parse_rule(&choices.choose)?,
         })
+    }
+
+    /// The id of the session that `text` names. An id is taken as it is, since its session may be only in the store, or deleted by an
+    /// earlier try.
+    pub(super) async fn session_id(
+        &self,
+        caller: &Authorized<Operate>,
+        text: &str,
+    ) -> Result<Uuid, ApiError> {
+        if let Ok(id) = text.parse() {
+            return Ok(id);
+        }
+        self.prepare_read(None).await?;
+        Ok(self.raft.read(|state| resolve_task(state, caller, text).map(|found| found.id))?)
     }
 
     /// The newest attempt or task of this name that the caller may read, or the session with this id.

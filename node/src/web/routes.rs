@@ -48,7 +48,7 @@ pub(super) const ROUTES: &[Route] = &[
     ("POST", "runners/{runner}/input", "SendInput", &[]),
     ("GET", "runners/{runner}/terminal", "Attach", &[("runner", "open.runner")]),
     ("GET", "sessions", "ListSessions", &[]),
-    ("GET", "sessions/{session}", "GetSession", &[]),
+    ("GET", "sessions/{session}", "GetSession", &[("session", "session_or_task")]),
     ("DELETE", "sessions/{session}", "DeleteSession", &[("session", "session_id")]),
     ("POST", "sessions/{session}/move", "MoveSession", &[("session", "session_id")]),
     ("GET", "sessions/{session}/messages", "ListMessages", &[]),

@@ -265,21 +265,20 @@ async fn build_request_with(
     if window.is_some() && args.request_id.is_none() {
         spec.env.splice(..0, term_variables::terminal_variables(crate::session::env_variable));
     }
-    let mut request = LaunchRunnersRequest {
+    let session_args::Prepared { spec, choices, include_uncommitted } =
+        Box::pin(session_args::prepare_session(app, args, spec, uploads)).await?;
+    Ok(LaunchRunnersRequest {
         request_id: String::new(),
         project: args.project.clone(),
         count: args.count,
         name: args.name.clone().unwrap_or_default(),
-        spec: None,
+        spec: Some(spec),
         resume: None,
-        choices: None,
+        choices,
         no_queue: args.no_queue,
         action: None,
-        include_uncommitted: false,
-    };
-    (request.spec, request.choices) =
-        Box::pin(session_args::prepare_session(app, args, spec, uploads)).await?;
-    Ok(request)
+        include_uncommitted,
+    })
 }
 
 /// Returns the reason given with `--god`, or an empty string if that option was not given.

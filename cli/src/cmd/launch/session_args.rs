@@ -164,42 +164,58 @@ pub(super) async fn expected_specs(
     attempts(spec, choices)?.into_iter().map(expected).collect()
 }
 
-/// Asks about the uncommitted work in the files that a launch with a pull request starts from.
-async fn confirm_publishing(app: &App, launch: &LaunchArgs, from: Option<&Path>) -> Result<()> {
+/// Asks about the uncommitted work in the files that a launch with a pull request starts from. Returns whether that settles it.
+/// Otherwise the node looks at those files.
+async fn confirm_publishing(app: &App, launch: &LaunchArgs, from: Option<&Path>) -> Result<bool> {
     let on_uncommitted = OnUncommitted::from_option(launch.session.include_uncommitted);
-    for name in &launch.workflow.after {
-        // The node reports a task that is missing. A published one was asked about already.
-        if let Ok(predecessor) = Box::pin(crate::session::get(app, name)).await
-            && predecessor.pull.is_none()
-        {
-            Box::pin(uncommitted::confirm_session(app, &predecessor, on_uncommitted)).await?;
-        }
-    }
     if !launch.workflow.after.is_empty() {
-        return Ok(());
-    }
-    match from {
-        Some(dir) => {
-            let local = Project { dir: dir.into(), uploaded: None };
-            let uploaded = if launch.session.whole_repository { local.root() } else { dir };
-            uncommitted::confirm_directory(app, uploaded, on_uncommitted)
+        let mut has_consented = false;
+        let mut are_all_known = true;
+        for name in &launch.workflow.after {
+            match Box::pin(crate::session::get(app, name)).await {
+                Ok(predecessor) if predecessor.pull.is_none() => {
+                    has_consented |=
+                        Box::pin(uncommitted::confirm_session(app, &predecessor, on_uncommitted)).await?;
+                }
+                // A published one was asked about already.
+                Ok(_) => {}
+                Err(_) => are_all_known = false,
+            }
         }
-        None => Ok(()),
+        return Ok(has_consented && are_all_known);
     }
+    if let Some(dir) = from {
+        let local = Project { dir: dir.into(), uploaded: None };
+        let uploaded = if launch.session.whole_repository { local.root() } else { dir };
+        uncommitted::confirm_directory(app, uploaded, on_uncommitted)?;
+    } else if let Some(dir) = &launch.workdir {
+        uncommitted::confirm_host_directory(app, dir, on_uncommitted)?;
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
 }
 
-/// Uploads the person's settings for the coding agent and the `--from` directory, and returns the spec and the choices of the
-/// request.
+/// The parts of a launch request that depend on the project and on the uploads.
+pub(super) struct Prepared {
+    pub(super) spec: RunnerSpec,
+    pub(super) choices: Option<LaunchChoices>,
+    pub(super) include_uncommitted: bool,
+}
+
+/// Uploads the person's settings for the coding agent and the `--from` directory.
 pub(super) async fn prepare_session(
     app: &App,
     launch: &LaunchArgs,
     spec: RunnerSpec,
     uploads: &mut Uploads,
-) -> Result<(Option<RunnerSpec>, Option<LaunchChoices>)> {
+) -> Result<Prepared> {
+    let mut include_uncommitted = launch.session.include_uncommitted;
     let from = launch.session.from.as_deref().map(tree::check_uploadable_directory).transpose()?;
     let without_project = choices(launch, None);
     if is_plain_anywhere(&spec, &without_project) {
-        return Ok((Some(complete(spec, without_project, Default::default())?), None));
+        let spec = complete(spec, without_project, Default::default())?;
+        return Ok(Prepared { spec, choices: None, include_uncommitted });
     }
     if let Some(from) = from.as_ref().filter(|_| !launch.dry_run) {
         new::create_project_if_missing(app, &launch.project, from, launch.count, launch.session.agent)
@@ -208,14 +224,14 @@ pub(super) async fn prepare_session(
     let found = cluster_reads::fetch_project_for_launch(app, &launch.project).await?;
     // With `--from`, only a dry run can lack the project. Otherwise the node reports that it is missing.
     let Some(project) = found.or_else(|| from.as_ref().map(|_| v1::Project::default())) else {
-        return Ok((Some(spec), Some(without_project)));
+        return Ok(Prepared { spec, choices: Some(without_project), include_uncommitted });
     };
     let mut choices = choices(launch, Some(&project));
     let specs = Box::pin(expected_specs(app, &spec, &choices, &project)).await?;
     // A profile can ask for the pull request too.
     let publishes = specs.iter().filter_map(|spec| spec.session.as_ref()).any(|own| own.publishing.is_some());
     if publishes {
-        Box::pin(confirm_publishing(app, launch, from.as_deref())).await?;
+        include_uncommitted |= Box::pin(confirm_publishing(app, launch, from.as_deref())).await?;
     }
     for (number, of_attempt) in specs.iter().enumerate().filter(|(_, spec)| spec.session.is_some()) {
         let local = match from.clone() {
@@ -244,5 +260,5 @@ pub(super) async fn prepare_session(
             v1::Workspace::Worktree
         });
     }
-    Ok((Some(spec), Some(choices)))
+    Ok(Prepared { spec, choices: Some(choices), include_uncommitted })
 }

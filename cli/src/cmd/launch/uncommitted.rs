@@ -21,7 +21,7 @@ pub(crate) enum OnUncommitted {
     Include,
     /// Without a terminal, it refuses.
     Ask,
-    /// The terminal is in use, or is not the person's.
+    /// A model calls, which has to ask its person.
     Refuse,
 }
 
@@ -46,7 +46,9 @@ impl OnUncommitted {
         Err(Failure::new(Exit::Conflict, "nothing was started or published")
             .cause(filter::one_line(&format!("the pull request would also have {work}")))
             .advise(match self {
-                Self::Refuse => other_way.into(),
+                Self::Refuse => {
+                    format!("{other_way}; or ask the person, and set `include_uncommitted` if they agree")
+                }
                 Self::Include | Self::Ask => {
                     format!("{other_way}; to publish that too, pass --include-uncommitted")
                 }
@@ -71,7 +73,14 @@ pub(crate) fn confirm_directory(app: &App, dir: &Path, on_uncommitted: OnUncommi
     )
 }
 
-/// For the work of a session that has no pull request. Returns false if the session has stored no files yet.
+/// For a task whose host copies its directory `dir`.
+pub(crate) fn confirm_host_directory(app: &App, dir: &str, on_uncommitted: OnUncommitted) -> Result<()> {
+    let work = format!("whatever is uncommitted in {dir} on the task's host");
+    on_uncommitted.confirm(app, &work, "leave out --workdir")
+}
+
+/// For the work of a session that has no pull request. Returns whether the person has consented. If there was nothing to ask about, the
+/// node decides.
 pub(crate) async fn confirm_session(
     app: &App,
     session: &Session,
@@ -80,7 +89,7 @@ pub(crate) async fn confirm_session(
     let name = &session.name;
     let work = match report::uncommitted_at_start(app, session).await {
         Ok(None) => return Ok(false),
-        Ok(Some(work)) if work.files == 0 => return Ok(true),
+        Ok(Some(work)) if work.files == 0 => return Ok(false),
         Ok(Some(work)) => {
             let names = view::name_first_of(&work.paths, NAMES_MAX, work.files as usize);
             format!("what was uncommitted when {name} began, unless it has undone that: {names}")

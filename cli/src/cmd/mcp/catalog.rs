@@ -68,6 +68,7 @@ pub(super) fn tools() -> Vec<Tool> {
         "checks": {"type": "array", "items": {"type": "string"}, "description": "Shell commands that must succeed. The session then runs as a task: it is told of failures, and ends when they pass. Not available if you run in a session yourself."},
         "check_rounds": integer_schema("How often failed checks go back to the session.", 3, 20),
         "pull_request": {"type": "boolean", "default": false, "description": "Run as a task, and publish the work as a pull request. Not available if you run in a session yourself."},
+        "include_uncommitted": {"type": "boolean", "default": false, "description": "With `files: here`, lets the pull request have your uncommitted files too. Set it only if the person has agreed to publish them. Without it, the call fails and lists them."},
         "wait_seconds": wait_schema(0),
     });
     let read_properties = json!({
@@ -95,7 +96,7 @@ pub(super) fn tools() -> Vec<Tool> {
         tool(
             "ask_session",
             "Send a message to a session, and wait for its answer. \
-             If the session is working, the message is queued. A stopped session is resumed first. \
+             If the session is working or has yet to start, the message is queued. A stopped session is resumed first. \
              If `done` is false in the result, call wait_for_session. \
              The message is never taken as the answer to a question that the session has asked.",
             &["session", "message"],

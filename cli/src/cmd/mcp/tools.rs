@@ -58,6 +58,7 @@ struct StartArguments {
     checks: Option<Vec<String>>,
     check_rounds: Option<u32>,
     pull_request: Option<bool>,
+    include_uncommitted: Option<bool>,
     profile: Option<String>,
     wait_seconds: Option<u64>,
 }
@@ -100,6 +101,7 @@ impl StartArguments {
             branch: self.branch.unwrap_or_default(),
             checks: Some(checks).filter(|checks| *checks != Checks::default()),
             pull_request: self.pull_request == Some(true),
+            include_uncommitted: self.include_uncommitted == Some(true),
             plan: self.plan == Some(true),
             cost_limit,
             token_limit: self.token_limit.unwrap_or_default(),
@@ -235,8 +237,12 @@ impl<'a> Tools<'a> {
 
     async fn start(&self, arguments: StartArguments) -> Result<TurnJson> {
         let wait_seconds = arguments.wait_seconds.unwrap_or(0);
+        let on_uncommitted = match arguments.include_uncommitted {
+            Some(true) => OnUncommitted::Include,
+            Some(false) | None => OnUncommitted::Refuse,
+        };
         let files = match arguments.files {
-            Some(Files::Here) => task::Files::CurrentDirectory(OnUncommitted::Refuse),
+            Some(Files::Here) => task::Files::CurrentDirectory(on_uncommitted),
             _ => task::Files::NotFromHere,
         };
         let mut request = arguments.into_request(self.default_project.as_deref())?;
@@ -262,8 +268,7 @@ impl<'a> Tools<'a> {
             tokio::time::sleep(POLL_MIN).await;
             session = session::get(self.app, &session.id).await?;
         }
-        let queues_messages = session.live && session::latest_report(&session).takes_messages;
-        if !queues_messages && (chat::is_busy(&session) || !self.is_turn_over(&session)) {
+        if !chat::may_queue_messages(&session) && (chat::is_busy(&session) || !self.is_turn_over(&session)) {
             let cause = format!("the session's last turn is not over; the session is {}", session.state);
             return Err(Failure::new(Exit::Conflict, format!("cannot ask {} now", session.name))
                 .cause(cause)

@@ -262,6 +262,7 @@ fn to_request(args: &RunArgs, project: String) -> StartTaskRequest {
         profile: args.profile.clone().unwrap_or_default(),
         checks: (!args.checks.is_empty()).then(|| Checks { commands: args.checks.clone(), rounds: None }),
         pull_request: args.pr,
+        include_uncommitted: args.include_uncommitted,
         plan: args.plan,
         cost_limit: args.max_cost.map(|micro_usd| CostLimit { micro_usd, ..CostLimit::default() }),
         max_runtime_ms: args.max_runtime.map_or(0, to_millis),

@@ -22,7 +22,7 @@ use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
 
 use crate::app::App;
 use crate::args::Output;
-use crate::errors::{Exit, OK, Result};
+use crate::errors::{OK, Result};
 use crate::session::content::{self, TranscriptMessage};
 use crate::term::prompt::confirm_or_abort;
 use crate::view::json::{self, List};
@@ -225,12 +225,7 @@ struct LateMessageJson {
 }
 
 async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
-    let session = match session::get(app, name).await {
-        Err(failure) if failure.exit_status() == Exit::NotFound => {
-            Box::pin(session::leading_attempt(app, name)).await?.ok_or(failure)?
-        }
-        found => found?,
-    };
+    let session = session::get_to_read(app, name).await?;
     let (mut transcript, mut late) = (None, None);
     let mut text = view::session::details_text(&session);
     if with_transcript {

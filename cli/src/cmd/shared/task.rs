@@ -69,6 +69,8 @@ async fn add_current_directory(
     new::create_project_if_missing(app, &request.project, &local.dir, min_runners, agent).await?;
     if will_publish(app, request).await? {
         uncommitted::confirm_directory(app, uploaded_dir, on_uncommitted)?;
+        // The node would first have to verify the repository's whole history to see the same.
+        request.include_uncommitted = true;
     }
 
     let Uploaded { origin, inputs, .. } =

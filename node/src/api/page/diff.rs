@@ -111,14 +111,41 @@ impl Api {
             }
         }
         if request.uncommitted_at_start {
-            let pair = [root.clone(), to.checkpoint];
-            let listed = self.sessions.diff(&session, pair, move |patches| patches.uncommitted_paths(&root));
+            let listed = self.list_uncommitted(&session, root, to.checkpoint);
             response.uncommitted_at_start = Some(uncommitted_to_proto(Box::pin(listed).await?));
             return Ok(response);
         }
         let pair = [from.checkpoint, to.checkpoint];
         Box::pin(self.sessions.diff(&session, pair, move |patches| describe(patches, &request, response)))
             .await
+    }
+
+    /// The paths that were uncommitted in the first files of a session or an upload. `None` if no files are stored, or while this node
+    /// verifies the project's history.
+    pub(in crate::api) async fn uncommitted_at_start(
+        &self,
+        session: &v1::Session,
+    ) -> Result<Option<Vec<String>>, ApiError> {
+        let Some(Checkpoints { root, to, .. }) = Box::pin(self.find_checkpoints(&session.id, 0)).await?
+        else {
+            return Ok(None);
+        };
+        let newest = to.checkpoint.without_base();
+        let fetch = Box::pin(self.sessions.fetch_history(session, &newest));
+        if tokio::time::timeout(HISTORY_TIMEOUT, fetch).await.ok().transpose()?.is_none() {
+            return Ok(None);
+        }
+        Box::pin(self.list_uncommitted(session, root, newest)).await.map(Some)
+    }
+
+    async fn list_uncommitted(
+        &self,
+        session: &v1::Session,
+        root: Checkpoint,
+        newest: Checkpoint,
+    ) -> Result<Vec<String>, ApiError> {
+        let pair = [root.clone(), newest];
+        self.sessions.diff(session, pair, move |patches| patches.uncommitted_paths(&root)).await
     }
 
     /// Asks the session's host to take a checkpoint now. The request goes through a tunnel, a stream that the node relays

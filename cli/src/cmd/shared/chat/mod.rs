@@ -11,6 +11,7 @@ mod turn;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::{ChatCommand, Kind};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::continue_task_request::Purpose;
 use stratavore_proto::v1::{ContinueTaskRequest, Interaction, InteractionStyle, KillRunnersRequest, Session};
 use uuid::Uuid;
@@ -79,6 +80,12 @@ pub(crate) async fn get_with_retries(app: &App, name_or_id: &str) -> Result<Sess
     }
 }
 
+/// Whether a message can wait for the session while it is busy. For one that has yet to start, only the node knows.
+pub(crate) fn may_queue_messages(session: &Session) -> bool {
+    let has_yet_to_start = matches!(session.state(), SessionState::Pending | SessionState::Starting);
+    session.live && (has_yet_to_start || session::latest_report(session).takes_messages)
+}
+
 /// Sends a message, which begins a turn. If the session is busy, it must be one that queues messages.
 ///
 /// If `session.live` is false, the session has no runner and is resumed first.
@@ -95,7 +102,7 @@ pub(crate) async fn send_message(
     }
     if !session.live {
         Box::pin(resume(app, session, message, sender)).await?;
-    } else if !is_chat(session) && session::latest_report(session).takes_messages {
+    } else if !is_chat(session) && may_queue_messages(session) {
         let no_queue = sender == Sender::Model;
         let request = ContinueTaskRequest { message: message.into(), no_queue, ..Default::default() };
         Box::pin(task::send_to_running(app, session, request)).await?;
