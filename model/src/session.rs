@@ -405,7 +405,7 @@ impl SessionRecord {
             let last_runner = self.runner.and_then(|id| state.runner(id));
             let failed = last_runner.is_some_and(|runner| runner.state == RunnerState::Failed);
             let failed = (failed || self.summary.state() == SessionState::Failed) && !self.stays_stopped();
-            return if (failed && !self.is_accepted()) || self.shown_failure().is_some() {
+            return if (failed && !self.is_accepted() && !self.is_mended()) || self.shown_failure().is_some() {
                 SessionState::Failed
             } else {
                 SessionState::Resting
@@ -439,6 +439,9 @@ impl SessionRecord {
     /// What the session is waiting for, or its error message.
     #[must_use]
     pub fn detail(&self, state: &State) -> String {
+        if self.is_mended() {
+            return String::new();
+        }
         let pending_owner = self.owning_runner(state).filter(|owner| owner.state == RunnerState::Pending);
         let new_host = self.owning_runner(state).and_then(|owner| owner.host);
         pending_owner

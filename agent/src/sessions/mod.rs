@@ -11,6 +11,7 @@
 
 mod assessment;
 mod checkpoints;
+mod commit;
 mod container_files;
 pub mod core;
 mod disk_use;

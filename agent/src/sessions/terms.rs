@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_adapter::Start;
 use stratavore_checkpoint::{Base, BaseRule, CheckSettings, PreviewSettings, Settings, SharedHistory};
-use stratavore_journal::change::{Event, Target};
+use stratavore_journal::change::Target;
 use stratavore_journal::test_list::{self, TestList};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
@@ -19,11 +18,10 @@ use stratavore_test_report::{Summary, TestHistory};
 use super::core::History;
 use super::journal::redact;
 use super::owner::Access;
-use super::repository::contents::Commits;
-use super::start_log::{Phase, Progress};
+use super::start_log::Phase;
 use super::target::Receiver;
-use super::work::{Action, CommitOrder, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
-use super::{Error, Exec, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
+use super::work::{Action, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
+use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
 use crate::isolation::sandbox::{AGENT_HOME, workspace};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -45,7 +43,10 @@ pub(super) async fn login(gateway: &GatewayClient, is_publishing: bool) -> Resul
 }
 
 /// Gives the session the remote's branches, and notes in `publishing` what is to be merged. Returns the tip of its settings' branch.
-async fn fetch(receiver: Receiver<'_>, publishing: &mut Publishing) -> Result<Option<String>, Error> {
+pub(super) async fn fetch(
+    receiver: Receiver<'_>,
+    publishing: &mut Publishing,
+) -> Result<Option<String>, Error> {
     let Publishing { url, branch, base, settings_branch, rules, .. } = &*publishing;
     let wanted = [branch, base, settings_branch].into_iter().chain(&rules.target).cloned().collect();
     let mut tips = Box::pin(receiver.fetch(url, true, |_| Ok(wanted))).await?;
@@ -59,13 +60,13 @@ async fn fetch(receiver: Receiver<'_>, publishing: &mut Publishing) -> Result<Op
 }
 
 /// A commit in the project's own directory would take a person's files along.
-fn check_owns_tree(dir: &SessionDir, plan: &RunPlan) -> Result<(), Error> {
+pub(super) fn check_owns_tree(dir: &SessionDir, plan: &RunPlan) -> Result<(), Error> {
     let refusal = "the session works in the project's own directory, where Stratavore makes no commits; next: fork it, and publish the fork";
     dir.owns_tree(&plan.start.tree).then_some(()).ok_or_else(|| Error::Failed(refusal.into()))
 }
 
 /// The pull request's base branch, as it was just fetched or as it was `known` before.
-fn published_target(publishing: &Publishing, known: Option<Target>) -> Option<Target> {
+pub(super) fn published_target(publishing: &Publishing, known: Option<Target>) -> Option<Target> {
     let known = known.filter(|target| target.branch == publishing.base && !target.is_uploaded);
     let tip = publishing.fetched_base.clone().or_else(|| Some(known?.tip))?;
     Some(Target { branch: publishing.base.clone(), tip, is_uploaded: false, is_published: true })
@@ -358,56 +359,5 @@ impl SessionRun {
             start.dir = AGENT_HOME.into();
         }
         start
-    }
-
-    /// Fetches, and prepares the process that merges and commits beside the program. The guard keeps a second one waiting. The
-    /// text says why nothing was fetched.
-    pub(crate) async fn prepare_commit(
-        self: &Arc<Self>,
-        publishing: v1::Publishing,
-        request: v1::TunnelStream,
-    ) -> Result<(Exec, tokio::sync::OwnedMutexGuard<()>, Option<String>), Error> {
-        let (Self { sessions, session_dir, plan, gateway, .. }, mut publishing) =
-            (&**self, Publishing::from(publishing));
-        check_owns_tree(session_dir, plan)?;
-        let (guard, mut note) =
-            (sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await, None);
-        publishing.rules = forge::commit_rules(gateway).await?.unwrap_or_default();
-        let known = self.with_journal(|_, journal| Ok(journal.change.target.clone())).await?;
-        let receiver = Receiver { progress: &Progress::unseen(sessions, gateway), dir: session_dir, plan };
-        let merged = receiver.if_not_followed(publishing.rules.merged.clone()).await?;
-        if !publishing.pushed.is_empty()
-            || publishing.merges_base
-            || merged.is_some()
-            || published_target(&publishing, known.clone()).is_none()
-        {
-            let fetched = Box::pin(fetch(receiver, &mut publishing)).await;
-            note = fetched.err().map(|error| format!("new commits were not fetched, because {error}\n"));
-        }
-        if self.is_paused() {
-            return Err(Error::Transient("the session is paused".into()));
-        }
-        if self.core.lock().is_within_turn() || (self.is_running() && plan.work.follows(&plan.start)) {
-            return Err(Error::Transient("the session is working".into()));
-        }
-        let merged = merged.filter(|_| publishing.fetched_base.is_some());
-        let target = published_target(&publishing, known.clone());
-        let new_target = target.clone().filter(|target| known.as_ref() != Some(target));
-        let events = [merged.as_ref().map(|pull| Event::Merged(pull.number)), new_target.map(Event::Target)];
-        let record = move |_: &Self, journal: &mut super::journal::Journal| {
-            journal.queue(events.into_iter().flatten().map(Into::into));
-            journal.sync().map(|()| journal.base_rule())
-        };
-        let base_rule = self.with_journal(record).await?;
-        // One argument holds at most 128 KiB.
-        let start = self.start_beside_program();
-        let terms = Terms { checks: CheckSettings::default(), ..plan.work.terms.clone() };
-        let work = Work { terms, target, base_rule, merged, publishing: Some(publishing), ..Work::default() };
-        let commits = Commits { incoming: work.commits_to_merge(), ..Commits::default() };
-        Box::pin(receiver.provide_contents(&work, commits)).await?;
-        let order =
-            serde_json::to_string(&CommitOrder { work, start, carry: plan.recipe.settings.carry.clone() })?;
-        let command_line = crate::isolation::commit_command_line(plan.sandbox.is_some(), order);
-        Ok((Box::pin(self.prepare_exec(command_line, request)).await?, guard, note))
     }
 }

@@ -183,8 +183,8 @@ async fn commit(
             if let Some(note) = note.filter(|_| exit.code == Some(0)) {
                 writer.write(output_reply(note.into(), STDERR)).await?;
             }
-            match session_run.checkpoint_now().await {
-                Ok(()) if exit.code == Some(0) => {
+            match Box::pin(session_run.store_commit()).await {
+                Ok(()) if exit.code == Some(0) && !session_run.is_resting() => {
                     Box::pin(session_run.begin_live_checks(tunnel)).await.map(|()| exit)
                 }
                 stored => stored.map(|()| exit),

@@ -22,6 +22,7 @@ use crate::{filter, session, view};
 
 /// See [`Runner::outcome`].
 const STORING: &str = "storing";
+const CHECKING: &str = "checking";
 const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const QUESTION_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const CHOICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,8 +70,10 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
             watched = watch_until(app, &mut runner, wanted) => watched?,
             never = questions => match never {},
         }
-        // A task's result needs its host's last report, which changes nothing in the runner's row.
-        while runner.outcome == STORING && (wanted.is_none() || args.propagate_exit) {
+        // A task's result needs its host's last report and any check run's verdict, which change nothing in the runner's row.
+        while [STORING, CHECKING].contains(&runner.outcome.as_str())
+            && (wanted.is_none() || args.propagate_exit)
+        {
             tokio::time::sleep(RESULT_POLL_INTERVAL).await;
             runner = describe::fetch_runner(app, &runner.id).await?.runner.unwrap_or_default();
             watch_until(app, &mut runner, wanted).await?;
@@ -162,7 +165,7 @@ async fn announce_questions(app: &App, mut runner: Runner) -> Infallible {
 
 async fn announce_result(app: &App, runner: &Runner) {
     match runner.outcome.as_str() {
-        "" | STORING => {}
+        "" | STORING | CHECKING => {}
         "unknown" => view::print_message(&format!(
             "{0} has no result, because its host has not stored its files; next: bring the host back, or stratavore run --continue {0} 'go on'",
             runner.name
@@ -225,6 +228,7 @@ fn propagated_exit_code(runner: &Runner) -> ExitCode {
         _ if ["succeeded", "accepted"].contains(&runner.outcome.as_str()) => {
             i32::from(super::run::exit_code_of_success(&runner.proof))
         }
+        _ if runner.outcome == "checks_failed" => i32::from(super::run::CHECKS_FAILED),
         Some((Some(0), None)) if !runner.outcome.is_empty() => i32::from(Exit::Generic.code()),
         Some((_, Some(signal))) => 128 + signal,
         Some((Some(code), None)) => code,

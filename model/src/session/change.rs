@@ -175,10 +175,8 @@ impl SessionRecord {
             return (verdict.status(), verdict.report.as_ref());
         }
         if let Some(change) = self.current_change() {
-            let has_check_run =
-                self.current_check_run().is_some_and(|run| run.running_session(state).is_some());
             return match CheckStatus::parse(&change.checks) {
-                status if status.is_due() && has_check_run => (CheckStatus::Running, None),
+                status if status.is_due() && self.awaits_verdict(state) => (CheckStatus::Running, None),
                 CheckStatus::Running if !is_live => (CheckStatus::Missing, None),
                 status => (status, change.report.as_ref()),
             };

@@ -4,6 +4,8 @@
 //!
 //! Its runner's name is derived from the task and the revision. Live runners have unique names, so a revision is checked once at a time.
 
+mod serving;
+
 use std::collections::BTreeSet;
 
 use serde::Serialize;
@@ -12,15 +14,15 @@ use uuid::Uuid;
 use super::assessment::Assessment;
 use super::change::{LOST_WORK, UNFINISHED, Warning};
 use super::checks::{CheckReport, CheckStatus};
-use super::result::{Outcome, TaskResult};
+use super::result::{Outcome, TaskResult, failure_of_storing, failure_of_work};
 use super::run::RunOrders;
-use super::{Mode, Origin, SessionRecord, SessionSpec, Workspace, require_session};
+use super::{Mode, Origin, SessionRecord, SessionSpec, Summary, Workspace, require_session};
 use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::migration::OldRule;
 use crate::runner::{OnDisconnect, RunnerSpec};
 use crate::state::canonical;
-use crate::{Code, HostRecord, HostState, Rejected, RunnerId, State};
+use crate::{Code, HostRecord, Rejected, RunnerId, State};
 
 /// The feature of a host that can do check runs, and can start a check or an update without a model key.
 pub const CHECK_RUNS_FEATURE: &str = "check-runs";
@@ -48,7 +50,7 @@ pub struct Revision {
 pub struct CheckRunSpec {
     pub task: Uuid,
     pub revision: Revision,
-    /// What also fails on the base does not count, as in a pull request.
+    /// The base is a commit of a pull request's target, so the known failures are compared with that commit's list.
     pub excuses_base: bool,
     /// The files are those of HEAD, so the evidence is for that commit.
     pub is_committed: bool,
@@ -73,6 +75,9 @@ pub struct Verdict {
     pub report: Option<CheckReport>,
     pub warnings: Vec<Warning>,
     pub assessment: Option<Assessment>,
+    /// As in [`super::report::TaskReport`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub edited_tests: Vec<String>,
 }
 
 /// What the leader does about a check run's session.
@@ -117,7 +122,24 @@ impl Verdict {
             report: change.report.clone(),
             warnings: change.warnings.iter().filter(is_about_files).cloned().collect(),
             assessment: session.assessment().cloned(),
+            edited_tests: session.edited_tests().to_vec(),
         })
+    }
+
+    /// Keeps what an `earlier` assessment of the same files has, and this one cannot have: the second opinion, and evidence for a commit.
+    fn keep_from(&mut self, earlier: &Assessment) {
+        let is_for_commit = |found: &Assessment| found.commit.is_some();
+        let has_held = earlier.evidence.as_ref().is_some_and(|evidence| evidence.change.holds == Some(true));
+        let has_failed = self.status() == CheckStatus::Failed;
+        if has_held
+            && !has_failed
+            && is_for_commit(earlier)
+            && !self.assessment.as_ref().is_some_and(is_for_commit)
+        {
+            self.assessment = Some(earlier.clone());
+        } else if earlier.opinion.is_some() {
+            self.assessment.get_or_insert_default().opinion.clone_from(&earlier.opinion);
+        }
     }
 
     fn describe_failure(&self) -> String {
@@ -240,33 +262,45 @@ impl SessionRecord {
         self.check_runs_on_newest_files().next()
     }
 
-    /// The verdict of a check run, if that takes the place of what the session itself says about its newest files. It fills a gap or
-    /// contradicts a pass, but never clears the session's own failure.
+    /// The verdict of a check run, if that takes the place of what the session itself says about its newest files. It is newer than
+    /// that, but never clears the session's own failure.
     #[must_use]
     pub fn deciding_verdict(&self) -> Option<&Verdict> {
         let change = self.current_change().filter(|change| change.commands.is_some())?;
         let mut verdicts = self.check_runs_on_newest_files().filter_map(|run| run.verdict.as_deref());
         let verdict = verdicts.find(|verdict| verdict.commands == change.commands)?;
-        let decides = match CheckStatus::parse(&change.checks) {
-            CheckStatus::Missing | CheckStatus::Outdated => true,
-            CheckStatus::Passed | CheckStatus::FailsOnBase => verdict.status() == CheckStatus::Failed,
-            _ => false,
-        };
+        let decides = matches!(
+            CheckStatus::parse(&change.checks),
+            CheckStatus::Missing | CheckStatus::Outdated | CheckStatus::Passed | CheckStatus::FailsOnBase
+        );
         decides.then_some(verdict)
     }
 
-    /// Whether a check run can stand in for the session's own checks of its newest files. Outside a sandbox, those may rely on ignored
-    /// files that no checkpoint has. After one check run that has decided nothing, the session does it itself.
-    #[must_use]
-    pub fn can_use_check_run(&self, state: &State) -> bool {
-        let can_do_it = |host: &HostRecord| {
-            host.state == HostState::Ready && host.has_check_runs() && self.spec.isolation.is_offered_by(host)
+    /// Whether it has succeeded by a check run's verdict, although its own last run has failed.
+    pub(super) fn is_mended(&self) -> bool {
+        !self.has_succeeded
+            && !self.task.check_runs.is_empty()
+            && self.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::Succeeded)
+    }
+
+    /// Call it with the summary that its host has just replaced. If the judged files were only committed, it hands on that commit.
+    pub(crate) fn follow_commit(&mut self, state: &State, before: &Summary) {
+        let has_same_files = before.closed
+            && self.current_change().is_some_and(|change| {
+                before.change.as_ref().is_some_and(|earlier| earlier.tree == change.tree)
+            });
+        if !has_same_files || state.has_old_rule(OldRule::ChecksNeedModel) {
+            return;
+        }
+        let (Some(newest), Some(result)) = (self.stored_checkpoint().cloned(), &mut self.task.result) else {
+            return;
         };
-        self.spec.isolation.is_sandboxed()
-            && self.stored_checkpoint().is_some()
-            && self.current_change().is_some_and(|change| change.commands.is_some())
-            && self.current_check_run().is_none()
-            && state.hosts().any(can_do_it)
+        let accepted = result.acceptance.as_mut().map(|acceptance| &mut acceptance.checkpoint);
+        for checkpoint in accepted.into_iter().chain(&mut result.checkpoint) {
+            if *checkpoint == before.checkpoint {
+                checkpoint.clone_from(&newest);
+            }
+        }
     }
 
     /// Call it when the session has ended a run with checks of its own, which are newer than any verdict on the same files.
@@ -301,12 +335,12 @@ impl SessionRecord {
 
     fn add_verdict(&mut self, at: usize, mut verdict: Verdict) {
         let CheckRun { session, revision, .. } = self.task.check_runs[at].clone();
-        // No check run asks the reviewer, so the session's own second opinion on these files stays.
-        let is_reviewed = self.current_change().is_some_and(|change| {
-            change.tree.as_ref() == Some(&revision.tree) && !CheckStatus::parse(&change.checks).is_due()
+        let is_assessed = self.current_change().is_some_and(|change| {
+            change.tree.as_ref() == Some(&revision.tree)
+                && (self.deciding_verdict().is_some() || !CheckStatus::parse(&change.checks).is_due())
         });
-        if let Some(opinion) = self.assessment().and_then(|own| own.opinion.clone()).filter(|_| is_reviewed) {
-            verdict.assessment.get_or_insert_default().opinion = Some(opinion);
+        if let Some(earlier) = self.assessment().filter(|_| is_assessed) {
+            verdict.keep_from(earlier);
         }
         let commands = verdict.commands.clone();
         self.task.check_runs[at].verdict = Some(Box::new(verdict));
@@ -318,33 +352,41 @@ impl SessionRecord {
         });
     }
 
-    /// The result that takes the place of a success, if a check run has found that the newest files fail.
-    fn result_after_failed_check_run(&self, state: &State) -> Option<TaskResult> {
-        let verdict = self.deciding_verdict().filter(|verdict| verdict.status() == CheckStatus::Failed)?;
-        let success = self.task_result(state).filter(|result| result.outcome.is_success())?;
-        Some(self.with_kept_acceptance(TaskResult {
-            outcome: Outcome::ChecksFailed,
-            reason: Some(verdict.describe_failure()),
-            epoch: success.epoch,
-            checkpoint: Some(self.stored_checkpoint()?.clone()),
-            acceptance: None,
-        }))
+    /// The result that takes the place of the present one, now that a check run has judged the newest files.
+    fn result_after_verdict(&self, state: &State) -> Option<TaskResult> {
+        let verdict = self.deciding_verdict()?;
+        let present = self.task_result(state)?;
+        let (outcome, reason) = if verdict.status() == CheckStatus::Failed {
+            let is_news = present.outcome.is_success() || self.depends_only_on_checks(state);
+            is_news.then(|| (Outcome::ChecksFailed, Some(verdict.describe_failure())))?
+        } else {
+            let has_succeeded = self.depends_only_on_checks(state)
+                && failure_of_work(self).is_none()
+                && failure_of_storing(self).is_none();
+            has_succeeded.then_some((Outcome::Succeeded, None))?
+        };
+        let checkpoint = Some(self.stored_checkpoint()?.clone());
+        let result = TaskResult { outcome, reason, epoch: present.epoch, checkpoint, acceptance: None };
+        Some(self.with_kept_acceptance(result))
     }
 }
 
 /// Records in their tasks the check runs that the entry has started, and the verdicts that it has brought.
 pub(crate) fn record(tx: &mut Tx<'_>) {
     for id in BTreeSet::from_iter(tx.changed_sessions()) {
-        let Some((task, has_failed)) = updated_task(tx.state(), id) else { continue };
-        if has_failed {
-            tx.emit_session_event(EventKind::TaskFailed, &task);
+        let Some(task) = updated_task(tx.state(), id) else { continue };
+        let is_success = |task: &SessionRecord| Some(task.task.result.as_ref()?.outcome.is_success());
+        match (tx.state().session(task.id).and_then(is_success), is_success(&task)) {
+            (Some(true), Some(false)) => tx.emit_session_event(EventKind::TaskFailed, &task),
+            (Some(false), Some(true)) => tx.emit_session_event(EventKind::TaskSucceeded, &task),
+            _ => {}
         }
         tx.put(task.into());
     }
 }
 
-/// The task of the check run in the session `id`, if that has news for it. Also says whether the task has failed by it.
-fn updated_task(state: &State, id: Uuid) -> Option<(SessionRecord, bool)> {
+/// The task of the check run in the session `id`, if that has news for it.
+fn updated_task(state: &State, id: Uuid) -> Option<SessionRecord> {
     let session = state.session(id).filter(|session| !session.deleted)?;
     let spec = session.spec.check_run()?;
     let mut task = require_session(state, spec.task).ok()?.clone();
@@ -354,16 +396,15 @@ fn updated_task(state: &State, id: Uuid) -> Option<(SessionRecord, bool)> {
         let runner = session.owning_runner(state).filter(|_| session.resume_point.is_none())?.id;
         runs.push(CheckRun { session: id, runner, revision: spec.revision.clone(), verdict: None });
         task.make_room_for_check_run();
-        return Some((task, false));
+        return Some(task);
     };
     let verdict = Verdict::of(session, &spec.revision).filter(|_| runs[at].verdict.is_none())?;
     task.add_verdict(at, verdict);
-    let result = task.result_after_failed_check_run(state);
-    let has_failed = result.as_ref().is_some_and(|result| !result.outcome.is_success());
-    if let Some(result) = result {
+    let is_for_newest_files = task.check_runs_on_newest_files().any(|run| run.session == id);
+    if is_for_newest_files && let Some(result) = task.result_after_verdict(state) {
         task.task.result = Some(Box::new(result));
     }
-    Some((task, has_failed))
+    Some(task)
 }
 
 #[cfg(test)]

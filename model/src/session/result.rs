@@ -145,16 +145,25 @@ impl SessionRecord {
 
     #[must_use]
     pub fn edited_tests(&self) -> &[String] {
-        self.summary.report.as_ref().map_or(&[], |report| &report.edited_tests)
+        match self.deciding_verdict() {
+            Some(verdict) => &verdict.edited_tests,
+            None => self.summary.report.as_ref().map_or(&[], |report| &report.edited_tests),
+        }
     }
 
     /// What a person should know beside the outcome and its reason.
     #[must_use]
     pub fn remarks(&self, result: &TaskResult) -> Vec<String> {
         let summary = &self.summary;
-        let mut remarks = Vec::from_iter(summary.report.iter().flat_map(|report| report.remarks()));
-        for check in summary
-            .checks
+        let mut report = summary.report.clone();
+        let mut checks = summary.checks.as_deref();
+        let is_for_newest_files = result.checkpoint.as_ref() == Some(&summary.checkpoint);
+        if let Some(verdict) = self.deciding_verdict().filter(|_| is_for_newest_files) {
+            report.get_or_insert_default().edited_tests.clone_from(&verdict.edited_tests);
+            checks = verdict.report.as_ref();
+        }
+        let mut remarks = Vec::from_iter(report.iter().flat_map(|report| report.remarks()));
+        for check in checks
             .iter()
             .flat_map(|checks| &checks.results)
             .filter(|check| check.fails_on_base && !check.is_explained)
@@ -177,7 +186,7 @@ impl SessionRecord {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
                 (result.checkpoint.is_some() && summary.own_changes() == 0, "no files were changed"),
-                (summary.checks.is_none(), "no checks have run"),
+                (checks.is_none(), "no checks have run"),
                 (is_question(&summary.last_sentence), "it ends with a question"),
             ];
             remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));
@@ -335,7 +344,7 @@ fn failure_of_exit(session: &SessionRecord, runner: Option<&RunnerRecord>) -> (O
 }
 
 /// Coding agents also exit with 0 when they could do nothing.
-fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
+pub(super) fn failure_of_work(session: &SessionRecord) -> Option<(Outcome, String)> {
     let summary = &session.summary;
     let spec = session.spec.session.as_ref().filter(|_| session.is_task())?;
     let Some(report) = &summary.report else {

@@ -8,6 +8,7 @@ use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, R
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
 use crate::outbox::{Comment, Placement};
+use crate::resting::RestingCommit;
 use crate::revision::Revision;
 
 impl Contribution {
@@ -276,7 +277,9 @@ impl Contribution {
         }
         if self.notes.needs_run && !session.is_live && !session.is_planning {
             // Merging may make what waits obsolete, so that stays.
-            orders.run = Some(self.run(Some(session), &[]));
+            if !self.begin_resting_commit(session) {
+                orders.run = Some(self.run(Some(session), &[]));
+            }
         } else if self.notes.waiting.is_empty() || (session.is_planning && !has_person) {
             // It rests, and costs nothing. CI and conflicts do not replace a plan that a person is reading.
         } else if !has_person && self.notes.rounds >= setting.forge.rules.rounds {
@@ -355,8 +358,9 @@ impl Contribution {
         let can_check = messages.is_empty()
             && session
                 .is_some_and(|session| session.can_be_checked && session.activity != Activity::Unstored);
-        let needs_no_merge =
-            !merges_base && self.notes.refused_rewrite.is_none() && !self.has_unchecked_head();
+        let has_head =
+            !self.has_unchecked_head() || self.notes.resting_commit == Some(RestingCommit::Checking);
+        let needs_no_merge = !merges_base && self.notes.refused_rewrite.is_none() && has_head;
         // Without a budget the model could fix nothing, and the work must still be checked and published.
         let lacks_budget = session.is_some_and(|session| session.is_any_budget_spent);
         let only_checks = can_check && (lacks_budget || (wants_only_checks && needs_no_merge));

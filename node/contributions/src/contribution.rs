@@ -18,6 +18,7 @@ use crate::measures::StuckCause;
 use crate::messages;
 use crate::outbox::{Comment, Outbox};
 use crate::readiness::PushedChecks;
+use crate::resting::RestingCommit;
 use crate::revision::Revision;
 use crate::statuses::{Approval, Assessed};
 
@@ -85,6 +86,8 @@ pub struct Notes {
     /// That run is only for its checks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) only_checks: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) resting_commit: Option<RestingCommit>,
     /// `None` without checks, and for a push whose checks were not recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pushed_checks: Option<PushedChecks>,
@@ -307,6 +310,12 @@ impl Contribution {
     #[must_use]
     pub const fn is_stopped(&self) -> bool {
         matches!(self.notes.rest, Some(Rest::StoppedBy(_)))
+    }
+
+    /// How commits call the person who has asked for it. Empty if the forge does not know them.
+    #[must_use]
+    pub fn requester(&self) -> &str {
+        &self.notes.requester
     }
 
     /// The id of the session's question that is shown on the forge.

@@ -72,6 +72,10 @@ pub struct Session {
     pub check_status: CheckStatus,
     /// The runner of the last check run on its newest files.
     pub check_run: Option<RunnerId>,
+    /// That check run has ended without a verdict.
+    pub lacks_verdict: bool,
+    /// Its host can commit its files without a run, and a check run can check them.
+    pub can_be_committed_at_rest: bool,
     /// Its last run has run checks itself.
     pub is_run_checked: bool,
     /// Some host can run its checks without calling the model.
@@ -238,13 +242,12 @@ impl Session {
             self.warnings.push(messages::WARNINGS_UNKNOWN.into());
         }
         let check_run = record.current_check_run();
-        if self.activity == Activity::Done
-            && check_run.is_some_and(|run| run.running_session(state).is_some())
-        {
+        if self.activity == Activity::Done && record.awaits_verdict(state) {
             self.activity = Activity::Waiting(messages::CHECKS_RUN.into());
         }
         Self {
             check_run: check_run.map(|run| run.runner),
+            lacks_verdict: record.lacks_verdict(state),
             is_any_budget_spent: spending::is_spent(state, record),
             files: change
                 .and_then(|change| Some(Files { tree: change.tree.clone()?, base: change.base.clone() })),

@@ -23,6 +23,7 @@ mod outbox;
 mod plan;
 mod readiness;
 mod replies;
+mod resting;
 mod results;
 mod revision;
 mod statuses;

@@ -79,7 +79,8 @@ impl Contribution {
     pub(crate) fn needs_check_run(&self, session: &Session, turn: &Turn) -> bool {
         !session.is_live
             && self.notes.attempts < CHECK_RUNS_MAX
-            && PushedChecks::of(session, turn.has_checks) == Some(PushedChecks::MISSING)
+            && (self.has_unchecked_commit(session)
+                || PushedChecks::of(session, turn.has_checks) == Some(PushedChecks::MISSING))
     }
 
     /// Takes the result of checks that have ended after the push.

@@ -11,6 +11,7 @@ use crate::contribution::{Cause, Contribution, Head, ObstacleKind};
 use crate::facts::{Activity, Session, Setting, Turn};
 use crate::marker::digest;
 use crate::messages::{self, for_model};
+use crate::resting::RestingCommit;
 
 /// How often in a row a session is asked to commit or merge before a person is.
 const ATTEMPTS_MAX: u32 = 3;
@@ -26,8 +27,10 @@ pub(crate) enum Outcome {
     Empty,
     /// Its files are not looked at before a plan is approved. With the line that says how to approve.
     Planned(String),
-    /// The session has yet to commit, or to merge what people have pushed.
+    /// The files are not committed, lack what people have pushed, or need a run after the host's commit.
     Unfit,
+    /// The host of the resting session has committed and merged.
+    Committed,
     /// Its checks have yet to run on its files.
     Unchecked,
     /// They are running beside a live program.
@@ -136,7 +139,17 @@ impl Contribution {
         if let Outcome::RewriteRefused(why) = &outcome {
             self.notes.refused_rewrite = Some(why.clone());
         }
+        self.notes.resting_commit = match (&outcome, self.notes.resting_commit) {
+            (Outcome::Committed, _) => Some(RestingCommit::Made),
+            (Outcome::Unchecked, Some(RestingCommit::Made)) => Some(RestingCommit::Checking),
+            (Outcome::Unfit | Outcome::RewriteRefused(_), Some(_)) if attempts <= ATTEMPTS_MAX => {
+                Some(RestingCommit::LeftToSession)
+            }
+            (Outcome::Unchecked | Outcome::Taken | Outcome::NotToAuthor(_), step) => step,
+            _ => None,
+        };
         match outcome {
+            Outcome::Committed => return,
             Outcome::NotToAuthor(why) => {
                 self.notes.pushes_to_author = false;
                 return self.say(

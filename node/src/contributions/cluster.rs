@@ -20,17 +20,19 @@ use stratavore_model::{Actor, Command, Entry, ProjectFile, ProjectName, Rejected
 
 use super::secrets::Secrets;
 use super::{facts, launch};
-use crate::convert::{credentials, id};
+use crate::convert::id;
 use crate::error::ApiError;
 use crate::project_file::starts_from_repository;
 use crate::sessions::Sessions;
-use crate::sessions::check_runs::Files;
+use crate::sessions::check_runs::{Files, needs_model_key};
 use crate::sessions::merged::merged_pull;
 use crate::sessions::repositories::GitFailure;
 use crate::term::Term;
 
 /// For a commit in a live session, which includes a fetch and a checkpoint.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Other pull requests wait meanwhile, so hooks that take longer get a run of the session.
+const RESTING_COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
 const CONFLICTS_EXIT_CODE: i32 = 3;
 
 pub(super) struct ProjectCluster {
@@ -151,12 +153,7 @@ impl ProjectCluster {
         if !self.term.raft.read(|state| task.can_use_check_run(state)) {
             return declined("a check run cannot stand in for it");
         }
-        let needs_key = |state: &stratavore_model::State| {
-            credentials::Run::of(&person, &task.project, &task.spec)
-                .credentials(state)
-                .has_model_key_for_checks()
-        };
-        if self.term.raft.read(needs_key) {
+        if self.term.raft.read(|state| needs_model_key(state, &task, &person)) {
             return declined("its checks get a model key");
         }
         let files = Files::Checkpoint(&task.summary.checkpoint);
@@ -298,23 +295,31 @@ impl Cluster for ProjectCluster {
     }
 
     async fn commit_tree(&self, contribution: &Contribution, merges_base: bool) -> Result<Option<String>> {
-        let (session, asked) =
-            (self.session(contribution)?, Publishing { merges_base, ..Publishing::default() });
+        let session = self.session(contribution)?;
+        let is_resting = self.term.raft.read(|state| session.owning_runner(state).is_none());
+        let mut asked = Publishing { merges_base, ..Publishing::default() };
+        let mut time_limit = COMMIT_TIMEOUT;
+        if is_resting {
+            asked.requester = contribution.requester().into();
+            time_limit = RESTING_COMMIT_TIMEOUT;
+        }
         let publishing = self.term.raft.read(|state| {
             Some(asked.completed(state, state.contribution(&contribution.id)?, session.person(state)))
         });
         let publishing = publishing.ok_or(Failure::Outdated)?;
-        let result =
-            tokio::time::timeout(COMMIT_TIMEOUT, Box::pin(self.sessions.commit_tree(&session, &publishing)))
-                .await;
-        match result
-            .map_err(|_| transient("the session's host takes too long to commit"))?
-            .map_err(transient)?
-        {
-            (0, _) => Ok(None),
-            (CONFLICTS_EXIT_CODE, files) => Ok(Some(files)),
-            (_, reason) => Err(Failure::Refused(reason)),
+        let commit = Box::pin(self.sessions.commit_tree(&session, &publishing));
+        let failure = match tokio::time::timeout(time_limit, commit).await {
+            Ok(Ok((0, _))) => return Ok(None),
+            Ok(Ok((CONFLICTS_EXIT_CODE, files))) => return Ok(Some(files)),
+            Ok(Ok((_, reason))) => Failure::Refused(reason),
+            Ok(Err(error)) => transient(error),
+            Err(_) => transient("the session's host takes too long to commit"),
+        };
+        if is_resting {
+            let why = self.secrets(&session).hide(&failure.to_string());
+            tracing::info!(pull = contribution.id, why, "the session commits its files itself");
         }
+        Err(failure)
     }
 
     async fn examine(&self, contribution: &Contribution, target: Target) -> Result<Examination> {

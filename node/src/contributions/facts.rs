@@ -19,6 +19,8 @@ use super::secrets::Secrets;
 use crate::convert::credentials::Run;
 use crate::convert::explain;
 use crate::convert::status::{self, Subject};
+use crate::sessions::check_runs::needs_model_key;
+use crate::sessions::merged::merged_pull;
 
 const PROGRESS_MINUTES: u64 = 10;
 
@@ -97,6 +99,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             is_guarded: session.spec.is_guarded(),
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
+            can_be_committed_at_rest: can_be_committed_at_rest(state, session),
 
             warnings: texts(session.open_warnings(state)),
             dismissed_warnings: texts(session.dismissed_warnings()),
@@ -116,6 +119,15 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         .with_checks_of(session, state)
     });
     Facts { session, answer, is_at_cap: false }
+}
+
+/// Only a run of the session asks a reviewer, and takes over the checks of a branch into which its earlier work was merged.
+fn can_be_committed_at_rest(state: &State, session: &SessionRecord) -> bool {
+    let has_reviewer = state.project(&session.project).is_some_and(|project| project.reviewer.is_some());
+    session.can_be_committed_at_rest(state)
+        && !(has_reviewer && session.spec.has_coding_agent())
+        && merged_pull(state, session).is_none()
+        && !needs_model_key(state, session, session.person(state))
 }
 
 fn warning_texts(state: &State, session: &SessionRecord, warnings: Vec<&Warning>) -> Vec<String> {

@@ -35,7 +35,9 @@ pub(crate) fn to_proto(session: &SessionRecord, state: &State) -> Option<v1::Tas
     let is_for_newest_files = result.checkpoint.as_ref() == Some(&session.summary.checkpoint);
     if let Some(verdict) = session.deciding_verdict().filter(|_| is_for_newest_files) {
         checks = verdict.report.as_ref();
-        report.get_or_insert_default().assessment = verdict.assessment.clone().map(Box::new);
+        let report = report.get_or_insert_default();
+        report.assessment = verdict.assessment.clone().map(Box::new);
+        report.edited_tests.clone_from(&verdict.edited_tests);
     }
     let acceptance = result.acceptance.as_ref();
     let lacks_evidence = checks.is_some()
@@ -84,6 +86,7 @@ pub(crate) fn outcome_of_runner(runner: &RunnerRecord, state: &State) -> Option<
         session_of_runner(state, runner).filter(|session| !runner.is_live() && session.is_task())?;
     Some(match outcome(session, state) {
         _ if session.is_being_stored(state) || session.recovery_time(state).is_some() => "storing",
+        _ if session.awaits_verdict(state) => "checking",
         outcome => outcome.unwrap_or("unknown"),
     })
 }

@@ -224,12 +224,12 @@ impl Sessions {
     }
 
     fn egress_rules(&self, session_run: SessionRun) -> Result<v1::EgressRules, ApiError> {
-        let (session, _) = self.current_run(session_run)?;
+        let (session, _) = self.committing_run(session_run)?;
         Ok(self.raft.read(|state| crate::convert::sandbox::egress_rules(state, &session)))
     }
 
     fn git_login(&self, session_run: SessionRun) -> Result<v1::GitLogin, ApiError> {
-        let (session, launcher) = self.current_run(session_run)?;
+        let (session, launcher) = self.committing_run(session_run)?;
         Ok(self.raft.read(|state| crate::convert::repository::git_login(state, &launcher, &session.project)))
     }
 

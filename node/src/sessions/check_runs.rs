@@ -12,7 +12,7 @@ use stratavore_model::session::{JournalPosition, Origin};
 use stratavore_model::{Actor, Command, Rejected, SessionRecord, State};
 
 use super::Sessions;
-use crate::convert::command;
+use crate::convert::{command, credentials};
 use crate::error::ApiError;
 use crate::persons;
 
@@ -131,6 +131,11 @@ impl TaskJournal {
         records.push(Record::End { cut: false, by_itself: false });
         Ok(records)
     }
+}
+
+/// Whether the checks of `task` have a model key when `person` runs them. A check run has none, and could fail for that alone.
+pub(crate) fn needs_model_key(state: &State, task: &SessionRecord, person: &Actor) -> bool {
+    credentials::Run::of(person, &task.project, &task.spec).credentials(state).has_model_key_for_checks()
 }
 
 fn missing_files() -> Rejected {

@@ -59,7 +59,7 @@ fn unavailable(error: Error) -> ApiError {
 
 impl Sessions {
     fn contribution_of(&self, run: SessionRun) -> Result<(Setting, Box<Contribution>), ApiError> {
-        let (session, _) = self.current_run(run)?;
+        let (session, _) = self.committing_run(run)?;
         let read = |state: &State| {
             Some((
                 crate::forges::setting(state, &session.project)?,
@@ -73,7 +73,7 @@ impl Sessions {
     pub(super) async fn commit_rules(&self, run: SessionRun) -> Result<Vec<u8>, ApiError> {
         // The leader may just have refused a rewrite, or given a live session its pull request.
         self.raft.linearize().await?;
-        let (session, _) = self.current_run(run)?;
+        let (session, _) = self.committing_run(run)?;
         let mut rules = match session.spec.publishing() {
             Some(_) => self.rules_of_contribution(run).await?,
             None => CommitRules::default(),

@@ -90,6 +90,23 @@ impl Sessions {
         })
     }
 
+    /// Like [`Self::current_run`], but also accepts the last run of a resting session with an open pull request, which its host
+    /// may have been asked to commit (rule G2).
+    pub(super) fn committing_run(&self, run: SessionRun) -> Result<(SessionRecord, Actor), Rejected> {
+        let resting = self.raft.read(|state| {
+            let session = state.session(run.session)?;
+            let point = session.resume_point?;
+            let may_commit = (point.host, point.epoch) == (run.host, run.epoch)
+                && session.owning_runner(state).is_none()
+                && state.contribution_of(session)?.is_continued_by(session.id);
+            may_commit.then(|| (session.clone(), session.person(state).clone()))
+        });
+        match resting {
+            Some(found) => Ok(found),
+            None => self.current_run(run),
+        }
+    }
+
     /// Determines where the previous journal ends. Returns `None` if the session has no earlier journal. An `Unavailable` error
     /// tells the host to retry.
     async fn find_previous_end(

@@ -21,7 +21,7 @@ const OUTPUT_BYTES_MAX: usize = 8 << 10;
 impl Sessions {
     /// The host is given the login only if it will send that to the forge, and not to a repository that the project had earlier.
     pub(super) async fn forge_login(&self, run: SessionRun) -> Result<Option<v1::GitLogin>, ApiError> {
-        let (session, _) = self.current_run(run)?;
+        let (session, _) = self.committing_run(run)?;
         let merged = self.raft.read(|state| super::merged::merged_pull(state, &session));
         let SessionRecord { project, spec, .. } = session;
         let present = self.raft.read(|state| Some(state.project(&project)?.repository.as_ref()?.url.clone()));
@@ -52,7 +52,7 @@ impl Sessions {
         Some(Remote { url, login: (!token.is_empty()).then_some((username, token)), ..Remote::default() })
     }
 
-    /// Has the host of a live session commit, merge and store its tree. Returns the exit code and the output.
+    /// Has the session's host commit, merge and store its tree, without a run. Returns the exit code and the output.
     pub(crate) async fn commit_tree(
         &self,
         session: &SessionRecord,

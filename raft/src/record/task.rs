@@ -94,7 +94,7 @@ message!(Change as SessionChange {
 message!(Revision as Revision { checkpoint, tree, base });
 message!(CheckRunSpec as CheckRunSpec { task, revision, excuses_base, is_committed });
 message!(CheckRun as CheckRun { session, runner, revision, verdict });
-message!(Verdict as CheckVerdict { commands, checks, report, warnings, assessment });
+message!(Verdict as CheckVerdict { commands, checks, report, warnings, assessment, edited_tests });
 message!(Warning as Warning { id, kind, text });
 
 impl Stored for ChangeAction {

@@ -21,6 +21,8 @@ pub(super) const INCOMING: &str = "refs/stratavore/incoming";
 
 /// HEAD from before a merge, for as long as git writes files. All work is committed then.
 const BEFORE_MERGE: &str = "refs/stratavore/before-merge";
+/// The beginning of the note about the session's edits that a merge has dropped.
+pub(super) const OVERRULED: &str = "your changes to";
 /// For one carried pattern. Each rule slows git down, and the leader looks for carried files too.
 const RULES_MAX: usize = 500;
 
@@ -184,7 +186,7 @@ impl Branch<'_> {
             });
             if !overruled.is_empty() {
                 notes.push(format!(
-                    "your changes to {} conflicted with a person's, and were dropped",
+                    "{OVERRULED} {} conflicted with a person's, and were dropped",
                     names(&overruled)
                 ));
             }

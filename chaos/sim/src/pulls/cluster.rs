@@ -60,6 +60,7 @@ impl World {
                 name: format!("issue-{}", contribution.status.issue),
                 is_sandboxed: true,
                 has_model: true,
+                can_be_committed_at_rest: true,
                 ..Session::default()
             };
             contribution.status.branch = format!("stratavore/{}", facts.name);
@@ -236,8 +237,21 @@ impl Cluster for Leader {
         unreachable!("sessions outlive a restore here")
     }
 
-    async fn commit_tree(&self, _: &Contribution, _: bool) -> Result<Option<String>> {
-        unreachable!("no session is idle here")
+    async fn commit_tree(&self, contribution: &Contribution, _: bool) -> Result<Option<String>> {
+        self.git().await?;
+        let merge = format!("c{}", self.world.next_id());
+        let [own, mut theirs] = self.commits(contribution);
+        theirs.retain(|commit| !own.contains(commit));
+        if let Some(at) = index_of(contribution).filter(|_| !theirs.is_empty()) {
+            let mut state = self.world.state();
+            let conversation = &mut state.conversations[at];
+            if conversation.facts.is_live {
+                return Err(Failure::Transient("the session is working".into()));
+            }
+            conversation.commits.extend(theirs.into_iter().chain([merge]));
+        }
+        // The answer can be lost after the merge.
+        self.git().await.map(|()| None)
     }
 
     async fn examine(&self, contribution: &Contribution, _: Target) -> Result<Examination> {

@@ -1,8 +1,10 @@
 //! Checks need neither a conversation, a model key nor a budget (rules G8 and G9).
 
+use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::sessions::TIMEOUT;
 
-use super::changes::{GIT, checked_farm, push_to_main};
+use super::changes::{GIT, checked_farm, push_to_main, states};
 use crate::roles::words;
 
 /// Returns how many requests the model has got so far.
@@ -44,6 +46,78 @@ fn g9_any_turn_is_checked_and_updated_without_a_key_or_a_budget() {
 }
 
 #[test]
+fn g9_a_check_decides_the_result_of_edited_files_without_a_run_of_the_task() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--name", "fix", "run: echo BAD >src/new"]).exits(10);
+    let runner = farm.session("fix")["runner"].clone();
+
+    farm.beside("fix", "echo mended >src/new");
+    let shown = farm.cli(&words("sessions check fix")).ok().stdout;
+    assert!(shown.contains("fix: succeeded") && shown.contains("passed: sh check"), "{shown}");
+    assert_eq!(farm.session("fix")["state"], "resting");
+    farm.cli(&[
+        "launch",
+        "web",
+        "-d",
+        "--unattended",
+        "--name",
+        "next",
+        "--after",
+        "fix",
+        "--task",
+        "run: touch src/next",
+    ])
+    .ok();
+    farm.line("wait next --propagate-exit");
+    assert_eq!(farm.beside("next", "cat src/new"), "mended\n");
+
+    farm.beside("fix", "echo BAD again >src/new");
+    farm.line("sessions check fix -d");
+    farm.cli(&words("wait fix --propagate-exit")).exits(10);
+    let session = farm.session("fix");
+    assert_eq!((&session["runner"], &session["change"]["checks"]), (&runner, &"failed".into()), "{session}");
+}
+
+#[test]
+fn g2_a_resting_task_is_committed_and_merged_without_a_run_until_the_model_is_needed() {
+    let farm = checked_farm();
+    let hook =
+        "printf '#!/bin/sh\\necho Hooked >>$1\\n' >.git/hooks/commit-msg; chmod +x .git/hooks/commit-msg";
+    let task = format!("run: echo 9-5 >src/hours; {}", states("Show the hours", "Adds them."));
+    farm.cli(&["run", "--name", "hours", &task]).ok();
+    farm.beside("hours", hook);
+    let runner = || farm.session("hours")["runner"].clone();
+    let before = (runner(), farm.stub.requests().len());
+
+    farm.line("pr hours");
+    let pull = farm.await_ready("hours");
+    farm.await_evidence(&pull, "success", "Passes from scratch: yes");
+    let message =
+        farm.laptop(&format!("git fetch -q origin {}; git log --format=%B main..FETCH_HEAD", pull.branch));
+    assert!(message.starts_with("Show the hours\n") && message.contains("Hooked"), "{message}");
+
+    farm.repo.commit("writer", &pull.branch, "Add the days", &[("src/days", "Monday\n")]);
+    farm.await_evidence(&pull, "pending", "no evidence for this commit");
+    farm.repo.comment("writer", pull.number, "@bot retry");
+    farm.await_evidence(&pull, "success", "Passes from scratch: yes");
+    farm.await_ready("hours");
+    assert_eq!(farm.beside("hours", "cat src/days; git status --porcelain"), "Monday\n");
+    assert_eq!((runner(), farm.stub.requests().len()), before);
+    farm.cli(&words("rewind hours --to 1")).refused(5, &["would undo their edits"]);
+
+    // A failure on the host's commit is new work for the model.
+    farm.stub.teach("src/typo:BAD", "run: echo good >src/typo");
+    farm.beside("hours", "echo BAD >src/typo");
+    farm.cli(&words("pr hours -d")).ok();
+    eventually_true("the repair", TIMEOUT, || runner() != before.0);
+    farm.await_ready("hours");
+    assert_eq!(
+        farm.laptop(&format!("git fetch -q origin {}; git show FETCH_HEAD:src/typo", pull.branch)),
+        "good\n"
+    );
+}
+
+#[test]
 fn g9_a_pull_request_is_checked_and_published_when_its_budget_is_spent() {
     let farm = checked_farm();
     for name in ["loose", "good", "bad"] {
@@ -51,7 +125,8 @@ fn g9_a_pull_request_is_checked_and_published_when_its_budget_is_spent() {
     }
     let requests = take_away_the_model(&farm);
 
-    // The session itself has to commit these files.
+    let runners = || ["loose", "good", "bad"].map(|name| farm.session(name)["runner"].clone());
+    let before = runners();
     farm.beside("loose", "echo two >>src/loose");
     farm.line("pr loose");
     farm.await_ready("loose");
@@ -59,8 +134,6 @@ fn g9_a_pull_request_is_checked_and_published_when_its_budget_is_spent() {
     for (name, line) in [("good", "two"), ("bad", "BAD")] {
         farm.beside(name, &format!("echo {line} >>src/{name}; git add -A; {GIT} commit -qm 'Add a line'"));
     }
-    let runners = || ["good", "bad"].map(|name| farm.session(name)["runner"].clone());
-    let before = runners();
     farm.line("pr good");
     let pull = farm.await_ready("good");
     assert!(pull.body.contains("`sh check`: passed"), "{pull:?}");

@@ -2,7 +2,9 @@ use super::*;
 use crate::command::{DeleteSession, SetBudget};
 use crate::lab::{HOST_FEATURES, Lab, lab_at_cluster_version};
 use crate::session::JournalPosition;
+use crate::session::assessment::{Conclusion, Evidence};
 use crate::session::change::{Change, ChangeAction};
+use crate::session::checks::CheckResult;
 use crate::spending::{Action, Period, Unit, Window};
 use crate::{Command, Exit, HostId, Isolation, Reply, RunnerState};
 
@@ -244,6 +246,127 @@ fn g9_a_failure_outlasts_other_runs_until_it_is_accepted_or_the_session_checks_a
     let report = Some(CheckReport { state: "passed".into(), ..CheckReport::default() });
     scene.end(TASK, 0, Box::new(Change { report, ..*change("t", "b", "c", CheckStatus::Passed) }));
     assert_eq!(scene.shown(), (CheckStatus::Passed, Some(Outcome::Succeeded)));
+}
+
+impl Scene {
+    /// Its host reports other files, or another commit of the same ones, while it rests.
+    fn edit(&mut self, checkpoint: &str, change: Box<Change>) {
+        let summary =
+            Summary { checkpoint: checkpoint.into(), change: Some(change), ..self.task().summary.clone() };
+        self.lab.store_task_with(TASK, |stored| *stored = summary);
+    }
+
+    /// Its last run has ended with `code`, and its files have become the tree "edited" since.
+    fn edited_after(code: i32, failed_command: &str, warning: Option<&str>) -> Self {
+        let mut scene = Self::new(11, CheckStatus::Passed);
+        let status = if code == 10 { CheckStatus::Failed } else { CheckStatus::Passed };
+        let result = CheckResult { command: failed_command.into(), ..CheckResult::default() };
+        let report =
+            CheckReport { state: status.as_str().into(), results: vec![result], ..CheckReport::default() };
+        let report = Some(report);
+        scene.resume(None).unwrap();
+        scene.end(TASK, code, Box::new(Change { report: report.clone(), ..*change("t", "b", "c", status) }));
+        let warnings =
+            Vec::from_iter(warning.map(|kind| Warning { kind: kind.into(), ..Warning::default() }));
+        scene.edit(
+            "new",
+            Box::new(Change { report, warnings, ..*change("edited", "b", "c", CheckStatus::Outdated) }),
+        );
+        scene
+    }
+
+    fn handed(&self) -> Option<String> {
+        self.task().result(&self.lab.state)?.handed_checkpoint().cloned()
+    }
+}
+
+#[test]
+fn g9_a_check_run_serves_only_where_it_comes_to_the_sessions_result() {
+    for (code, failed_command, warning, can_serve) in [
+        (0, "", None, true),
+        (10, "make test", None, true),
+        (0, "", Some(LOST_WORK), true),
+        (0, "", Some("vanished_test"), false),
+        (10, "git merge", None, false),
+        (1, "", None, false),
+    ] {
+        let scene = Scene::edited_after(code, failed_command, warning);
+        let serves = scene.task().can_be_rechecked_by_check_run(&scene.lab.state);
+        assert_eq!(serves, can_serve, "{code} {failed_command} {warning:?}");
+    }
+    for (version, own, can_serve) in
+        [(11, CheckStatus::Passed, true), (11, CheckStatus::Failed, false), (10, CheckStatus::Passed, false)]
+    {
+        let scene = Scene::new(version, own);
+        assert_eq!(
+            scene.task().can_be_rechecked_by_check_run(&scene.lab.state),
+            can_serve,
+            "{version} {own:?}"
+        );
+    }
+}
+
+#[test]
+fn g9_a_verdict_on_edited_files_decides_the_result_of_a_run_that_ended_in_order() {
+    use CheckStatus::{Failed, Passed};
+    for (code, failed_command, found, outcome, is_handed_on) in [
+        (0, "", Passed, Outcome::Succeeded, true),
+        (0, "", Failed, Outcome::ChecksFailed, true),
+        (10, "make test", Passed, Outcome::Succeeded, true),
+        (10, "make test", Failed, Outcome::ChecksFailed, true),
+        (10, "git merge", Passed, Outcome::ChecksFailed, false),
+        (1, "", Passed, Outcome::Failed, false),
+    ] {
+        let mut scene = Scene::edited_after(code, failed_command, None);
+        scene.check("edited", found);
+        let case = format!("{code} {failed_command} {found:?}");
+        assert_eq!(scene.shown(), (found, Some(outcome)), "{case}");
+        assert_eq!(scene.handed().as_deref() == Some("new"), is_handed_on, "{case}");
+        assert_eq!(scene.task().is_mended(), code == 10 && outcome == Outcome::Succeeded, "{case}");
+    }
+}
+
+#[test]
+fn g9_a_verdict_decides_nothing_about_a_task_that_has_moved_on() {
+    let mut scene = Scene::edited_after(10, "make test", None);
+    let name = scene.start("edited", "b").unwrap();
+    scene.edit("newer", change("edited again", "b", "c", CheckStatus::Outdated));
+    scene.end(&name, 0, change("edited", "b", "c", CheckStatus::Passed));
+    assert_eq!(scene.shown(), (CheckStatus::Outdated, Some(Outcome::ChecksFailed)));
+
+    let name = scene.start("edited again", "b").unwrap();
+    scene.resume(None).unwrap();
+    scene.end(&name, 0, change("edited again", "b", "c", CheckStatus::Passed));
+    assert_eq!(scene.shown().1, None);
+    scene.end(TASK, 10, change("broken", "b", "c", CheckStatus::Failed));
+    assert_eq!(scene.shown().0, CheckStatus::Failed);
+    assert!(!scene.shown().1.unwrap().is_success());
+}
+
+#[test]
+fn a_result_follows_a_commit_of_its_files_but_no_edit() {
+    for (version, tree, follows) in [(11, "t", true), (11, "edited", false), (10, "t", false)] {
+        let mut scene = Scene::new(version, CheckStatus::Passed);
+        scene.edit("new", change(tree, "b", "c", CheckStatus::Passed));
+        assert_eq!(scene.handed().as_deref() == Some("new"), follows, "{version} {tree}");
+    }
+}
+
+#[test]
+fn g8_a_later_pass_keeps_the_evidence_for_the_commit_and_a_failure_does_not() {
+    let holds = Conclusion { holds: Some(true), ..Conclusion::default() };
+    let evidence = Some(Evidence { change: holds, ..Evidence::default() });
+    let earlier = Assessment { commit: Some("head".into()), evidence, ..Assessment::default() };
+    for (status, commit, expected) in [
+        (CheckStatus::Passed, None, Some("head")),
+        (CheckStatus::Passed, Some("amended"), Some("amended")),
+        (CheckStatus::Failed, None, None),
+    ] {
+        let assessment = Some(Assessment { commit: commit.map(String::from), ..Assessment::default() });
+        let mut verdict = Verdict { checks: status.as_str().into(), assessment, ..Verdict::default() };
+        verdict.keep_from(&earlier);
+        assert_eq!(verdict.assessment.unwrap().commit.as_deref(), expected, "{status:?}");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::contribution::Contribution;
 use crate::facts::{Activity, Session, Turn};
 use crate::messages::for_forge;
 use crate::readiness::PushedChecks;
+use crate::resting::RestingCommit;
 use crate::results::Outcome;
 
 #[derive(Debug, Default)]
@@ -138,6 +139,18 @@ async fn why_not_to_author(
     })
 }
 
+/// Whatever keeps the host from committing, such as a conflict, a hook or its own loss, a run of the session can deal with.
+async fn commit_at_rest(cluster: &impl Cluster, contribution: &Contribution, session: &Session) -> Outcome {
+    let merges_base = false;
+    if contribution.may_commit_at_rest(session)
+        && cluster.commit_tree(contribution, merges_base).await == Ok(None)
+    {
+        Outcome::Committed
+    } else {
+        Outcome::Unfit
+    }
+}
+
 /// Fills in `turn` once the session has said all, and brings the checks of a live `session` up to date.
 async fn attempt(
     project: &Project<'_, impl Cluster>,
@@ -152,6 +165,12 @@ async fn attempt(
     }
     if session.activity == Activity::Unstored {
         // The next run finds out what is missing, and tells the model.
+        return Ok(Outcome::Unfit);
+    }
+    if contribution.notes.resting_commit == Some(RestingCommit::Due) && !session.is_live {
+        return Ok(commit_at_rest(cluster, contribution, session).await);
+    }
+    if contribution.needs_run_after_commit(session) {
         return Ok(Outcome::Unfit);
     }
     if session.is_live

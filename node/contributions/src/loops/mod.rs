@@ -63,7 +63,7 @@ pub trait Cluster: Sync {
     fn record(&self, poll: RecordPoll) -> impl Future<Output = Result<()>> + Send;
     /// Gives the contribution's session its row back, if the store has it.
     fn find_session(&self, contribution: &Contribution) -> impl Future<Output = Result<()>> + Send;
-    /// Has the host of a live session commit, merge and store its tree. Returns the conflicts that are left, if any.
+    /// Has the session's host commit, merge and store its tree, without a run. Returns the conflicts that are left, if any.
     fn commit_tree(
         &self,
         contribution: &Contribution,

@@ -6,6 +6,7 @@ mod evidence;
 mod plans;
 mod readiness;
 mod reports;
+mod resting;
 mod revisions;
 mod sequences;
 mod texts;

@@ -109,7 +109,9 @@ fn revision() -> Revision {
 
 fn check_run() -> CheckRun {
     let Change { commands, checks, report, warnings, .. } = *change();
-    let verdict = Verdict { commands, checks, report, warnings, assessment: Some(Default::default()) };
+    let edited_tests = vec!["tests/a.rs".into()];
+    let assessment = Some(Default::default());
+    let verdict = Verdict { commands, checks, report, warnings, assessment, edited_tests };
     let runner = model::RunnerId::from_random(Default::default());
     CheckRun { session: SESSION_ID, runner, revision: revision(), verdict: Some(Box::new(verdict)) }
 }
