@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::core::task_report::Expectations;
-use super::core::{Action, Collected, Event, Look, Process, Run, Settings};
+use super::core::{Action, Collected, Entry, Event, Look, Process, Run, Settings};
 use super::egress::RecordedTraffic;
 use super::journal::{Journal, redact, redact_record};
 use super::manage::runner_state;
@@ -277,9 +277,7 @@ impl SessionRun {
     async fn perform(self: &Arc<Self>, action: Action) -> Result<(), Error> {
         match action {
             Action::Look => self.look().await?,
-            Action::Write(entry) => {
-                self.with_journal(|_, journal| journal.append(journal.records_for(entry))).await?
-            }
+            Action::Write(entry) => self.with_journal(|run, journal| run.write_entry(journal, entry)).await?,
             // These two tell the core their outcome themselves.
             Action::Upload => drop(self.upload_journal().await),
             Action::Checkpoint { reason, resends } => Box::pin(self.store(reason, resends)).await,
@@ -318,6 +316,16 @@ impl SessionRun {
             Ok(result?)
         })
         .await
+    }
+
+    fn write_entry(&self, journal: &mut Journal, entry: Entry) -> std::io::Result<()> {
+        let is_end = matches!(entry, Entry::End { .. });
+        let records = journal.records_for(entry);
+        if is_end && !records.is_empty() {
+            let stop = self.core.lock().describe_stop();
+            journal.queue([Record::Stop(stop.into())]);
+        }
+        journal.append(records)
     }
 
     fn new_facts(&self, journal: &Journal) -> Option<Event> {

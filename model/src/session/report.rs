@@ -43,6 +43,8 @@ pub struct TaskReport {
     pub setup_edits: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub discarded: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub interruptions: Vec<String>,
 }
 
 impl TaskReport {
@@ -67,6 +69,7 @@ impl TaskReport {
             &mut self.setup_failure,
             &mut self.setup_edits,
             &mut self.discarded,
+            &mut self.interruptions,
         ] {
             if list.len() > ENTRIES_MAX {
                 let rest = list.split_off(ENTRIES_MAX);
@@ -101,6 +104,7 @@ impl TaskReport {
         .filter(|(_, list)| !list.is_empty())
         .map(|(what, list)| format!("{what}: {}", list.join(", ")))
         .chain(self.setup_failure.first().map(|what| format!("incomplete setup: {what}")))
+        .chain(self.interruptions.iter().cloned())
     }
 }
 

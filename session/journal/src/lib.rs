@@ -21,7 +21,7 @@ pub mod trees;
 
 pub use record::{
     Begin, CheckResult, CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource,
-    Pinned, Point, Predecessor, Record, Strays, Terms, Totals, Traffic, Verdict, searchable,
+    Pinned, Point, Predecessor, Record, Stop, Strays, Terms, Totals, Traffic, Verdict, searchable,
 };
 pub use remote::{Remote, RemoteError};
 pub use stratavore_checkpoint::{History, Pack};

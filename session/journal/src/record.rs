@@ -46,6 +46,8 @@ pub enum Record {
         cut: bool,
         by_itself: bool,
     },
+    /// Comes before `Ending`.
+    Stop(Box<Stop>),
     /// Comes before `End`, and says more about it. `FilesStored` follows if nothing goes wrong.
     Ending(Ending),
     /// Whether the newest checkpoint has the files as they are after the end. A command in the tree can undo that.
@@ -331,6 +333,20 @@ pub struct Ending {
     pub code: Option<i32>,
     /// It was stopped while it waited for a person's answer.
     pub was_asking: bool,
+}
+
+/// What has ended a run.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Stop {
+    /// The reason of the runner's exit, or [`Self::DRAIN`]. Empty if it is unknown.
+    pub reason: String,
+    /// The ids of the tool calls that were still waiting to begin.
+    pub held_calls: Vec<String>,
+}
+
+impl Stop {
+    pub const DRAIN: &str = "drain";
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,12 +6,13 @@ use stratavore_checkpoint::{Checkpoint, TestChanges};
 use stratavore_journal::assessment::{Assessment, Opinion};
 use stratavore_journal::change::Event;
 use stratavore_journal::{
-    CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource, Pinned, Record,
+    CheckpointReason, CheckpointRecord, Ending, Handover, MessageRecord, MessageSource, Pinned, Record, Stop,
     Strays, Terms, Totals, Verdict,
 };
 use stratavore_proto::v1::{SessionSummary, TaskReport};
 
 use super::chain::Chain;
+use super::interruption::{Interruption, InterruptionLog};
 use super::{ChangeLog, Messages};
 
 #[derive(Debug, Clone)]
@@ -67,6 +68,7 @@ pub struct History {
     /// The tests of `verdict` are recorded.
     pub has_test_list: bool,
     pub change: ChangeLog,
+    pub(super) interruptions: InterruptionLog,
     /// The run whose journal is being read.
     run: PreviousRun,
     is_run_prepared: bool,
@@ -86,6 +88,9 @@ pub struct PreviousRun {
     pub exited_by_itself: bool,
     /// `None` also if the journal's end does not name it.
     pub ending: Option<Ending>,
+    /// `None` likewise.
+    pub stop: Option<Stop>,
+    pub(super) interruption: Option<Interruption>,
     pub are_files_stored: bool,
     /// False if the journal is of a format without records of messages.
     pub records_messages: bool,
@@ -166,6 +171,7 @@ impl History {
             rounds_used: 0,
             has_test_list: false,
             change: ChangeLog::default(),
+            interruptions: InterruptionLog::default(),
             run: PreviousRun::default(),
             is_run_prepared: false,
             steps: 0,
@@ -175,6 +181,9 @@ impl History {
 
     /// Says that the following records are those of the journal of `epoch`.
     pub fn begin_journal(&mut self, epoch: u64) {
+        if self.is_run_prepared && self.run.stopped_within_turn.is_none() {
+            self.note_interruption();
+        }
         let ended = std::mem::replace(&mut self.run, PreviousRun { epoch, ..PreviousRun::default() });
         if std::mem::take(&mut self.is_run_prepared) {
             self.previous_run = Some(ended);
@@ -216,9 +225,11 @@ impl History {
             Record::Totals(_) => self.is_run_prepared = self.run.epoch > 0,
             Record::Message(message) => self.add_message(message),
             Record::Delivered(id) => self.messages.mark_delivered(id),
+            Record::Stop(stop) => self.run.stop = Some(*stop),
             Record::Ending(ending) => self.run.ending = Some(ending),
             Record::End { cut, by_itself } => {
-                (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself)
+                (self.run.stopped_within_turn, self.run.exited_by_itself) = (Some(cut), by_itself);
+                self.note_interruption();
             }
             Record::FilesStored(are_stored) => self.run.are_files_stored = are_stored,
             Record::Opened(_) => {
@@ -258,6 +269,14 @@ impl History {
                 _ => {}
             },
             Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
+        }
+    }
+
+    /// Call it when the journal of the current run has no more lines.
+    fn note_interruption(&mut self) {
+        self.run.interruption = Interruption::of(&self.run, &self.reader);
+        if let Some(interruption) = &self.run.interruption {
+            self.interruptions.add(interruption);
         }
     }
 

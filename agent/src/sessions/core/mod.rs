@@ -21,6 +21,7 @@ mod feedback;
 mod fresh;
 pub(super) mod gaps;
 mod history;
+mod interruption;
 mod lost_steps;
 mod message_fetcher;
 mod messages;

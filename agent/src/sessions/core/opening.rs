@@ -232,6 +232,24 @@ impl Circumstances {
         ]
     }
 
+    /// What person and model are told about the tool calls that the end of the previous run has stopped.
+    fn interruption(&self, history: &History) -> Vec<Record> {
+        let Some(run) = &history.previous_run else { return Vec::new() };
+        let Some(interruption) = &run.interruption else { return Vec::new() };
+        let mut records = Vec::from_iter(interruption.remarks().into_iter().map(note));
+        // After a host's death, the notice of the loss lists the calls without a result.
+        let is_in_loss =
+            run.stopped_within_turn.is_none() && !self.is_same_tree && LostSteps::of(history).is_some();
+        if let Some(text) = interruption.notice().filter(|_| !is_in_loss) {
+            records.push(self.own_message(
+                "interrupted",
+                MessageSource::Hint,
+                format!("{NOTICE_MARK}{text}"),
+            ));
+        }
+        records
+    }
+
     /// The call with which the run fetches the messages that it begins with.
     #[must_use]
     pub fn mail_call(&self, history: &History) -> MailCall {
@@ -261,7 +279,8 @@ impl Circumstances {
         let coming: Vec<_> =
             given.iter().chain(&launch_message).map(|message| &message.id).chain(waiting).collect();
         let repetition = self.repetition(history, &coming);
-        opening.write(history, [Record::Opened(true)]);
+        let interruption = self.interruption(history);
+        opening.write(history, [Record::Opened(true)].into_iter().chain(interruption));
         if self.launch_message.is_some()
             && launch_message.is_none()
             && !history.messages.is_delivered(&self.runner)

@@ -7,11 +7,12 @@ use std::collections::BTreeMap;
 
 use stratavore_adapter::Mode;
 use stratavore_adapter::mail::Wants;
-use stratavore_journal::{CheckpointReason, Ending};
+use stratavore_journal::{CheckpointReason, Ending, Stop};
 use stratavore_proto::SessionState;
+use stratavore_proto::v1::SessionSummary;
 use stratavore_proto::v1::mail_call::Take;
-use stratavore_proto::v1::{Exit, SessionSummary};
 
+use super::interruption::describe_failure;
 use super::message_fetcher::MessageFetcher;
 use super::progress::without_progress;
 use super::step_pace::StepPace;
@@ -497,6 +498,13 @@ impl Run {
         }
     }
 
+    /// The record of what has ended the program.
+    #[must_use]
+    pub fn describe_stop(&self) -> Stop {
+        let Process::Ended(Some(exit)) = &self.look.process else { return Stop::default() };
+        Stop { reason: exit.reason.clone(), ..Stop::default() }
+    }
+
     /// Says whether a turn was interrupted, so that the next run can continue it.
     fn end_entry(&self) -> Entry {
         let own_exit = match &self.look.process {
@@ -523,21 +531,4 @@ impl Run {
 
 fn problem_of(outcome: Result<(), String>) -> String {
     outcome.err().map(|error| format!("not stored: {error}")).unwrap_or_default()
-}
-
-/// How the process failed. `None` if it succeeded or was asked to stop.
-fn describe_failure(exit: &Exit) -> Option<String> {
-    match exit.reason.as_str() {
-        "exited" => exit.code.filter(|code| *code != 0).map(|code| format!("exited with {code}")),
-        "signaled" => exit.signal.map(|signal| format!("ended by signal {signal}")),
-        "oom" => Some("ran out of memory".into()),
-        "disk_limit" => Some(
-            "its tree, home, /tmp and Docker together passed the host's agent.session_disk_bytes; remove files with `exec`, then resume it"
-                .into(),
-        ),
-        "disk_full" => {
-            Some("the host's disk is full; make room there, for example with `exec`, then resume it".into())
-        }
-        _ => None,
-    }
 }

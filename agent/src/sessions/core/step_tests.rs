@@ -5,7 +5,7 @@ use stratavore_adapter::mail::Asking;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::change::{self, WarningKind};
-use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Record, Totals};
+use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Ending, Record, Stop, Totals};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::SessionSummary;
 
@@ -48,6 +48,16 @@ fn checkpoint(history: &mut History, why: CheckpointReason) {
 
 /// Returns what the model is told.
 fn start_elsewhere(history: &mut History, epoch: u64) -> String {
+    start(history, epoch, Tree::Restored)
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Tree {
+    Same,
+    Restored,
+}
+
+fn start(history: &mut History, epoch: u64, tree: Tree) -> String {
     history.begin_journal(epoch);
     history.apply(Record::Begin(Begin { runner: "r".into(), ..Begin::default() }.into()));
     history.apply(change::Event::Run(change::Run { is_task: true, ..Default::default() }).into());
@@ -56,6 +66,7 @@ fn start_elsewhere(history: &mut History, epoch: u64) -> String {
         epoch,
         mode: Mode::Task,
         takes_messages: true,
+        is_same_tree: tree == Tree::Same,
         ..Default::default()
     };
     let opening = circumstances.open(history, Vec::new(), &[]);
@@ -141,6 +152,111 @@ fn s13_an_edit_that_the_checkpoint_withholds_is_lost_work() {
     history.apply(Record::SavedSteps(1));
     assert!(!start_elsewhere(&mut history, 2).contains("no later call"));
     assert!(lost_work(&history).unwrap().ends_with("leaves out dump.sql (too large)"));
+}
+
+/// Writes what Claude Code writes when it gets SIGINT during a call.
+fn abort(history: &mut History, step: u64) {
+    let text = "The user doesn't want to proceed with this tool use. The tool use was rejected";
+    let result =
+        json!({"type": "tool_result", "tool_use_id": step.to_string(), "content": text, "is_error": true});
+    write(history, "user", result);
+    write(history, "user", json!({"type": "text", "text": "[Request interrupted by user for tool use]"}));
+}
+
+fn end(history: &mut History, stop: Stop, ending: Ending) {
+    for record in
+        [Record::Stop(stop.into()), Record::Ending(ending), Record::End { cut: true, by_itself: false }]
+    {
+        history.apply(record);
+    }
+    checkpoint(history, CheckpointReason::End);
+    history.apply(Record::FilesStored(true));
+}
+
+fn interruptions(history: &History) -> Vec<String> {
+    history.facts(1).task.interruptions
+}
+
+#[test]
+fn s15_a_call_that_was_cut_short_is_named_to_the_model_and_in_the_result_whatever_stopped_it() {
+    let stops = [
+        (Some(Stop::DRAIN), "its host was drained"),
+        (Some("killed"), "the session was stopped"),
+        (Some("restarted"), "moved or restarted"),
+        (Some("lease_expired"), "lost contact with the cluster"),
+        (Some("max_runtime"), "its time limit"),
+        (Some("parked"), "a budget"),
+        (Some("memory_pressure"), "memory ran short"),
+        (Some("host_shutdown"), "shut down"),
+        (Some("of_a_later_release"), "the session was stopped"),
+        (None, "stopped responding"),
+    ];
+    // A program that gets SIGKILL writes no result.
+    let cases = [(Tree::Same, true), (Tree::Same, false), (Tree::Restored, true), (Tree::Restored, false)];
+    for ((reason, cause), (tree, writes_result)) in
+        stops.into_iter().flat_map(|stop| cases.map(|case| (stop, case)))
+    {
+        let mut history = new_task();
+        take_step(&mut history, 1);
+        checkpoint(&mut history, CheckpointReason::Work);
+        call(&mut history, 2);
+        let is_named = |history: &History| {
+            let mut remarks = interruptions(history);
+            remarks.retain(|remark| remark.contains("echo"));
+            matches!(&remarks[..], [only] if only.starts_with("`Bash: echo 2` was cut short") && only.contains(cause))
+        };
+        if let Some(reason) = reason {
+            if writes_result {
+                abort(&mut history, 2);
+            }
+            end(&mut history, Stop { reason: reason.into(), ..Stop::default() }, Ending::default());
+            assert!(is_named(&history), "the result of a task that stays stopped: {reason}");
+        }
+        let told = start(&mut history, 2, tree);
+        assert_eq!(told.matches("- Bash: echo 2").count(), 1, "{reason:?} {tree:?}: {told}");
+        assert!(told.contains(cause) && !told.contains("echo 1"), "{told}");
+        assert!(reason.is_none() || told.contains("nobody refused"), "{told}");
+
+        assert!(!start(&mut history, 3, tree).contains("echo"));
+        write(&mut history, "assistant", json!({"type": "text", "text": "Done."}));
+        assert!(is_named(&history), "{reason:?} {tree:?}: {:?}", interruptions(&history));
+    }
+}
+
+#[test]
+fn s15_a_call_that_had_not_begun_is_corrected_for_the_model_and_a_finished_one_is_not_named() {
+    let drain = |held: &str| Stop { reason: Stop::DRAIN.into(), held_calls: vec![held.into()] };
+    for (stop, was_asking, has_finished) in
+        [(drain("1"), false, false), (drain(""), true, false), (drain(""), false, true)]
+    {
+        let mut history = new_task();
+        if has_finished {
+            take_step(&mut history, 1);
+        } else {
+            call(&mut history, 1);
+            abort(&mut history, 1);
+        }
+        end(&mut history, stop, Ending { code: None, was_asking });
+        let told = start_elsewhere(&mut history, 2);
+        assert_eq!(told.contains("if you still need them:\n- Bash: echo 1"), !has_finished, "{told}");
+        assert!(!told.contains("cut short"), "{told}");
+        assert_eq!(interruptions(&history), ["it had to move, because its host was drained"]);
+    }
+}
+
+#[test]
+fn s15_a_result_names_the_last_interruptions_and_counts_the_others() {
+    let mut history = new_task();
+    for step in 1..=9 {
+        call(&mut history, step);
+        end(&mut history, Stop::default(), Ending::default());
+        start(&mut history, step + 1, Tree::Same);
+    }
+    let remarks = interruptions(&history);
+    assert!(
+        remarks[0].contains("(2 more)") && remarks[1].contains("echo 3") && remarks[7].contains("echo 9"),
+        "{remarks:?}"
+    );
 }
 
 /// Plays a minute with a step every two seconds. Returns how many checkpoints and reports it took.

@@ -55,6 +55,7 @@ pub(super) fn of_history(history: &History) -> TaskReport {
         ignored: history.strays.ignored.clone(),
         setup_edits: history.strays.setup_edits.clone(),
         discarded: history.discarded.clone(),
+        interruptions: history.interruptions.remarks(),
         by_products: history.test_changes.by_products,
         withheld_from_start: withheld_from_start(history).unwrap_or(0),
         rewritten: history.verdict.rewritten.clone(),
