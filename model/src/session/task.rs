@@ -259,3 +259,6 @@ impl SessionRecord {
         ids.filter_map(|id| state.contribution(id))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,6 +4,7 @@
 mod acp;
 mod mcp;
 pub(crate) mod peer;
+mod publishing;
 mod refusals;
 mod runner;
 mod tasks;

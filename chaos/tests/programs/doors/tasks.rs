@@ -205,6 +205,7 @@ fn settings(session: &Value) -> Value {
 
 fn status(session: &Value) -> Value {
     let status = json!({
+        "request": session["request"],
         "stage": session["stage"],
         "reason": session["status_reason"],
         "next": session["next"],
@@ -264,6 +265,7 @@ fn every_interface_starts_and_continues_the_same_task() {
         (&json!("succeeded"), &json!(true))
     );
     assert!(scene.prompts("by-page").concat().contains(MESSAGE));
+    assert_eq!(status(expected)["request"], PROMPT);
     for (way, earlier) in ways.iter().zip(&first_runs) {
         if way.next == Continue::Editor {
             let mut changed = differences(&settings(&scene.session(way.name)), &settings(expected));
@@ -297,5 +299,23 @@ fn without_a_message_the_cli_and_the_page_tell_the_model_the_same() {
         let told = prompts.concat();
         assert!(told.contains("Continue the task."), "{told}");
         assert_eq!(told.contains("It has not succeeded"), is_told_why, "{told}");
+    }
+}
+
+#[test]
+fn every_interface_queues_a_message_for_a_task_that_has_yet_to_start() {
+    let scene = Scene::new();
+    scene.farm.cli(&words("hosts cordon host-0")).ok();
+    let ways = [("by-page", Continue::Page), ("by-run", Continue::Run), ("by-mcp", Continue::Mcp)];
+    for (name, next) in ways {
+        scene.start(name, Start::Page, PROMPT);
+        scene.go_on(name, next);
+        assert_eq!(scene.session(name)["waiting_messages"], 1, "{name}");
+    }
+    scene.farm.cli(&words("hosts uncordon host-0")).ok();
+    for (name, _) in ways {
+        let session = scene.ended(name, &Value::Null);
+        assert_eq!(status(&session)["outcome"], "succeeded", "{session}");
+        assert_eq!(scene.prompts(name), scene.prompts("by-page"), "{name}");
     }
 }

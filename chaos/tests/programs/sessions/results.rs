@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use stratavore_chaos::farm::{Plan, text};
+use stratavore_chaos::rest::Rest;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm};
 
 use crate::doors::peer::Peer;
@@ -80,10 +81,21 @@ fn w5_the_attempt_that_empties_the_test_loses_and_the_name_of_the_task_means_the
     farm.cli(&words("pull lost")).refused(3, &["none of the attempts"]);
     let shown = farm.cli(&words("sessions show lost")).ok().says(&["one of 2 attempts"]);
     assert!(shown.stdout.contains("needs_you (attempts_failed)"), "{shown}");
+    let api = Rest::certified(&farm, &farm.admin_context(), true);
     for (task, attempt) in [("part", "part-3"), ("lost", "lost-")] {
+        let name = text(&farm.session(task), "name");
+        assert!(name.starts_with(attempt), "{name}");
         let explained = farm.cli(&["explain", task]).ok();
-        assert!(explained.stdout.starts_with(attempt), "{explained}");
+        assert!(explained.stdout.starts_with(&name), "{explained}");
+        assert_eq!(api.get(&format!("sessions/{task}")).ok()["session"]["name"], name);
+        assert_eq!(api.get(&format!("runners/{task}/explanation")).ok()["runner"]["name"], name);
     }
+    // Only a call that reads takes an attempt which nobody has chosen.
+    let refusal = api.post("sessions/lost/publish", &json!({})).refused(404, "session_not_found");
+    assert!(refusal.contains("none of the attempts"), "{refusal}");
+    api.get("sessions/part/messages").ok();
+    api.post("rpc/DeleteSession", &json!({"session_id": "part"})).ok();
+    farm.cli(&words("sessions show part-3")).exits(3);
 }
 
 #[test]
