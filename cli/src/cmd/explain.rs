@@ -52,10 +52,9 @@ pub(crate) async fn run(app: &App, args: RunnerArg) -> Result<ExitCode> {
         Output::Json => json::print(&Object::new("Explanation", to_json(&answer)))?,
         Output::Table => view::print(&format_explanation(&answer))?,
     }
-    // If a host lacks the program that the runner needs, the scheduler's reason ends in the word "PATH".
-    let program_is_missing =
-        answer.hosts.iter().flat_map(|host| &host.reasons).any(|reason| reason.ends_with("PATH"));
-    answer.runner.iter().filter(|_| program_is_missing).for_each(print_install_hint);
+    if let Some(runner) = answer.runner.as_ref().filter(|_| answer.lacks_program) {
+        print_install_hint(runner);
+    }
     OK
 }
 
@@ -157,6 +156,7 @@ mod tests {
             }],
             queue_position: 2,
             advice: String::new(),
+            lacks_program: false,
         };
         let text = serde_json::to_string(&Object::new("Explanation", to_json(&answer))).unwrap();
         assert!(
@@ -186,6 +186,7 @@ mod tests {
             hosts: Vec::new(),
             queue_position: 2,
             advice: "for alpha: stratavore hosts uncordon alpha".to_owned(),
+            lacks_program: false,
         };
         insta::assert_snapshot!("pending_runner", format_explanation(&answer));
     }

@@ -2,8 +2,8 @@
 //! still waiting to start.
 
 use stratavore_model::runner::{RunnerRecord, RunnerState};
-use stratavore_model::session::session_of_runner;
 use stratavore_model::session::status::{Reason, Wait};
+use stratavore_model::session::{PROGRAM_FEATURE_PREFIX, session_of_runner};
 use stratavore_model::{Millis, State};
 use stratavore_proto::v1;
 use stratavore_scheduler::{Explanation, HostVerdict, View};
@@ -15,6 +15,11 @@ use crate::convert::status::{self, Subject};
 /// node's clock. The explanation uses the later of `now` and `state.now()`, the time in the replicated state.
 pub(crate) fn build_response(record: &RunnerRecord, state: &State, now: Millis) -> v1::ExplainRunnerResponse {
     let Explanation { summary, advice, hosts, queue_position } = explain(record, state, now);
+    let needs = record.spec.session.as_ref().map(|session| &session.needs);
+    let program = needs.filter(|feature| feature.starts_with(PROGRAM_FEATURE_PREFIX));
+    let mut unfit =
+        hosts.iter().filter(|verdict| !verdict.feasible).filter_map(|verdict| state.host(verdict.host));
+    let lacks_program = program.is_some_and(|program| unfit.any(|host| !host.features.contains(program)));
     let verdict_to_proto = |verdict: HostVerdict| v1::HostVerdict {
         host: verdict.name,
         feasible: verdict.feasible,
@@ -27,6 +32,7 @@ pub(crate) fn build_response(record: &RunnerRecord, state: &State, now: Millis) 
         advice,
         hosts: hosts.into_iter().map(verdict_to_proto).collect(),
         queue_position,
+        lacks_program,
     }
 }
 
