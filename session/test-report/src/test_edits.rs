@@ -16,6 +16,7 @@ use crate::{Test, TestFile};
 pub struct TestEdits {
     old: Side,
     new: Side,
+    has_unreadable_file: bool,
 }
 
 /// Those files before or after the change.
@@ -77,6 +78,11 @@ impl TestEdits {
         }
     }
 
+    /// Notes a changed file whose tests are not known.
+    pub const fn add_unreadable(&mut self) {
+        self.has_unreadable_file = true;
+    }
+
     /// Whether there are new tests, and all old ones are as they were.
     #[must_use]
     pub const fn only_adds_tests(&self) -> bool {
@@ -102,7 +108,7 @@ impl TestEdits {
                 let is_same = match (&old, &*new) {
                     (Some(old), Some(new)) => succeeds(old, new),
                     // Both names are generated, like those of parametrised cases.
-                    (None, None) => true,
+                    (None, None) => !self.has_unreadable_file,
                     _ => false,
                 };
                 if is_same {

@@ -62,20 +62,21 @@ impl<F: FnOnce() -> Vec<(String, String)>, G: FnOnce() -> TestEdits> Sources for
 }
 
 impl Steward<'_> {
-    /// A file that is too large or cannot be read is left out.
     fn read_test_edits(&self, top: &Path, changed: &BTreeSet<String>) -> TestEdits {
         let mut edits = TestEdits::default();
-        let Some(base) = self.any_branch().fork_point() else { return edits };
+        let base = self.base_files().or_else(|| self.any_branch().fork_point());
         let checks = self.work.all_checks();
         let may_have_tests =
             |path: &&String| path.ends_with(".rs") || stratavore_checkpoint::is_test(path, &checks);
         for path in changed.iter().filter(may_have_tests) {
             let file = top.join(path);
             let new = if file.exists() { read_source(&file) } else { Some(String::new()) };
-            let Some(new) = new else { continue };
-            let Ok(old) = Git(top).file(&base, path).map(Option::unwrap_or_default) else { continue };
-            if old.len() as u64 <= SOURCE_BYTES_MAX {
-                edits.add(path, &String::from_utf8_lossy(&old), &new);
+            let old = base.as_ref().and_then(|base| Git(top).file(base, path).ok());
+            match (old.map(Option::unwrap_or_default), new) {
+                (Some(old), Some(new)) if old.len() as u64 <= SOURCE_BYTES_MAX => {
+                    edits.add(path, &String::from_utf8_lossy(&old), &new);
+                }
+                _ => edits.add_unreadable(),
             }
         }
         edits

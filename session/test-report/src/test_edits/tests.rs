@@ -99,6 +99,9 @@ fn a_generated_name_pairs_only_with_another() {
     let added = format!("{}it('formats', () => format(1))\n", table(1));
     assert!(is_renamed(&edits_of(&[("a.test.js", &table(1), &table(2))]), "parses 1", "parses 2"));
     assert!(!is_renamed(&edits_of(&[("a.test.js", &table(2), &added)]), "parses 2", "formats"));
+    let mut unknown = TestEdits::default();
+    unknown.add_unreadable();
+    assert!(!is_renamed(&unknown, "parses 1", "parses 2"));
 }
 
 #[test]
