@@ -65,7 +65,7 @@ export function Channels() {
         <Table
           label="Your channels"
           columns={["Channel", "Tells of", "State", "Action"]}
-          rows={channels.map(({ name, destination, events, quiet_hours, state, failure, answers_failure, set_aside }) => [
+          rows={channels.map(({ name, destination, events, quiet_hours, state, ...delivery }) => [
             <div>
               {name}
               <p class="quiet">{destination}</p>
@@ -76,8 +76,8 @@ export function Channels() {
             </div>,
             <div>
               <Badge tone={state === "failing" ? "failed" : "resting"}>{state}</Badge>
-              <p class="quiet">{failure || answers_failure}</p>
-              {set_aside.map(({ title, answer }) => (
+              <p class="quiet">{delivery.failure || delivery.answers_failure}</p>
+              {delivery.set_aside.map(({ title, answer }) => (
                 <p class="quiet">
                   Set aside after {answer}: {title}
                 </p>
