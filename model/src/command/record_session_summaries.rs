@@ -3,7 +3,7 @@
 //!
 //! Only a summary of the session's newest epoch is stored. A summary of an earlier epoch comes from a host that went on working
 //! after the session had moved elsewhere. Such a summary only marks the session as having *side data*: saved work that was left
-//! behind when the session continued elsewhere.
+//! behind when the session continued elsewhere. The warning that a node has added about its late tool calls is kept too.
 
 use uuid::Uuid;
 
@@ -13,6 +13,7 @@ use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
 use crate::id::{Epoch, HostId};
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::session::{SessionRecord, SessionState, Summary, checks, require_session};
 
 /// A host's summary of one session, with the epoch that the summary describes.
@@ -56,6 +57,11 @@ impl RecordSessionSummaries {
         let Some(newest) = session.resume_point else { return };
         if note.epoch < newest.epoch {
             session.summary.has_side_data = true;
+            if !tx.state().has_old_rule(OldRule::LateCallsAreNotNamed)
+                && let Some(change) = &note.summary.truncated(tx.state()).change
+            {
+                session.task.keep_late_warning(change);
+            }
             return tx.put(session.into());
         }
         // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.

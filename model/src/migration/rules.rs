@@ -137,6 +137,8 @@ pub(crate) enum OldRule {
     FixedDefaultBranch,
     /// A launch from the project's repository does not change the amount of its file's budget.
     FixedRepositoryBudgets,
+    /// The tool calls that a replaced run reports late leave no warning.
+    LateCallsAreNotNamed,
     /// The choice among attempts ignores their warnings and their remaining failures.
     DoubtsAreNotRanked,
     /// A notification that its service refuses is never set aside.
@@ -213,6 +215,7 @@ impl OldRule {
             | Self::FixedRepositoryBudgets
             | Self::ChecksNeedModel
             | Self::RefusalsBlockChannels
+            | Self::LateCallsAreNotNamed
             | Self::DoubtsAreNotRanked => 11,
         };
         version < replaced_in

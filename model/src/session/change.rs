@@ -22,6 +22,10 @@ pub(super) const UNFINISHED: &str = "unfinished";
 pub(super) const LOST_WORK: &str = "lost_work";
 pub(super) const DETACHED_BASE: &str = "detached_base";
 
+/// Begins the id of the warning that a node adds to the summary of a run that was replaced.
+const LATE_PREFIX: &str = "late-";
+const LATE_WARNINGS_MAX: usize = 4;
+
 /// The API's message `SessionChange` describes the fields.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct Change {
@@ -65,6 +69,29 @@ pub enum ChangeAction {
     Check,
     Fetch { url: String, branch: Option<String> },
     Upload { branch: String, commit: String, pack: String },
+}
+
+impl Warning {
+    /// About the tool calls that the run with this journal made after the end of the conversation (rule S15).
+    #[must_use]
+    pub fn about_late_calls(journal_number: u64, text: String) -> Self {
+        Self { id: format!("{LATE_PREFIX}{journal_number:x}"), kind: LOST_WORK.into(), text }
+    }
+}
+
+impl super::task::TaskRecord {
+    /// `replaced` is from the summary of a run that a later one has replaced. A host can send that again.
+    pub(crate) fn keep_late_warning(&mut self, replaced: &Change) {
+        let Some(warning) = replaced.warnings.iter().find(|warning| warning.id.starts_with(LATE_PREFIX))
+        else {
+            return;
+        };
+        self.late_warnings.retain(|known| known.id != warning.id);
+        if self.late_warnings.len() >= LATE_WARNINGS_MAX {
+            self.late_warnings.remove(0);
+        }
+        self.late_warnings.push(warning.clone());
+    }
 }
 
 impl Change {
@@ -191,9 +218,10 @@ impl SessionRecord {
         }
     }
 
-    /// Those of its host, and those of a check run on its newest files.
+    /// Those of its host, those about late calls, and those of a check run on its newest files.
     fn reported_warnings(&self) -> Vec<&Warning> {
         let mut all = Vec::from_iter(self.summary.change.iter().flat_map(|change| &change.warnings));
+        all.extend(&self.task.late_warnings);
         for warning in self.deciding_verdict().iter().flat_map(|verdict| &verdict.warnings) {
             if all.iter().all(|known| known.id != warning.id) {
                 all.push(warning);

@@ -13,6 +13,7 @@ mod forge_calls;
 mod found;
 mod handover;
 pub(crate) mod images;
+mod late_calls;
 pub(crate) mod mail;
 mod members;
 pub(crate) mod merged;

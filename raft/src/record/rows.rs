@@ -110,7 +110,7 @@ message!(model::SessionRecord as SessionRow {
     task: TaskRecord {
         kind: is_task, result: result, kept_acceptance: kept_acceptance, dismissed_warnings: dismissed_warnings, is_archived: is_archived,
         check_runs: check_runs, earlier_pulls: earlier_pulls, request: request, branch: branch,
-        kept_stop: kept_stop
+        late_warnings: late_warnings, kept_stop: kept_stop
     }
 });
 message!(model::session::ResumePoint as Joint { epoch, host, after, at: at_ms });

@@ -128,6 +128,7 @@ fn task_record() -> model::TaskRecord {
             reason: "r".into(),
         })),
         dismissed_warnings: vec!["1".into()],
+        late_warnings: change().warnings,
         is_archived: true,
         check_runs: vec![check_run()],
         result: Some(Box::new(TaskResult {
