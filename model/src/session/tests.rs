@@ -119,6 +119,35 @@ fn s2_the_first_resume_point_of_an_epoch_counts_and_an_older_epoch_changes_nothi
 }
 
 #[test]
+fn s15_the_warning_about_late_calls_is_kept_once_and_outlasts_later_summaries() {
+    use super::change::{Change, Warning};
+
+    let (mut lab, a, b) = two_host_cluster();
+    let (runner, session) = launch(&mut lab, None).unwrap();
+    let old = lab.assign(runner, a).unwrap();
+    fail_host(&mut lab, a, runner);
+    let new = lab.assign(runner, b).unwrap();
+    set_resume_point(&mut lab, session, new, 100).unwrap();
+    let late = Warning::about_late_calls(1, "`git push`".into());
+    let of_old_run = Warning { id: "1".into(), kind: "flaky".into(), text: "outdated".into() };
+    for (host, epoch, warnings) in [
+        (a, old, vec![of_old_run]),
+        (a, old, vec![late.clone()]),
+        (a, old, vec![late.clone()]),
+        (b, new, Vec::new()),
+    ] {
+        let change = Some(Box::new(Change { warnings, ..Change::default() }));
+        let notes = vec![SessionNote {
+            session,
+            epoch,
+            summary: Summary { change, tree: "/t".into(), ..Default::default() },
+        }];
+        lab.as_host(host, Command::RecordSessionSummaries(RecordSessionSummaries { host, notes })).unwrap();
+    }
+    assert_eq!(lab.state.session(session).unwrap().open_warnings(&lab.state), [&late]);
+}
+
+#[test]
 fn s3_a_deleted_session_keeps_its_row_until_the_store_records_the_deletion() {
     let (mut lab, ..) = two_host_cluster();
     let (runner, session) = launch(&mut lab, None).unwrap();

@@ -175,7 +175,7 @@ impl Sessions {
             // The host reports the current summary of each of its sessions.
             Some(Call::Notes(notes)) => {
                 let mut notes = Vec::from_iter(notes.notes.into_iter().filter_map(note_from_proto));
-                Box::pin(self.name_late_calls(host, &mut notes)).await?;
+                Box::pin(self.name_late_calls(host, &mut notes)).await;
                 let command = RecordSessionSummaries { host, notes };
                 self.propose(Actor::Host(host), Command::RecordSessionSummaries(command)).await?;
             }

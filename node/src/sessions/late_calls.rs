@@ -7,7 +7,6 @@ use stratavore_journal::{Point, Record, names};
 use stratavore_model::HostId;
 use stratavore_model::command::SessionNote;
 use stratavore_model::session::change::Warning;
-use stratavore_store::Error;
 use tracing::warn;
 
 use super::Sessions;
@@ -17,6 +16,9 @@ use crate::error::ApiError;
 /// The cluster keeps 800 bytes of a warning.
 const NAMED_MAX: usize = 8;
 const NAME_CHARS_MAX: usize = 60;
+
+const UNREADABLE_TEXT: &str = "an earlier host has reported late, and its journal could not be read, so tool calls may have run \
+    twice; run `stratavore salvage list` to see them";
 
 /// Folds the records that follow a resume point.
 struct LateCalls {
@@ -67,30 +69,24 @@ impl LateCalls {
 
 impl Sessions {
     /// Adds a warning to the last summary of each run that has been replaced and has such calls.
-    pub(super) async fn name_late_calls(
-        &self,
-        host: HostId,
-        notes: &mut [SessionNote],
-    ) -> Result<(), ApiError> {
+    pub(super) async fn name_late_calls(&self, host: HostId, notes: &mut [SessionNote]) {
         for note in notes.iter_mut().filter(|note| note.summary.closed) {
             let newest = self.raft.read(|state| state.session(note.session)?.resume_point);
             let Some(newest) = newest.filter(|newest| note.epoch < newest.epoch) else { continue };
             let resumed_from = newest.after.map(|after| Point { epoch: after.epoch, offset: after.offset });
             let journal = names::pack_epoch(id::epoch_to_proto(note.epoch));
-            match self.read_late_calls(host, &note.session.to_string(), journal, resumed_from).await {
-                Ok(None) => {}
-                Ok(Some(text)) => {
-                    note.summary.change.get_or_insert_default().warnings =
-                        vec![Warning::about_late_calls(journal, text)];
-                }
-                // The host sends its summaries again.
-                Err(error @ ApiError::Store(Error::Unavailable(_))) => return Err(error),
-                Err(error) => {
-                    warn!(session = %note.session, %error, "the late part of a journal cannot be read")
-                }
+            let scope = note.session.to_string();
+            // A refusal would hold back the summaries of all the host's sessions.
+            let text =
+                self.read_late_calls(host, &scope, journal, resumed_from).await.unwrap_or_else(|error| {
+                    warn!(session = scope, %error, "the late part of a journal cannot be read");
+                    Some(UNREADABLE_TEXT.into())
+                });
+            if let Some(text) = text {
+                note.summary.change.get_or_insert_default().warnings =
+                    vec![Warning::about_late_calls(journal, text)];
             }
         }
-        Ok(())
     }
 
     /// `resumed_from` is the resume point of the session's newest run.
