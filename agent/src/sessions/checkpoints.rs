@@ -373,10 +373,16 @@ impl SessionRun {
             return Ok(record.checkpoint.clone());
         }
         let at_ms = now_ms();
-        let keeps_last = base.is_some() && self.may_have_planning_edits(reason).await;
+        let keeps_last = self.may_have_planning_edits(reason).await;
+        if keeps_last && base.is_none() {
+            return Err(Error::Transient(
+                "the files may have edits from planning, which are not stored".into(),
+            ));
+        }
         let checkpoint_source = CheckpointSource {
             vault: self.session_dir.vault_dir(),
             tree: self.work_tree().into(),
+            is_in_place: !self.session_dir.owns_tree(self.work_tree()),
             // The kind of coding agent, and the directory with its own files.
             agent: Some((self.plan.start.kind, self.session_dir.coding_agent_home())),
             base,

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use rustix::fs::{Access, Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Start};
-use stratavore_checkpoint::ProgressReport;
+use stratavore_checkpoint::{ProgressReport, SetupWatch};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_settings::dirs::CURRENT_EXE;
 use stratavore_settings::project::{ProjectFile, Services};
@@ -143,9 +143,12 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         start.subdirectory = dir;
     }
     let watcher = (follows_build(&work, &recipe) && !steps_here.is_empty()).then(|| Watcher::start(&tree));
-    record_edits(&tree, records_edits && (recipe.is_due || !steps_here.is_empty()), &mut log, |log| {
+    let home = start.dir.clone();
+    let edits = SetupWatch { top: &tree, home: &home };
+    let has_setup = recipe.is_due || !steps_here.is_empty() || edits.is_open();
+    record_edits(edits, records_edits && has_setup, &mut log, |log| {
         steps_here.into_iter().for_each(|step| set_up(log, step));
-    });
+    })?;
     if recipe.is_due {
         record_build(&work, &recipe, &start, watcher, &mut log);
     }
@@ -161,7 +164,7 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         steward.begin(&recipe.settings.carry).map_err(unready)?.into_iter().for_each(|text| log.warn(text));
     }
     let prepares = recipe.settings.refresh.is_some() || recipe.settings.services.is_some();
-    record_edits(&tree, records_edits && prepares, &mut log, |log| {
+    record_edits(edits, records_edits && prepares, &mut log, |log| {
         match &recipe.settings.services {
             Some(services) if steps.has_docker => running.push(start_services(log, services)),
             Some(_) => log.warn(services_without_docker(&project)),
@@ -170,7 +173,7 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         steward.services = running;
         let may_refresh = steward.start_servers(&recipe, log);
         refresh.filter(|_| may_refresh).for_each(|step| set_up(log, step));
-    });
+    })?;
     fs::remove_file(SessionDir::setup_marker(&start.dir)).ok();
     steps.description.is_some().then(|| fs::remove_file(Path::new("/tmp").join(STARTING_FILE)));
     if let Some(preview) = preview {
@@ -190,16 +193,26 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
 }
 
 /// Runs a part of the setup. If it `is_recorded`, its edits are left out of the session's work.
-fn record_edits(tree: &Path, is_recorded: bool, log: &mut StartLog, setup: impl FnOnce(&mut StartLog)) {
+fn record_edits(
+    edits: SetupWatch<'_>,
+    is_recorded: bool,
+    log: &mut StartLog,
+    setup: impl FnOnce(&mut StartLog),
+) -> Result<(), String> {
     if !is_recorded {
-        return setup(log);
+        // Copying an environment begins to watch every tree.
+        edits.forget().map_err(|error| error.to_string())?;
+        setup(log);
+        return Ok(());
     }
-    match setup_edits::watch(tree, || setup(log)).1 {
+    match setup_edits::watch(edits, || setup(log)) {
         Ok(files) if files.is_empty() => {}
         // The result names them for the person.
         Ok(files) => log.warnings.push(setup_edits::describe(&files)),
-        Err(problem) => log.warn(problem),
+        Err(full @ setup_edits::Unrecorded::DiskFull) => return Err(full.to_string()),
+        Err(problem) => log.warn(problem.to_string()),
     }
+    Ok(())
 }
 
 /// Whether the setup runs again on top of the environment. A check must not pass on the build of other files (rule G8).

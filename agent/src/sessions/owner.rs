@@ -38,6 +38,7 @@ use super::container_files::container_files;
 use super::entrypoint::StatusWriter;
 use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::planning::{end_planning, has_planning_edits, pause_planning, resume_planning};
+use super::prepare::first_files::{commit_first_files, note_plain_tree};
 use super::preview::prepare_preview_tree;
 use super::repository::contents::{Commits, receive_contents};
 use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
@@ -146,7 +147,9 @@ jobs! {
     LONG_TIMEOUT resume_planning(tree: PathBuf, home: PathBuf) -> ();
     LONG_TIMEOUT end_planning(tree: PathBuf, home: PathBuf) -> Vec<String>;
     LONG_TIMEOUT note_start(tree: PathBuf) -> ();
-    LONG_TIMEOUT record_setup_edits(tree: PathBuf) -> ();
+    LONG_TIMEOUT note_plain_tree(vault: PathBuf, newest: Checkpoint, tree: PathBuf, home: PathBuf) -> ();
+    LONG_TIMEOUT commit_first_files(vault: PathBuf, first: Checkpoint, tree: PathBuf) -> Option<String>;
+    LONG_TIMEOUT record_setup_edits(tree: PathBuf, home: PathBuf) -> ();
     LONG_TIMEOUT prepare_preview_tree(tree: PathBuf, base_commit: Option<String>) -> ();
     LONG_TIMEOUT prune(vault: PathBuf, keep: Vec<Checkpoint>) -> ();
 }
@@ -209,6 +212,8 @@ pub(super) enum Access {
 pub(super) struct CheckpointSource {
     pub(super) vault: PathBuf,
     pub(super) tree: PathBuf,
+    /// A session works in `tree`, which is the project's own directory.
+    pub(super) is_in_place: bool,
     /// The kind of coding agent, and the session's directory for the coding agent's own files.
     pub(super) agent: Option<(Kind, PathBuf)>,
     /// The newest permanent checkpoint, on which the new checkpoint builds. Checkpoints that are taken automatically while the
@@ -411,7 +416,7 @@ fn take(
     histories: Vec<History>,
     status_writer: StatusWriter,
 ) -> Result<(Option<NewCheckpoint>, Option<Duration>), Error> {
-    let CheckpointSource { vault, tree, agent, base, last, baseline, base_rule, secrets } =
+    let CheckpointSource { vault, tree, is_in_place, agent, base, last, baseline, base_rule, secrets } =
         &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.files_to_checkpoint(dir)).unwrap_or_default();
@@ -428,7 +433,8 @@ fn take(
         secrets,
     };
     let before = processor_time();
-    let taken = Vault::open(vault)?.take(&request, &|step| status_writer.report_checkpoint_step(step))?;
+    let take = if *is_in_place { Vault::take_in_place } else { Vault::take };
+    let taken = take(&Vault::open(vault)?, &request, &|step| status_writer.report_checkpoint_step(step))?;
     Ok((taken, processor_time().zip(before).map(|(after, before)| after.saturating_sub(before))))
 }
 

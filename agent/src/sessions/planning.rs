@@ -12,6 +12,7 @@ use super::journal::redact;
 use super::owner::Access;
 use super::work::planning::{PERSON_LOCK_FILE, Planning};
 use super::{Error, Owner, SessionRun, run_blocking};
+use crate::machine::disk::is_no_space;
 
 /// A job, like the next three.
 pub(super) fn has_planning_edits(tree: PathBuf, home: PathBuf) -> Result<bool, Error> {
@@ -28,9 +29,11 @@ pub(super) fn resume_planning(tree: PathBuf, home: PathBuf) -> Result<(), Error>
 
 pub(super) fn end_planning(tree: PathBuf, home: PathBuf) -> Result<Vec<String>, Error> {
     let planning = Planning::new(&tree, &home);
-    // The result says that files have changed.
-    if let Err(error) = planning.end() {
-        warn!(%error, "the edits of a run that planned cannot be discarded");
+    match planning.end() {
+        Ok(()) => {}
+        Err(error) if is_no_space(&error) => return Err(error.into()),
+        // The result says that files have changed.
+        Err(error) => warn!(%error, "the edits of a run that planned cannot be discarded"),
     }
     Ok(planning.discarded())
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_checkpoint::{CheckSettings, Checkpoint, TestChanges, Vault};
+use stratavore_checkpoint::{CheckSettings, Checkpoint, SetupWatch, TestChanges, Vault};
 use stratavore_journal::change::Event;
 use stratavore_journal::inheritance::ChainChanges;
 use stratavore_journal::{CheckpointReason, Record};
@@ -14,9 +14,8 @@ use tracing::warn;
 
 use super::owner::Access;
 use super::start_log::Progress;
-use super::work::{Git, base_trial};
-use super::{Error, SessionRun, run_blocking};
-use crate::isolation::setup::edits;
+use super::work::{Git, base_trial, setup_edits};
+use super::{Error, Owner, SessionRun, run_blocking};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a person's command waits for a trial on the base.
@@ -43,8 +42,9 @@ pub(super) fn note_start(tree: PathBuf) -> Result<(), Error> {
 }
 
 /// A job.
-pub(super) fn record_setup_edits(tree: PathBuf) -> Result<(), Error> {
-    Ok(edits::record(&tree).map(drop)?)
+pub(super) fn record_setup_edits(tree: PathBuf, home: PathBuf) -> Result<(), Error> {
+    let recorded = setup_edits::record(SetupWatch { top: &tree, home: &home });
+    recorded.map(drop).map_err(|error| Error::Failed(error.to_string()))
 }
 
 impl SessionRun {
@@ -57,7 +57,7 @@ impl SessionRun {
             || settings.refresh.is_some()
             || settings.services.is_some();
         if has_setup && self.plan.leaves_out_setup_edits() {
-            let recorded = self.in_tree(|owner, tree, _| owner.record_setup_edits(tree)).await;
+            let recorded = self.in_tree(Owner::record_setup_edits).await;
             if let Err(error) = recorded {
                 warn!(%error, "the edits of an interrupted setup cannot be recorded");
             }
@@ -70,7 +70,7 @@ impl SessionRun {
         self: &Arc<Self>,
         reason: CheckpointReason,
     ) -> Result<Option<File>, Error> {
-        if self.plan.work.publishing.is_none() || self.plan.work.terms.checks.commands.is_empty() {
+        if !self.session_dir.owns_tree(self.work_tree()) || self.plan.work.terms.checks.commands.is_empty() {
             return Ok(None);
         }
         let dir = self.session_dir.clone();

@@ -32,6 +32,8 @@ const CARRIED_COMMENT: &[u8] = b"# Carried by Stratavore, and never to be commit
 pub(crate) enum TreeKind {
     /// Any edit can be the agent's work, so only encrypted files without edits are replaced.
     Session,
+    /// A session works in a project's own directory. As for the next, except that the edits of notebooks are taken.
+    InPlace,
     /// A project's directory on a host. Its filters must not run, so an edit of a filter's file cannot be taken.
     HostDirectory,
     /// A person's directory, read by their own command. Its `clean` filters run, as they do for `git status`.
@@ -43,8 +45,8 @@ pub(crate) enum TreeKind {
 pub(crate) struct Replaced {
     /// They have their ids, and are no longer in the listing.
     pub(crate) files: Vec<DiskEntry>,
-    converted: Vec<Vec<u8>>,
-    without_edits: Vec<Vec<u8>>,
+    pub(crate) converted: Vec<Vec<u8>>,
+    pub(crate) without_edits: Vec<Vec<u8>>,
 }
 
 impl Replaced {
@@ -121,7 +123,14 @@ pub(crate) fn replace_files(survey: &mut Survey, store: &Store, kind: TreeKind) 
             protect(state, &survey.listing.files[position], kind);
         }
     }
-    Ok(apply(decisions, &mut survey.listing, &mut survey.carried))
+    if let Some(within) = &mut survey.within {
+        within.is_as_committed = kind != TreeKind::Session;
+    }
+    let replaced = apply(decisions, &mut survey.listing, &mut survey.carried);
+    if kind == TreeKind::InPlace {
+        crate::in_place::name_edits(store, &replaced, &mut survey.listing)?;
+    }
+    Ok(replaced)
 }
 
 fn apply(
@@ -352,7 +361,11 @@ impl<'a> Place<'a> {
         let mut candidates = Vec::new();
         for (&position, name) in positions.iter().zip(names) {
             let file = &files[position];
-            let filter = filters.remove(&name).filter(|_| file.kind != LINK);
+            let mut filter = filters.remove(&name).filter(|_| file.kind != LINK);
+            // Their filters only strip outputs, and editing them is ordinary work.
+            if self.kind == TreeKind::InPlace && name.ends_with(b".ipynb") {
+                filter.take_if(|filter| filter != "lfs" && !is_known_to_encrypt(filter));
+            }
             let is_flagged = self.index.assumed.contains(&name[..]) || self.index.skipped.contains(&name[..]);
             let is_relevant = match self.kind {
                 TreeKind::Session if is_flagged => self.survey.named_by_carry.contains(&file.path),

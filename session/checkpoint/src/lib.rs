@@ -15,7 +15,8 @@
 //!
 //! Each checkpoint is one commit without a parent. The commit contains `tree/` (the work tree), `agent/` (the coding agent's
 //! files) and `manifest` (all metadata). For the Nth repository it also contains `lfs/N/` (git-lfs objects) and, if that
-//! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects).
+//! repository uses a different hash function than the checkpoint, `foreign/N` (a pack of the repository's objects). In a tree without a
+//! repository, `before-setup/` has the contents that the setup has overwritten.
 
 mod as_committed;
 mod base;
@@ -35,6 +36,7 @@ mod git;
 mod hash;
 mod history;
 mod history_parts;
+mod in_place;
 mod index;
 mod inputs;
 mod left_out;
@@ -86,8 +88,8 @@ pub use comparison::{Comparison, Sides};
 pub use contents::tree::{complete_tree, follow_submodules, prepare_merge, withdraw_lfs};
 pub use contents::{Route as SupplyRoute, Supplier};
 pub use delivery::{
-    BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, Reason, Refusal, Route, forget_setup_edits,
-    note_start,
+    BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, PlainTree, Reason, Refusal, Route,
+    STAND_IN_FOLDER, SetupWatch, forget_setup_edits, note_start,
 };
 pub use error::{CheckoutObstacle, Error, Result};
 pub use file_kinds::FileKind;
@@ -213,6 +215,9 @@ pub struct Lineage {
     floor: String,
     /// How many packs at the start of `Checkpoint::packs` belong to that full checkpoint.
     floor_packs: usize,
+    /// The commit of the checkpoint that the session began with, if that is no longer `floor`. It is empty if that checkpoint is lost.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    first: Option<String>,
     /// Where a local repository has these commits, the work tree and HEAD can be restored without any shared pack. `None` if no
     /// short list of commits is enough for that.
     anchors: Option<Vec<String>>,
@@ -231,6 +236,12 @@ pub struct Lineage {
     /// The branch that a person had checked out when they uploaded the session's first files.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uploaded_branch: Option<String>,
+}
+
+impl Lineage {
+    fn first_commit(&self) -> &str {
+        self.first.as_deref().unwrap_or(&self.floor)
+    }
 }
 
 /// The arguments of [`Vault::take`].

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use crate::delivery::SetupEdits;
 use crate::error::{Result, damaged_error};
 use crate::git::is_object_id;
 use crate::state::RepositoryState;
@@ -52,6 +53,9 @@ pub(crate) struct SubtreeLocation {
     /// The ignore rules from above the subdirectory, as they apply inside it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) ignore_rules: Vec<String>,
+    /// The files were taken [without hidden edits](crate::as_committed), which releases up to 0.6.0 did not do.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_as_committed: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -69,12 +73,15 @@ pub(crate) struct Manifest {
     /// Files whose current content was left out, for example because it holds a secret or is too large. If such a file is
     /// committed in its repository, the checkpoint has the committed version.
     pub(crate) withheld: BTreeSet<ByteString>,
-    /// Files that were in clear in the session, and that the checkpoint has encrypted, as they are committed.
+    /// Files that the checkpoint has as git has them, and not as the session saw them: encrypted, or without a hidden edit.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) encrypted: BTreeSet<ByteString>,
     /// Where a secret is that keeps commits out of the recorded HEAD of a repository. That HEAD must not be published.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) withheld_head: Option<String>,
+    /// Those of a tree that began without a repository. A repository has its own.
+    #[serde(default, skip_serializing_if = "SetupEdits::is_empty")]
+    pub(crate) setup_edits: SetupEdits,
 }
 
 impl Manifest {

@@ -10,6 +10,7 @@ mod changes;
 mod checkout;
 mod commit;
 mod history;
+mod migration;
 mod other_work;
 mod tree;
 
@@ -169,7 +170,8 @@ impl Pull<'_> {
         let history = match self.find_repository(prefix).filter(|_| within.is_none()) {
             Some((position, state)) => self.copy_history(local, position, state, &delivery, notes)?,
             None => {
-                let mut history = History::default();
+                let refusals = self.work.file_refusals(prefix, &delivery, &[])?;
+                let mut history = History { refusals, ..History::default() };
                 if let Some(head) = within.and_then(|within| within.head.as_ref()) {
                     history.heads.extend(local.resolve(&format!("{head}^{{commit}}"))?);
                 }
@@ -179,6 +181,7 @@ impl Pull<'_> {
         notes.extend(self.work.describe_left_out(prefix, &delivery)?);
         let mut tree =
             NewTree::new(self, local, prefix, history.heads.first().map(String::as_str), &delivery)?;
+        tree.leave_out_hidden_edits(notes)?;
         tree.leave_out_refused(&history.refusals, notes)?;
         tree.leave_out_ignored(notes)?;
         tree.pull_submodules(notes)?;

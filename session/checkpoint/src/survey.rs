@@ -351,7 +351,9 @@ impl Survey {
                 }
                 if !tracked_in_tree.is_empty() {
                     survey.listing.left_out.insert((LeftOutReason::RepositoryAboveTree, b".git".into()));
-                    survey.within = Some(SubtreeLocation { prefix: ByteString(prefix), head, ignore_rules });
+                    let prefix = ByteString(prefix);
+                    survey.within =
+                        Some(SubtreeLocation { prefix, head, ignore_rules, is_as_committed: false });
                     tracked = tracked_in_tree;
                 }
                 survey.walk(&region, tracked)?;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io, thread};
 
 use crate::as_committed::{self, TreeKind};
-use crate::delivery::count_changed_files;
+use crate::delivery::{KeptFirst, SetupEdits, SetupWatch, Taken, count_changed_files};
 use crate::error::{Error, Result, WithPath};
 use crate::git::{is_object_id, join_thread, lossy_string, printable_tail};
 use crate::hash::{HASH_CACHE, Hasher};
@@ -47,6 +47,15 @@ impl Vault {
     ) -> Result<Option<NewCheckpoint>> {
         let kind = if request.agent_dir.is_some() { TreeKind::Session } else { TreeKind::HostDirectory };
         self.take_as(kind, request, progress, None)
+    }
+
+    /// Like [`Self::take`], for a session that works in a person's or a project's own directory. What git would hide or encrypt stays there.
+    pub fn take_in_place(
+        &self,
+        request: &CheckpointRequest<'_>,
+        progress: Progress<'_>,
+    ) -> Result<Option<NewCheckpoint>> {
+        self.take_as(TreeKind::InPlace, request, progress, None)
     }
 
     /// Like [`Self::take`], for the command of a person who starts a session from their own directory. It can run their `clean`
@@ -108,17 +117,23 @@ fn take_consistently(
     // Git replaces its index and HEAD by renaming, which changes the modification time of the git directory. That time is not
     // watched for a session's first checkpoint, which takes too long to repeat.
     let watched = enclosing_repository.as_ref().filter(|_| request.last.is_some());
-    let git_dir_modified_at =
-        || watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
+    let modified_at = || {
+        let of_git = watched.and_then(|repository| repository.git_dir.metadata().ok()?.modified().ok());
+        (of_git, watch_setup(request).and_then(SetupWatch::changed_at))
+    };
     for _ in 1..ATTEMPTS_MAX {
-        let before = git_dir_modified_at();
+        let before = modified_at();
         let new_checkpoint = take_once(store, kind, request, enclosing_repository.clone(), progress)?;
-        if git_dir_modified_at() == before {
+        if modified_at() == before {
             return Ok(new_checkpoint);
         }
         remove_packs(store, new_checkpoint.as_ref());
     }
     take_once(store, kind, request, enclosing_repository, progress)
+}
+
+fn watch_setup<'a>(request: &CheckpointRequest<'a>) -> Option<SetupWatch<'a>> {
+    request.agent_dir.map(|home| SetupWatch { top: request.tree, home })
 }
 
 fn take_once(
@@ -157,7 +172,7 @@ fn take_without(
     // against which changes are counted, normally that of the first checkpoint. `within` is set if the work tree was only a
     // subdirectory of a repository.
     let lineage = request.base.or(request.last).map(|earlier| earlier.line.clone()).unwrap_or_default();
-    let is_session = kind == TreeKind::Session;
+    let is_session = matches!(kind, TreeKind::Session | TreeKind::InPlace);
     let location = locate_work(request, enclosing_repository.as_ref());
     let mut survey = survey_tree(store, request, &lineage, enclosing_repository)?;
     // The checkpoint to build on: normally `request.base`, or an older checkpoint if the base needs too many packs. It is `None`
@@ -178,7 +193,7 @@ fn take_without(
         // Hashing all files and packing all history take about equally long, so a first checkpoint does both at once.
         let pack_thread = request.last.is_none().then(|| scope.spawn(prepare_shared_packs));
         (
-            create_commit(store, request, survey, replaced.files, commit_entries, hasher),
+            create_commit(store, request, survey, replaced.files, commit_entries, hasher, secrets),
             pack_thread.map(join_thread),
         )
     });
@@ -208,17 +223,16 @@ fn take_without(
         .as_ref()
         .map_or(&shared_packs.packs, |base_checkpoint| &base_checkpoint.packs)
         .clone();
+    let first = if base_checkpoint.is_none() {
+        KeptFirst::find(store, &mut checkpoint)
+    } else {
+        KeptFirst::default()
+    };
+    let packed = [&states[..], &first.states].concat();
     if base_checkpoint.as_ref().is_none_or(|base_checkpoint| base_checkpoint.commit != checkpoint.commit) {
-        // Without a base the earlier packs may be lost, and diffs need the checkpoint that the session began with.
-        let floor = Some(&checkpoint.line.floor)
-            .filter(|floor| request.base.is_none() && is_object_id(floor) && store.has_with_all_files(floor));
-        let session_pack = pack::write_session_pack(
-            store,
-            [&checkpoint.commit].into_iter().chain(floor).cloned().collect(),
-            &states,
-            base_checkpoint.as_ref(),
-            &shared_packs,
-        )?;
+        let commits = [checkpoint.commit.clone()].into_iter().chain(first.commit).collect();
+        let session_pack =
+            pack::write_session_pack(store, commits, &packed, base_checkpoint.as_ref(), &shared_packs)?;
         // A work tree that alternates between two states produces the same pack again.
         if checkpoint.packs.iter().all(|pack| pack.name != session_pack.name) {
             checkpoint.packs.push(session_pack.clone());
@@ -235,7 +249,7 @@ fn take_without(
     // The *anchors* are the commits in the shared packs that this checkpoint builds on. A restore need not download the shared
     // packs if a local clone of the repository has all the anchors.
     lineage.anchors = lineage.anchors.take().and_then(|earlier_anchors| {
-        pack::find_anchors(store, &states, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
+        pack::find_anchors(store, &packed, base_checkpoint.as_ref(), &shared_packs, &earlier_anchors)
     });
     if !is_session {
         checkpoint.line.uploaded_branch = checked_out_branch(&states);
@@ -444,6 +458,7 @@ fn create_commit(
     replaced: Vec<DiskEntry>,
     mut commit_entries: Vec<Entry>,
     mut hasher: Hasher<'_>,
+    secrets: &Secrets,
 ) -> Result<(Checkpoint, Vec<RepositoryState>)> {
     let mut work_listing = survey.listing;
     hasher.repositories.extend(
@@ -459,6 +474,13 @@ fn create_commit(
     }
     work_listing.files.extend(replaced);
     work_listing.sort();
+    let mut repositories = Vec::from_iter(survey.repositories.into_iter().map(|(_, state)| state));
+    let taken = Taken { store, secrets, listing: &work_listing, carried: &survey.carried };
+    let setup_edits = match watch_setup(request) {
+        Some(watch) => watch.complete(&taken, &mut repositories)?,
+        None => SetupEdits::default(),
+    };
+    commit_entries.extend(setup_edits.write_folder(store)?);
     hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
     // Leaving something out loses work for the variants of `LeftOutReason` up to and including `BrokenRepository`, for example if
     // a file holds a secret or is too large. The paths among these are *withheld*.
@@ -467,7 +489,8 @@ fn create_commit(
     let unsaved = unsaved.count() as u32;
     let mut manifest = Manifest {
         version: VERSION,
-        repositories: survey.repositories.into_iter().map(|(_, state)| state).collect(),
+        repositories,
+        setup_edits,
         tree: TreeMetadata::from_entries(&work_listing.files, &work_listing.directories),
         agent: TreeMetadata::from_entries(&agent_listing.files, &agent_listing.directories),
         encrypted,

@@ -243,7 +243,8 @@ impl Vault {
             // A checkpoint needs other objects besides its own commit. `floor` is the commit of the latest full checkpoint, which
             // is one that reuses no earlier checkpoint's packs. `origin` is the tree against which changed files are counted.
             let roots = keep.iter().flat_map(|kept| {
-                [&kept.commit, &kept.line.floor, &kept.line.origin, &kept.line.origin_commit]
+                let line = &kept.line;
+                [&kept.commit, &line.floor, &line.origin, &line.origin_commit].into_iter().chain(&line.first)
             });
             // A restore of it may be about to begin.
             let derived = fs::read_to_string(store.dir.join(DERIVED)).ok();

@@ -10,7 +10,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, symlink};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
-use stratavore_checkpoint::{LAYER_MARKER, Sources, file_hash};
+use stratavore_checkpoint::{LAYER_MARKER, SetupWatch, Sources, file_hash};
 
 use super::builder::{Contents, RESULT_FILE, TIMES_FILE};
 use super::{ENVIRONMENT, some_of, spare};
@@ -54,7 +54,7 @@ fn deliver(tree: &Path, mut layers: Vec<String>) -> io::Result<Option<String>> {
     let in_tree = |name: &String| name.strip_prefix("tree/").map(|name| tree.join(name));
     if Path::new(AGENT_HOME).join(SETUP_MARKER).exists() {
         // The entry point records the edits, and reports a tree that cannot be read.
-        super::edits::begin(tree).ok();
+        SetupWatch { top: tree, home: Path::new(AGENT_HOME) }.begin().ok();
         // An environment of an earlier release has no times, so all files count as changed.
         let times = fs::read(result_file.with_file_name(TIMES_FILE)).unwrap_or_default();
         Sources::read(tree, &Vec::from_iter(layers.iter().filter_map(in_tree)))

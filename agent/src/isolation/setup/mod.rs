@@ -11,7 +11,6 @@ pub(crate) mod command;
 pub mod delivery;
 mod download_error;
 mod downloads;
-pub(crate) mod edits;
 mod fitness;
 mod git_settings;
 pub(crate) mod packages;

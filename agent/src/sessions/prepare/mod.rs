@@ -10,6 +10,7 @@
 //! step must be safe to repeat.
 
 mod contents;
+pub(super) mod first_files;
 mod opening;
 mod predecessors;
 mod sandbox_files;
@@ -20,7 +21,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use stratavore_adapter::Mode;
-use stratavore_checkpoint::{Checkpoint, Destination, Remote};
+use stratavore_checkpoint::{Checkpoint, Destination, Remote, STAND_IN_FOLDER};
 use stratavore_journal::change::Target;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
@@ -107,7 +108,7 @@ pub(super) async fn prepare(
         Box::pin(preparation.open(&mut journal, is_same_tree)).await
     };
     progress.time(Phase::Conversation, open).await?;
-    let Preparation { plan, records, .. } = preparation;
+    let Preparation { mut plan, records, .. } = preparation;
     let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
     let has_checkpoint = session_run
         .with_journal(|run, journal| {
@@ -123,6 +124,7 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
+    plan.work.first_files = Box::pin(session_run.provide_first_files()).await?;
     // For budgets, record how many model tokens the conversation has used so far. Then wait until the proxy, which forwards the
     // coding agent's requests to the model, knows how much the session is allowed to spend.
     session_run.record_token_counts().await?;
@@ -231,6 +233,9 @@ impl Preparation<'_> {
             .filter(|previous_plan| uses_project_dir || self.session_dir.owns_tree(&previous_plan.start.tree))
         {
             self.plan.start.tree = previous_plan.start.tree;
+            if previous_plan.work.is_planning {
+                self.discard_planning_edits().await?;
+            }
             let (owner, marker) = (
                 self.session_dir.owner.clone(),
                 SessionDir::setup_marker(&self.session_dir.coding_agent_home()),
@@ -245,6 +250,12 @@ impl Preparation<'_> {
         Box::pin(self.create_tree(journal, workspace, uses_project_dir)).await?;
         self.gather_workspace().await?;
         self.plan_setup(journal, true).await.map(|()| false)
+    }
+
+    /// The end of the run that planned does this too, unless the host was down and could not store that run since.
+    async fn discard_planning_edits(&self) -> Result<(), Error> {
+        let (dir, tree) = (self.session_dir.clone(), self.plan.start.tree.clone());
+        run_blocking(move || dir.owner.end_planning(tree, dir.coding_agent_home())).await.map(drop)
     }
 
     async fn create_tree(
@@ -417,7 +428,10 @@ impl Preparation<'_> {
         let docker_store =
             self.session_dir.owner.sandbox_dir().map(|files| crate::isolation::docker::store_dir(files));
         let maker = self.tree_maker();
+        let stand_in = self.session_dir.coding_agent_home().join(STAND_IN_FOLDER);
+        let home_owner = self.session_dir.owner.clone();
         let remove = move || {
+            home_owner.remove(stand_in)?;
             docker_store.map_or(Ok(()), |store| owner.remove(store))?;
             maker.remove_old(owner)
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::Start;
+use stratavore_checkpoint::SetupWatch;
 
 use super::git::{Git, names};
 use super::{Steward, base_trial, checks, committed_view, setup_edits};
@@ -41,6 +42,8 @@ enum Outdated {
     LacksSecret(String),
     #[error("the setup {failure} when it ran again{}", last_line.iter().map(|line| format!(" ({line})")).collect::<String>())]
     Failed { failure: String, last_line: Option<String> },
+    #[error("the setup cannot run again on a full disk")]
+    DiskFull,
     #[error("git cannot compare the files ({0})")]
     Git(#[from] io::Error),
     #[error("the record of the setup's inputs cannot be read ({0})")]
@@ -99,6 +102,10 @@ impl Steward<'_> {
         self.outdated_build.replace(problem);
     }
 
+    pub(super) fn setup_watch(&self) -> SetupWatch<'_> {
+        SetupWatch { top: &self.start.tree, home: &self.start.dir }
+    }
+
     fn rebuild_and_record(&self) -> Result<(), Outdated> {
         let Some(mut build) = Build::load(&self.start.dir).map_err(Outdated::Unreadable)? else {
             return Ok(());
@@ -130,15 +137,13 @@ impl Steward<'_> {
         // As at the start, only the script's last command decides.
         let run = || checks::run(&format!("set +e\n{}", build.setup), git.0, build.timeout, &self.secrets);
         // What it does to the base's files is undone with them.
-        let found = if base_trial::is_running(git) {
-            run()
-        } else {
-            let (found, recorded) = setup_edits::watch(git.0, run);
-            if let Err(problem) = recorded {
-                say(&problem);
-            }
-            found
-        };
+        let mut found = None;
+        if base_trial::is_running(git) {
+            found = Some(run());
+        } else if let Err(problem) = setup_edits::watch(self.setup_watch(), || found = Some(run())) {
+            say(&problem.to_string());
+        }
+        let found = found.ok_or(Outdated::DiskFull)?;
         if found.has_failed() {
             let lines = found.output.as_deref().and_then(end_of).unwrap_or_default();
             lines.lines().for_each(|line| say(&format!("  {line}")));

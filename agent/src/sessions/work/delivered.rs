@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use stratavore_checkpoint::{LiveTree, Reason, Route};
+use stratavore_checkpoint::{LiveTree, PlainTree, Reason, Refusal, Route};
 
 use super::branch::Branch;
 use super::git::{Git, join, path_of, text_of};
@@ -82,18 +82,39 @@ impl Steward<'_> {
         (self.work.publishing.is_some() || self.work.owns_tree) && self.start.tree.join(".git").is_dir()
     }
 
+    /// `None` unless the session began in a subdirectory of a repository, or without git.
+    fn plain_tree(&self) -> Option<PlainTree> {
+        let opened = self.work.owns_tree.then(|| PlainTree::open(&self.start.tree, &self.start.dir))?;
+        opened.inspect_err(|error| say(&format!("the files cannot be examined: {error}"))).ok()?
+    }
+
+    /// Whether the work can meet a refusal.
+    pub(super) fn has_guards(&self) -> bool {
+        self.delivers_commit() || self.plain_tree().is_some_and(|tree| tree.has_guards())
+    }
+
+    fn read_refusals(&mut self) -> io::Result<Vec<Refusal>> {
+        let mut refusals = match self.plain_tree() {
+            Some(tree) => tree.refusals().map_err(io::Error::other)?,
+            None => Vec::new(),
+        };
+        if refusals.is_empty() && self.delivers_commit() {
+            let branch = self.any_branch();
+            let live = branch.clean_and_read_files()?;
+            refusals = live.refusals(branch.route);
+            // A hook can change files.
+            self.examined = (!self.hooks.exist(branch.git)).then_some(live);
+        }
+        Ok(refusals)
+    }
+
     /// What the model has to repair before its work can be delivered.
     pub(super) fn find_refusal(&mut self) -> Option<Finding> {
-        if !self.delivers_commit() {
-            return None;
-        }
-        let branch = self.any_branch();
-        let live = branch.clean_and_read_files();
         // The commit and `pull` have the same guards, and report the rest.
-        let live = live.inspect_err(|error| say(&format!("the files cannot be examined: {error}"))).ok()?;
-        let refusals = live.refusals(branch.route);
-        // A hook can change files.
-        self.examined = (!self.hooks.exist(branch.git)).then_some(live);
+        let refusals = self
+            .read_refusals()
+            .inspect_err(|error| say(&format!("the files cannot be examined: {error}")))
+            .ok()?;
         let repairable = refusals.iter().filter(|refusal| refusal.is_repairable()).take(REFUSALS_MAX);
         let texts = Vec::from_iter(repairable.map(|refusal| redact(&self.secrets, refusal.to_string())));
         self.refusal = Some(texts.first()?.clone());
@@ -104,10 +125,14 @@ impl Steward<'_> {
     pub(super) fn note_left_out(&mut self) {
         let examined = self.examined.take();
         let read = || self.delivers_commit().then(|| self.any_branch().read_files().ok()).flatten();
-        let Some(live) = examined.or_else(read) else { return };
-        self.strays.setup_edits =
-            setup_edits::paths(&live).iter().map(|path| path.display().to_string()).collect();
-        if self.takes_statements() && !self.holds_back() {
+        let live = examined.or_else(read);
+        let of_plain_tree = self.plain_tree().and_then(|tree| tree.setup_edits().ok());
+        if let Some(paths) =
+            of_plain_tree.or_else(|| Some(Vec::from_iter(setup_edits::paths(live.as_ref()?))))
+        {
+            self.strays.setup_edits = paths.iter().map(|path| path.display().to_string()).collect();
+        }
+        if let Some(live) = live.filter(|_| self.takes_statements() && !self.holds_back()) {
             self.report.notes.extend_from_slice(live.describe_left_out());
         }
     }

@@ -217,8 +217,10 @@ impl<'a> Steward<'a> {
             || self.work.is_update()
             || self.work.merged.is_some()
             || self.is_updating();
-        if self.guard.is_some() || merges {
+        if self.work.owns_tree {
             base_trial::recover(Git(&self.start.tree))?;
+        }
+        if self.guard.is_some() || merges {
             branch::recover(Git(&self.start.tree))?;
         }
         if merges {
@@ -284,7 +286,7 @@ impl<'a> Steward<'a> {
             return self.run_planning(&start);
         }
         // Even without checks, the model may have to repair what keeps its work from being delivered.
-        let delivers = start.mode == Mode::Task && start.kind != Kind::Command && self.delivers_commit();
+        let delivers = start.mode == Mode::Task && start.kind != Kind::Command && self.has_guards();
         if self.work.follows(self.start) || delivers {
             return self.run_rounds(Task::new(start));
         }

@@ -52,6 +52,8 @@ pub struct Work {
     /// Set once the tree is in place, like the next.
     pub target: Option<Target>,
     pub base_rule: Option<BaseRule>,
+    /// A commit with the files that the session began with, including uncommitted ones. Set only if [`Self::may_try_first_files`].
+    pub first_files: Option<String>,
     /// The run begins by moving the work on top of this. `target` was then fetched after the merge.
     pub merged: Option<MergedPull>,
     /// From the session's earlier runs.
@@ -195,6 +197,14 @@ impl Work {
     /// Whether the base is a commit of a pull request's target, whose tip the checks may have been read from.
     pub(super) fn has_published_base(&self) -> bool {
         self.publishing.is_some() || self.check_run.as_ref().is_some_and(|run| run.is_base_published)
+    }
+
+    /// Whether a failed check may have to be tried on the session's first files.
+    pub(in crate::sessions) fn may_try_first_files(&self) -> bool {
+        self.owns_tree
+            && !self.has_published_base()
+            && self.terms.first_commit.is_some()
+            && !self.terms.checks.commands.is_empty()
     }
 
     /// Whether the evidence is for a commit that the files are in.

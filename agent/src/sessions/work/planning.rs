@@ -10,8 +10,9 @@ use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::Steward;
-use super::snapshot::{Edits, Snapshot};
+use super::snapshot::{Edits, Snapshot, is_disk_full};
 use crate::isolation::say;
+use crate::machine::disk::is_no_space;
 use crate::sessions::journal::redact;
 
 const REQUEST: &str = "The user wants a plan first, and has not approved one yet. Investigate as much as you need, but change \
@@ -94,12 +95,19 @@ impl<'a> Planning<'a> {
     /// Discards the edits so far. Those from now on stay, until [`Self::resume`].
     pub(in crate::sessions) fn pause(&self) -> io::Result<()> {
         let Some(_lock) = self.lock()? else { return Ok(()) };
-        self.discard()
+        let discarded = self.discard();
+        // Also after an error, since a person may edit the files next.
+        self.forget_snapshot().and(discarded)
     }
 
+    /// After an error that says that the disk is full, planning has not ended, and this must be called again.
     pub(in crate::sessions) fn end(&self) -> io::Result<()> {
         let Some(_lock) = self.lock()? else { return Ok(()) };
         let discarded = self.discard();
+        if discarded.as_ref().is_err_and(is_no_space) {
+            return discarded;
+        }
+        self.forget_snapshot()?;
         File::create(self.path(ENDED_FILE))?;
         discarded
     }
@@ -131,13 +139,19 @@ impl<'a> Planning<'a> {
         Snapshot::open(self.tree, &self.path(SNAPSHOT)).map(Some)
     }
 
-    /// The snapshot is gone after an error too, since a person may edit the files next.
+    fn restore(&self, edits: &mut Edits) -> io::Result<()> {
+        let Some(snapshot) = self.snapshot()? else { return Ok(()) };
+        let mut restored = snapshot.restore(edits);
+        if restored.as_ref().is_err_and(|error| is_no_space(error) || is_disk_full(self.home)) {
+            restored = snapshot.make_room(edits).and_then(|()| snapshot.restore(edits));
+        }
+        restored
+            .map_err(|error| if is_disk_full(self.home) { io::ErrorKind::StorageFull.into() } else { error })
+    }
+
     fn discard(&self) -> io::Result<()> {
         let mut edits = Edits::default();
-        let restored = self
-            .snapshot()
-            .and_then(|snapshot| snapshot.map_or(Ok(()), |snapshot| snapshot.restore(&mut edits)));
-        self.forget_snapshot()?;
+        let restored = self.restore(&mut edits);
         let mut names = self.all_discarded();
         names.extend(edits.files.iter().map(|path| path.display().to_string()));
         names.extend(edits.has_moved_refs.then(|| "commits or branches".to_owned()));
@@ -171,6 +185,8 @@ impl Steward<'_> {
         let problem = planning
             .end()
             .err()
+            // The host agent then discards them, before it stores the files.
+            .filter(|error| !is_no_space(error))
             .map(|error| format!("the edits made while planning cannot all be discarded: {error}"));
         for note in describe_discarded(&planning.discarded()).into_iter().chain(problem) {
             let note = redact(&self.secrets, note);

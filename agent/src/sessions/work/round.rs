@@ -15,7 +15,7 @@ use super::file_times::Files;
 use super::git::{Git, names};
 use super::plan::ListEdits;
 use super::run_checks::say_outcome;
-use super::{Steward, base_trial, committed_view, strays};
+use super::{Steward, base_trial, committed_view, setup_edits, strays};
 use crate::isolation::say;
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope, judge, same};
 use crate::sessions::core::evidence::FreshRun;
@@ -38,6 +38,8 @@ impl Steward<'_> {
     pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
         let is_due = self.work.has_check_commands() && self.has_work_to_check();
         let (mut findings, review) = self.check_and_assess(is_due, round)?;
+        // A full disk can have kept the edits of a rebuild from being recorded.
+        setup_edits::record(self.setup_watch()).map_err(io::Error::other)?;
         if is_due {
             self.find_named_failures(&mut findings);
             self.find_gaps(&findings);
@@ -269,7 +271,16 @@ impl Steward<'_> {
         let only_checks = self.start.kind == Kind::Command
             && self.branch().is_none()
             && self.fingerprint() == self.work.terms.baseline;
-        if only_checks { None } else { self.any_branch().fork_point() }
+        if only_checks { None } else { self.base_files() }
+    }
+
+    /// The commit with the files that the change is compared with, as for the evidence. Unlike the fork point, it includes what the
+    /// session was given uncommitted, unless a forge will show that as part of the change.
+    pub(super) fn base_files(&self) -> Option<String> {
+        let commit = self.any_branch().fork_point()?;
+        let rule = self.work.base_rule.as_ref();
+        let is_start = rule.is_none_or(|rule| rule.current.is_start && rule.current.commit == commit);
+        if is_start && self.work.may_try_first_files() { self.work.first_files.clone() } else { Some(commit) }
     }
 
     fn repeat(&self, round: &Round<'_>, found: &Finding) -> Option<Finding> {

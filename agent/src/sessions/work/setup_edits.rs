@@ -5,12 +5,11 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use stratavore_checkpoint::{LiveTree, Reason, forget_setup_edits};
+use stratavore_checkpoint::{LiveTree, Reason, SetupWatch, forget_setup_edits};
 use stratavore_settings::remove::force_remove_dir;
 
 use super::git::{Git, join, names, path_of, split};
 use super::{Purpose, snapshot};
-use crate::isolation::setup::edits;
 use crate::sessions::RunPlan;
 
 /// Exists while a merge has taken the setup's edits out of the tree. It has the following.
@@ -31,17 +30,51 @@ impl RunPlan {
     }
 }
 
-/// Runs a part of the setup, and records its edits. Also returns them, or why they cannot be recorded.
-pub(in crate::sessions) fn watch<T>(
-    tree: &Path,
-    setup: impl FnOnce() -> T,
-) -> (T, Result<Vec<PathBuf>, String>) {
-    let begun = edits::begin(tree);
-    let outcome = setup();
-    let recorded = begun.and_then(|()| edits::record(tree)).map_err(|error| {
-        format!("the setup's edits count as the session's work, because they cannot be recorded ({error})")
-    });
-    (outcome, recorded)
+/// Why the edits of a setup are not recorded.
+#[derive(Debug, thiserror::Error)]
+pub(in crate::sessions) enum Unrecorded {
+    /// The setup has not run, or is still watched. Nothing else may edit the tree until [`record`] succeeds.
+    #[error(
+        "the disk is full, so the setup's edits cannot be told from the session's work; next: free some space on the host, and resume \
+         the session"
+    )]
+    DiskFull,
+    #[error("the setup's edits count as the session's work, because they cannot be recorded ({0})")]
+    Other(stratavore_checkpoint::Error),
+}
+
+impl Unrecorded {
+    fn of(error: stratavore_checkpoint::Error, edits: SetupWatch<'_>) -> Self {
+        let is_full = matches!(error, stratavore_checkpoint::Error::DiskFull { .. })
+            || error.to_string().contains("No space left on device")
+            || snapshot::is_disk_full(edits.home);
+        if is_full { Self::DiskFull } else { Self::Other(error) }
+    }
+}
+
+/// Runs a part of the setup, records its edits, and returns them.
+pub(in crate::sessions) fn watch(
+    edits: SetupWatch<'_>,
+    setup: impl FnOnce(),
+) -> Result<Vec<PathBuf>, Unrecorded> {
+    let begun = edits.begin().map_err(|error| Unrecorded::of(error, edits));
+    if !matches!(begun, Err(Unrecorded::DiskFull)) {
+        setup();
+    }
+    begun.and_then(|()| record(edits))
+}
+
+/// Records the edits of a setup that is still watched.
+pub(in crate::sessions) fn record(edits: SetupWatch<'_>) -> Result<Vec<PathBuf>, Unrecorded> {
+    if !edits.is_open() {
+        return Ok(Vec::new());
+    }
+    let recorded = edits.record().map_err(|error| Unrecorded::of(error, edits));
+    if let Err(Unrecorded::Other(_)) = recorded {
+        // Or the session's work would later be taken for the setup's.
+        edits.forget().ok();
+    }
+    recorded
 }
 
 /// For the model, to which git shows these `files` as changed.

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +16,7 @@ use stratavore_settings::remove::force_remove_dir;
 
 use super::file_times;
 use super::git::{Git, bytes_of, join, output_of, path_of, split};
+use crate::machine::disk::is_no_space;
 
 /// In the git directory. The newest discarded version of each file is kept there.
 const DISCARDED: &str = "stratavore/discarded";
@@ -219,6 +220,18 @@ impl Snapshot {
         Ok(())
     }
 
+    /// Deletes the edited files instead of keeping them, since they may be what fills the disk. [`Self::restore`] must follow.
+    pub(super) fn make_room(&self, edits: &mut Edits) -> io::Result<()> {
+        let files = self.edited_files()?;
+        if !files.iter().any(|path| path.ends_with(".gitignore")) {
+            for path in files {
+                self.set_aside(&path)?;
+                edits.files.insert(path);
+            }
+        }
+        self.git_dir.as_ref().map_or(Ok(()), |git_dir| remove(&git_dir.join(DISCARDED)))
+    }
+
     fn open_nested(&self) -> io::Result<Vec<(&PathBuf, Self)>> {
         let mut all = Vec::new();
         for (number, path) in self.nested.iter().enumerate() {
@@ -297,6 +310,12 @@ impl Snapshot {
         }
         remove(&file)
     }
+}
+
+/// Whether there is no room in `dir`. Git does not always say why it cannot write a file.
+pub(super) fn is_disk_full(dir: &Path) -> bool {
+    let write = |mut file: File| file.write_all(&vec![1; 1 << 20]);
+    tempfile::tempfile_in(dir).and_then(write).is_err_and(|error| is_no_space(&error))
 }
 
 fn git_dir_of(top: &Path) -> Option<PathBuf> {
@@ -428,6 +447,13 @@ mod tests {
             assert_eq!(edits, Edits { files, has_moved_refs }, "{turn}");
             assert_eq!(sh(&top, STATE), before, "{turn}");
             assert!(!snapshot.has_edits().unwrap(), "{turn}");
+
+            // As on a full disk.
+            sh(&top, turn);
+            snapshot.make_room(&mut edits).unwrap();
+            assert!(!top.join(".git").join(DISCARDED).exists(), "{turn}");
+            snapshot.restore(&mut edits).unwrap();
+            assert_eq!(sh(&top, STATE), before, "{turn}");
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Counts the files that a session has changed, when a checkpoint is taken.
 
-use super::Work;
+use super::plain::open_stand_in;
+use super::{SetupEdits, Work};
 use crate::error::Result;
 use crate::git::is_object_id;
 use crate::sparse::Side;
@@ -17,7 +18,9 @@ pub(crate) fn count_changed_files(
     checkpoint: &mut Checkpoint,
 ) {
     let earlier_count = request.last.or(request.base).map_or(0, |earlier| earlier.files_changed);
-    let has_setup_edits = states.iter().any(|state| !state.index.setup_edits.is_empty());
+    let stand_in = request.agent_dir.and_then(|home| open_stand_in(request.tree, home));
+    let has_setup_edits = states.iter().any(|state| !state.index.setup_edits.is_empty())
+        || stand_in.is_some_and(|stand_in| !SetupEdits::read(&stand_in).is_empty());
     let origin = linked::with_fresh_worktrees(store, &checkpoint.line.origin, states);
     let mut changes = match changed_files(store, &origin, &checkpoint.tree) {
         Ok(on_disk) if on_disk.is_empty() && !has_setup_edits => on_disk,
@@ -25,7 +28,7 @@ pub(crate) fn count_changed_files(
         Err(_) => {
             // Either this is the first checkpoint, or the `origin` tree is not on this machine. The new checkpoint becomes the
             // origin, and `changed_before` keeps the count of files that had changed up to now.
-            let is_as_delivered = !has_setup_edits && checkpoint.line.floor == checkpoint.commit;
+            let is_as_delivered = !has_setup_edits && checkpoint.line.first_commit() == checkpoint.commit;
             let line = &mut checkpoint.line;
             line.origin.clone_from(&checkpoint.tree);
             line.origin_commit = if is_as_delivered { String::new() } else { checkpoint.commit.clone() };
@@ -62,10 +65,10 @@ fn delivered_changes(
     {
         origin = first.delivered_files()?;
         first_states = first.manifest.repositories;
-    } else if is_object_id(&line.floor)
-        && let Ok(floor) = store.read_manifest(&line.floor)
+    } else if is_object_id(line.first_commit())
+        && let Ok(manifest) = store.read_manifest(line.first_commit())
     {
-        first_states = floor.repositories;
+        first_states = manifest.repositories;
     }
     let origin = linked::with_fresh_worktrees(store, &origin, states);
     let files = work.delivered_files()?;

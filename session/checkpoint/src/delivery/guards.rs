@@ -21,7 +21,7 @@ use crate::store::{Entry, list_tree_files};
 use crate::{ReachableObjects, Settings};
 
 /// A shorter file would equal a carried one by chance.
-const COPY_BYTES_MIN: usize = 8;
+pub(super) const COPY_BYTES_MIN: usize = 8;
 
 impl Work<'_> {
     /// All refusals of the repository at `prefix`. Commits that one of `known` contains are not the session's. The first is the base.
@@ -40,7 +40,9 @@ impl Work<'_> {
         delivery: &Delivery,
         known: &[&str],
     ) -> Result<Vec<Refusal>> {
-        let Some(state) = self.state(prefix) else { return Ok(Vec::new()) };
+        let Some(state) = self.state(prefix) else {
+            return if prefix.is_empty() { self.plain_refusals(delivery) } else { Ok(Vec::new()) };
+        };
         let refusal = |path: &[u8], cause| Refusal { path: [prefix, path].concat(), commit: None, cause };
         let mut refusals = Vec::new();
         let mut unsaved = Vec::new();

@@ -8,11 +8,14 @@
 mod content;
 mod conversions;
 mod count;
+mod first_files;
 mod guards;
 mod live;
 mod place;
+mod plain;
 mod refusal;
 mod setup;
+mod setup_watch;
 mod stage;
 mod start;
 mod view;
@@ -24,13 +27,17 @@ use self::content::{CRYPT_EXTRA_BYTES, is_crypt_filter};
 pub(crate) use self::content::{Content, is_ciphertext, object_path, parse_pointer, read_beginnings};
 use self::conversions::Conversions;
 pub(crate) use self::count::count_changed_files;
+pub(crate) use self::first_files::KeptFirst;
 pub(crate) use self::guards::Guard;
 pub use self::live::{LiveTree, note_start};
 pub(crate) use self::place::fetched_commits;
 use self::place::{Place, is_masked};
+pub use self::plain::{PlainTree, STAND_IN_FOLDER};
 pub use self::refusal::{Cause, Refusal, Route};
 pub(crate) use self::setup::SetupEdits;
 pub use self::setup::{BeforeSetup, forget_setup_edits};
+pub use self::setup_watch::SetupWatch;
+pub(crate) use self::setup_watch::Taken;
 use self::stage::entries_at;
 pub(crate) use self::stage::{ABSENT, Difference, Stage, differences, edited_tree, is_plain};
 pub(crate) use self::start::Start;
@@ -285,6 +292,11 @@ impl<'a> Work<'a> {
             }
         }
         Ok(unedited)
+    }
+
+    /// A name for the tree of the session's first checkpoint.
+    pub(crate) fn first_tree(&self) -> &str {
+        self.start.files.as_ref().map_or(&self.checkpoint.tree, |files| &files.tree)
     }
 
     /// What the session's first checkpoint has at these paths.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::conversions::{Conversions, is_false};
-use super::setup::{SetupEdit, entry_of};
+use super::setup::{SetupEdit, SetupEdits, entry_of};
 use super::stage::{ABSENT, Difference, absent, differences, entries_at};
 use super::{MASK_MARK, Reason, Work};
 use crate::ReachableObjects;
@@ -103,13 +103,19 @@ impl<'a> Place<'a> {
         [&self.prefix[..], path].concat()
     }
 
+    /// The records that apply here. The top has two if the session has made it a repository.
+    fn setup_edits(&self) -> impl Iterator<Item = &'a SetupEdits> + use<'a> {
+        let of_plain_tree = self.prefix.is_empty().then_some(&self.work.manifest.setup_edits);
+        self.state.map(|state| &state.index.setup_edits).into_iter().chain(of_plain_tree)
+    }
+
     /// A file that is equal to HEAD's can still need a change, if HEAD has the setup's edit or a carried file, or the index
     /// has another version.
     fn add_equal_files_of_note(&self, base: &str, all: &mut Differences) -> Result<()> {
-        let Some(state) = self.state else { return Ok(()) };
         let (store, start) = (self.work.store, &self.work.start);
-        let mut paths = BTreeSet::from_iter(state.index.setup_edits.0.keys().map(|path| &path.0[..]));
-        paths.extend(state.index.staged.keys().map(|path| &path.0[..]));
+        let of_setup = self.setup_edits().flat_map(|edits| edits.0.keys());
+        let staged = self.state.into_iter().flat_map(|state| state.index.staged.keys());
+        let mut paths = BTreeSet::from_iter(of_setup.chain(staged).map(|path| &path.0[..]));
         if self.head != self.first_head() {
             let carried = start.ignored.iter().chain(&start.tracked);
             paths.extend(carried.filter_map(|path| path.0.strip_prefix(&self.prefix[..])));
@@ -243,14 +249,11 @@ impl<'a> Place<'a> {
             self.omit(file, Reason::Carried, Instead::Committed(version));
             return Ok(());
         }
-        let Some(state) = self.state else {
-            self.edits.push(file);
-            return Ok(());
-        };
-        let setup_edit = state.index.setup_edits.0.get(path);
-        let setup_edit =
-            setup_edit.filter(|edit| entry_of(work.store, path, edit.after.as_ref()) == file.new);
-        if is_flagged(state, path) || is_masked(state, path) {
+        let setup_edit = self
+            .setup_edits()
+            .filter_map(|edits| edits.0.get(path))
+            .find(|edit| entry_of(work.store, path, edit.after.as_ref()) == file.new);
+        if let Some(state) = self.state.filter(|state| is_flagged(state, path) || is_masked(state, path)) {
             let indexed = indexed_version(state, &file.old);
             if setup_edit.is_some() {
                 self.omit(file, Reason::Setup, Instead::Committed(indexed));
@@ -269,7 +272,9 @@ impl<'a> Place<'a> {
         } else if let Some(edit) = setup_edit {
             let instead = self.before_setup(edit, &file.old)?;
             self.omit(file, Reason::Setup, instead);
-        } else if file.old != file.new || state.index.staged.contains_key(path) {
+        } else if file.old != file.new
+            || self.state.is_some_and(|state| state.index.staged.contains_key(path))
+        {
             self.edits.push(file);
         }
         Ok(())

@@ -17,12 +17,12 @@ use crate::git::{
 use crate::index::parse_entry;
 use crate::manifest::{ByteString, DIRECTORY, EXECUTABLE, FILE, LINK, SUBMODULE_MODE};
 use crate::repository::{Repository, read_regular_file};
-use crate::store::{Entry, Store};
+use crate::store::{Entry, Files, Store};
 use crate::tree_writer::{TreeWriter, ancestors};
 use crate::{FILE_BYTES_MAX, LAYER_MARKER};
 
 /// The folder in `.git` that has the notes.
-const NOTES: &str = "stratavore";
+pub(super) const NOTES: &str = "stratavore";
 const NOTE: &str = "setup-edits";
 
 /// A file, a link, or a nested repository. The last has no id.
@@ -79,8 +79,33 @@ impl SetupEdits {
         })
     }
 
+    /// The folder of a checkpoint's commit that keeps the [blobs](Self::blobs) of a plain tree.
+    pub(crate) fn write_folder(&self, store: &Store) -> Result<Option<Entry>> {
+        let by_id = Files::from_iter(self.blobs().map(|blob| blob.moved_to(blob.id.clone().into())));
+        if by_id.is_empty() {
+            return Ok(None);
+        }
+        let id = store.write_tree(&Vec::from_iter(by_id.into_values()))?;
+        Ok(Some(Entry { path: "before-setup".into(), mode: DIRECTORY, id }))
+    }
+
     pub(crate) fn forget(&mut self, path: &[u8]) {
         self.0.remove(path);
+    }
+
+    /// A file that an earlier run of the setup has left keeps the version from before that run.
+    pub(super) fn add(
+        &mut self,
+        path: ByteString,
+        committed: Option<Version>,
+        before: Option<Version>,
+        after: Option<Version>,
+    ) {
+        let edit = match self.0.remove(&path) {
+            Some(previous) if previous.after == before => SetupEdit { after, ..previous },
+            _ => SetupEdit { committed, before, after },
+        };
+        self.0.insert(path, edit);
     }
 }
 
@@ -98,25 +123,53 @@ pub fn forget_setup_edits(top: &Path, paths: &[PathBuf]) -> Result<()> {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct BeforeSetup {
     /// The uncommitted files of the top repository and of each submodule, by its prefix.
-    repositories: BTreeMap<ByteString, BTreeMap<ByteString, Option<Version>>>,
+    pub(super) repositories: BTreeMap<ByteString, BTreeMap<ByteString, Option<Version>>>,
+}
+
+/// A part of a tree that has a record of its own.
+#[derive(Clone)]
+pub(super) struct Site {
+    pub(super) prefix: ByteString,
+    pub(super) repository: Repository,
+    /// The repository is the stand-in of a [plain tree](super::plain), all of whose files are uncommitted.
+    pub(super) is_plain: bool,
+}
+
+impl Site {
+    fn read_uncommitted(&self, contents: Contents) -> Result<BTreeMap<ByteString, Option<Version>>> {
+        if self.is_plain {
+            return read_versions(&self.repository, super::plain::list_files(&self.repository)?, contents);
+        }
+        read_uncommitted(&self.repository, contents)
+    }
 }
 
 impl BeforeSetup {
     pub fn read(top: &Path) -> Result<Self> {
+        Self::of(with_submodules(top)?)
+    }
+
+    pub(super) fn of(sites: Vec<Site>) -> Result<Self> {
         let mut before = Self::default();
-        for (prefix, repository) in with_submodules(top)? {
+        for site in sites {
             // Any of them may be overwritten.
-            before.repositories.insert(prefix, read_uncommitted(&repository, Contents::Stored)?);
+            let files = site.read_uncommitted(Contents::Stored)?;
+            before.repositories.insert(site.prefix, files);
         }
         Ok(before)
     }
 
     /// Adds what has changed since to the records of earlier runs. Returns those paths.
     pub fn record_edits(&self, top: &Path) -> Result<Vec<PathBuf>> {
+        self.record_in(with_submodules(top)?)
+    }
+
+    pub(super) fn record_in(&self, sites: Vec<Site>) -> Result<Vec<PathBuf>> {
         let mut changed = Vec::new();
-        for (prefix, repository) in with_submodules(top)? {
+        for site in sites {
+            let mut now = site.read_uncommitted(Contents::Hashed)?;
+            let Site { prefix, repository, .. } = site;
             let earlier = self.repositories.get(&prefix).cloned().unwrap_or_default();
-            let mut now = read_uncommitted(&repository, Contents::Hashed)?;
             // The setup can also take an uncommitted change back.
             let undone = Vec::from_iter(earlier.keys().filter(|path| !now.contains_key(*path)).cloned());
             now.extend(read_versions(&repository, undone, Contents::Hashed)?);
@@ -131,11 +184,7 @@ impl BeforeSetup {
                     continue;
                 }
                 changed.push(bytes_to_path(&[&prefix.0[..], &path.0].concat()).to_owned());
-                let edit = match edits.0.remove(&path) {
-                    Some(previous) if previous.after == before => SetupEdit { after, ..previous },
-                    _ => SetupEdit { committed, before, after },
-                };
-                edits.0.insert(path, edit);
+                edits.add(path, committed, before, after);
             }
             edits.write(&repository)?;
         }
@@ -169,14 +218,14 @@ fn read_uncommitted(
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Contents {
+pub(super) enum Contents {
     Hashed,
     /// They are also written to the repository's objects.
     Stored,
 }
 
 /// What is on the disk at these paths. A file that no checkpoint could hold is left out.
-fn read_versions(
+pub(super) fn read_versions(
     repository: &Repository,
     paths: Vec<ByteString>,
     contents: Contents,
@@ -226,7 +275,7 @@ fn committed_versions<'a>(
 }
 
 /// The repository at `top` and its checked-out submodules, each with its prefix.
-fn with_submodules(top: &Path) -> Result<Vec<(ByteString, Repository)>> {
+pub(super) fn with_submodules(top: &Path) -> Result<Vec<Site>> {
     let mut open =
         Vec::from_iter(open_repository(top)?.map(|repository| (ByteString::default(), repository)));
     let mut all = Vec::new();
@@ -244,7 +293,7 @@ fn with_submodules(top: &Path) -> Result<Vec<(ByteString, Repository)>> {
                 }
             }
         }
-        all.push((prefix, repository));
+        all.push(Site { prefix, repository, is_plain: false });
     }
     Ok(all)
 }

@@ -1,6 +1,6 @@
 //! What a session was given besides committed files. None of it is the session's work, so it is neither delivered nor refused.
 //!
-//! For a checkpoint this follows from its first full checkpoint. A work tree has no checkpoints at hand, and keeps a note in `.git`.
+//! For a checkpoint this follows from the session's first checkpoint. A work tree has no checkpoints at hand, and keeps a note in `.git`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,14 +54,23 @@ impl Start {
         Self::read(store, checkpoint)?.with_ids(store)
     }
 
-    pub(super) fn read(store: &Store, checkpoint: &Checkpoint) -> Result<Self> {
-        let floor = &checkpoint.line.floor;
-        let (commit, manifest) = match is_object_id(floor).then(|| store.read_manifest(floor)) {
-            Some(Ok(manifest)) => (floor, manifest),
-            // With the checkpoint in its place, all that it carries is still kept out of commits.
-            _ => (&checkpoint.commit, store.read_manifest(&checkpoint.commit)?),
+    pub(super) fn read<'c>(store: &Store, checkpoint: &'c Checkpoint) -> Result<Self> {
+        let line = &checkpoint.line;
+        let read = |commit: &'c str| {
+            Some((commit, is_object_id(commit).then(|| store.read_manifest(commit))?.ok()?))
         };
-        Ok(Self { is_from_checkpoint: true, ..Self::of_files(store, format!("{commit}:tree"), manifest)? })
+        let (commit, manifest) = match read(line.first_commit()).or_else(|| read(&line.floor)) {
+            Some(found) => found,
+            None => (checkpoint.commit.as_str(), store.read_manifest(&checkpoint.commit)?),
+        };
+        let carried = manifest.carried.clone();
+        let mut start = Self::of_files(store, format!("{commit}:tree"), manifest)?;
+        if !line.floor.is_empty() && commit != line.first_commit() {
+            // A later checkpoint stands in. What it carries is still kept out of commits, but the rest may be the session's work.
+            start.repositories.clear();
+            start.tracked.retain(|path| carried.contains(path));
+        }
+        Ok(Self { is_from_checkpoint: true, ..start })
     }
 
     pub(super) fn of_files(store: &Store, tree: String, manifest: Manifest) -> Result<Self> {

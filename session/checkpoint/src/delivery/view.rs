@@ -122,8 +122,8 @@ impl Work<'_> {
         while let Some(prefix) = open.pop() {
             let mut states =
                 self.manifest.repositories.iter().filter(|state| state.prefix.0.starts_with(&prefix));
-            let has_notes =
-                states.any(|state| !state.index.setup_edits.is_empty() || !state.index.skipped.is_empty());
+            let has_notes = !self.manifest.setup_edits.is_empty()
+                || states.any(|state| !state.index.setup_edits.is_empty() || !state.index.skipped.is_empty());
             if likeness == Likeness::Work && !has_notes && undo.touched_below(&prefix).next().is_none() {
                 continue;
             }
@@ -275,6 +275,8 @@ impl Work<'_> {
             None => manifest.tree.select(|path| (!is_dropped(path) && !is_undone(path)).then(|| path.into())),
         };
         manifest.tree.empty.extend(undo.empty_submodules.iter().cloned().map(ByteString));
+
+        manifest.setup_edits = SetupEdits::default();
 
         // The folders of a checkpoint's commit are numbered like its repositories.
         let mut moves = BTreeMap::new();

@@ -83,7 +83,7 @@ impl<'a> NewTree<'a> {
 
     /// Adds those files of the parent that the session has not deleted, although it does not deliver them.
     fn graft(&mut self) -> Result<()> {
-        let mut kept = self.hidden_at_start()?;
+        let mut kept = Vec::new();
         for (path, file) in &self.parent_files {
             let is_kept = path
                 .strip_prefix(self.subdirectory)
@@ -101,23 +101,18 @@ impl<'a> NewTree<'a> {
         Ok(())
     }
 
-    /// The files of a subdirectory that came into the session with an edit that the person's git hides. Its checkpoints have no index.
-    fn hidden_at_start(&self) -> Result<Vec<Vec<u8>>> {
-        let Some(root) = self.pull.root.filter(|_| !self.subdirectory.is_empty()) else {
-            return Ok(Vec::new());
-        };
-        let at_start = self.pull.store.files(&root.checkpoint.tree)?;
-        let mut hidden = Vec::new();
-        for record in split_at_nul(&self.local.query("ls-files -z -v").run()?) {
-            if let [b'h' | b's' | b'S', b' ', path @ ..] = record
-                && let Some(uploaded) =
-                    path.strip_prefix(self.subdirectory).and_then(|path| at_start.get(path))
-                && self.parent_files.get(path).is_none_or(|committed| committed.id != uploaded.id)
-            {
-                hidden.push(path.to_vec());
+    pub(super) fn leave_out_hidden_edits(&mut self, notes: &mut Vec<String>) -> Result<()> {
+        if self.subdirectory.is_empty() {
+            return Ok(());
+        }
+        for file in self.pull.without_hidden_edits(self.local, &self.parent_files, &self.files, notes)? {
+            if self.parent_files.get(&file.path) == Some(&file) {
+                self.keep_committed(&file.path);
+            } else {
+                self.files.insert(file.path.clone(), file);
             }
         }
-        Ok(hidden)
+        Ok(())
     }
 
     /// Leaves `path` as the parent has it. Returns whether that makes a difference.

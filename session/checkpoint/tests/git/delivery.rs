@@ -1,8 +1,8 @@
 //! What a session delivers, and what the guards refuse. A checkpoint and a work tree must agree with each other, and with git.
 
 use stratavore_checkpoint::{
-    BeforeSetup, Cause, CheckSettings, Checkpoint, Delivered, LiveTree, MASK_MARK, Reason, Route, Sides,
-    Variant, note_start,
+    BeforeSetup, Cause, CheckSettings, Checkpoint, Delivered, LiveTree, MASK_MARK, Reason, Route, SetupWatch,
+    Sides, Variant, note_start,
 };
 use stratavore_needs as needs;
 
@@ -234,6 +234,96 @@ fn g2_the_guards_judge_a_checkpoint_and_a_work_tree_alike() {
         let causes = Vec::from_iter(delivered.refusals.iter().map(|refusal| refusal.cause.clone()));
         assert_eq!(causes, Vec::from_iter(expected), "{work}");
         assert_eq!(session.live().refusals(Route::Publish), delivered.refusals, "{work}");
+    }
+}
+
+#[test]
+fn a_new_full_checkpoint_does_not_make_earlier_work_the_sessions_start() {
+    let hidden = "git update-index --skip-worktree f; echo 2 >f";
+    let rewrite =
+        "git commit -q --amend -m other; git branch -f main HEAD || :; git reflog expire --expire=all --all";
+    // The causes, and those if the host has lost the first checkpoint too.
+    for (start, work, expected, if_lost) in [
+        (":", NESTED, Some(Cause::NestedRepository), Some(Cause::NestedRepository)),
+        (":", hidden, Some(Cause::HiddenEdit), Some(Cause::HiddenEdit)),
+        (":", &format!("{rewrite}; {hidden}"), Some(Cause::HiddenEdit), Some(Cause::HiddenEdit)),
+        (CARRY, "cp .env notes", Some(Cause::CopyOfCarried), Some(Cause::CopyOfCarried)),
+        (NESTED, "echo 2 >f", None, Some(Cause::NestedRepository)),
+    ] {
+        let mut session = Session::new(start);
+        session.work(work);
+        // Each checkpoint is the only one that the store has.
+        for (has_first, expected) in [(true, &expected), (true, &expected), (false, &if_lost)] {
+            if !has_first {
+                session.world.vault = session.world.new_vault();
+            }
+            session.world.sh("", "echo >>agent/plans");
+            session.world.take_anew("b");
+            session.world.sh("", "rm -rf b");
+            session.world.restore("b");
+            let refusals =
+                session.world.vault.delivered(session.world.last(), &[&session.base]).unwrap().refusals;
+            let causes = Vec::from_iter(refusals.iter().map(|refusal| &refusal.cause));
+            assert_eq!(causes, Vec::from_iter(expected), "{work}: {has_first}");
+            assert_eq!(session.live().refusals(Route::Publish), refusals, "{work}: {has_first}");
+        }
+    }
+}
+
+#[test]
+fn a_checkpoint_in_the_middle_of_the_setup_has_none_of_its_edits_as_work() {
+    let crlf = "git config core.autocrlf true; rm f d/g; git checkout -q .";
+    // The session's earlier work, what the setup has done so far, and the paths that are left out for that.
+    for (start, work, half, of_setup) in [
+        (":", ":", "echo half | tee f made; rm d/g", "d/g f made"),
+        (":", "echo own | tee f new", "echo half >f; rm new", "f new"),
+        (":", ":", NESTED, "gen"),
+        (crlf, ":", "echo half >f", "f"),
+        (SUBMODULE, ":", "echo half | tee f sub/f", "f"),
+        ("git sparse-checkout set x", ":", "touch made", "made"),
+    ] {
+        let mut session = Session::new(start);
+        let before = session.work(work).tree;
+        let changed = session.changed();
+        let (top, home) = (session.world.at("b"), session.world.at("agent"));
+        let watch = SetupWatch { top: &top, home: &home };
+        watch.begin().unwrap();
+        let delivered = session.work(half);
+        assert_eq!((&delivered.tree, &delivered.refusals[..]), (&before, &[][..]), "{half}");
+        let mut left_out =
+            Vec::from_iter(delivered.left_out.iter().map(|left| str::from_utf8(&left.path).unwrap()));
+        left_out.sort_unstable();
+        assert_eq!(left_out.join(" "), of_setup);
+        assert_eq!(session.changed(), changed, "{half}");
+
+        // The host is lost, and the next runs the setup again.
+        session.world.sh("", "rm -rf b");
+        session.world.restore("b");
+        watch.begin().unwrap();
+        session.world.sh("b", "echo whole >f");
+        watch.record().unwrap();
+        assert_eq!([session.work(":").tree, session.live().tree().unwrap()], [before.as_str(); 2], "{half}");
+    }
+}
+
+#[test]
+fn the_base_has_the_uncommitted_files_that_the_session_was_given() {
+    for (start, expected) in [
+        (":", "d/g:1 f:1"),
+        ("echo fixed | tee f new; rm d/g", "f:fixed new:fixed"),
+        ("echo staged >f; git add f; echo fixed >f", "d/g:1 f:fixed"),
+        (&format!("{CARRY}; echo fixed >f"), "d/g:1 f:fixed"),
+    ] {
+        let mut session = Session::new(start);
+        session.work("echo broken | tee f new; save work");
+        session.world.sh("", "rm -rf b");
+        session.world.restore("b");
+        let refs = session.world.sh("b", "git for-each-ref");
+        let commit = session.world.vault.commit_first_files(&session.first, &session.world.at("b"));
+        let commit = commit.unwrap().unwrap();
+        assert_eq!(session.in_tree(&commit, "test ! -e .env && grep -r . * | sort"), expected);
+        assert_eq!(commit == session.base, start == ":");
+        assert_eq!(session.world.sh("b", "git for-each-ref"), refs);
     }
 }
 

@@ -11,6 +11,7 @@ mod merge;
 mod mirror;
 mod oracle;
 mod overlaps;
+mod plain;
 mod publish;
 mod pull;
 mod random_merges;

@@ -447,9 +447,7 @@ fn the_plain_text_in_an_old_checkpoint_never_reaches_a_repository() {
         ("old/d", "echo 2 >g; echo line >>app.ini", "d/g"),
     ] {
         let world = session_with_plain_text(from, work);
-        // The checkpoint of a subdirectory has no index, so only the person's own clone knows which edit is hidden.
-        let repositories: &[&str] = if from == "old" { &["a", "locked"] } else { &["a"] };
-        for repository in repositories {
+        for repository in ["a", "locked"] {
             let notes = world.pull(repository).unwrap().notes.concat();
             assert_eq!(world.sh(repository, "git diff --name-only main s"), changed, "{work}: {notes}");
             let objects = world.sh(repository, "git cat-file --batch-all-objects --batch");
@@ -457,6 +455,38 @@ fn the_plain_text_in_an_old_checkpoint_never_reaches_a_repository() {
             assert!(!notes.contains("when the session began"), "{work}: {notes}");
         }
     }
+}
+
+#[test]
+fn an_edit_that_an_old_checkpoint_of_a_subdirectory_began_with_needs_a_clone_that_shows_it() {
+    let (edit, hide) = ("sed -i 1s/1/mine/ d/g", "git update-index --skip-worktree d/g");
+    let (own, both) = ("1 2 3 4 own", "mine 2 3 4 own");
+    // The person's edit, the session's, and the pulled file and a note in the person's clone and in another.
+    for (start, work, expected) in [
+        (edit, "touch new", [("mine 2 3 4", "also has"), ("1 2 3 4", "may be private")]),
+        (edit, "echo own >>g", [(both, ""), (own, "may be private")]),
+        (&format!("{edit}; {hide}"), "echo own >>g", [(own, ""), (own, "may be private")]),
+        (&format!("{edit}; {hide}"), "sed -i 1s/$/-too/ g", [("1 2 3 4", "overlap"); 2]),
+        (r"sed -i 's/$/\r/' d/g", "seq 5 >g", [("1 2 3 4 5", ""); 2]),
+    ] {
+        let script = format!("{SMALL}; seq 4 >d/g; save second; git clone -q . ../other; {start}");
+        let world = session_elsewhere(&script, "a/d", work);
+        for (repository, (content, note)) in ["a", "other"].into_iter().zip(expected) {
+            let notes = world.pull(repository).unwrap().notes.concat();
+            assert_eq!(world.sh(repository, "echo $(git show s:d/g)"), content, "{start}; {work}: {notes}");
+            assert!(notes.contains(note), "{start}; {work}: {notes}");
+            assert_eq!(
+                notes.contains("Not pulled"),
+                ["may be private", "overlap"].contains(&note),
+                "{notes}"
+            );
+        }
+    }
+    // Today's checkpoints have no hidden edit.
+    let mut world = World::new(&format!("{SMALL}; git clone -q . ../other; {edit}"));
+    world.upload("a/d");
+    world.pull("other").unwrap();
+    assert_eq!(world.sh("other", "git show s:d/g"), "mine");
 }
 
 #[test]

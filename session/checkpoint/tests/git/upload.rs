@@ -127,6 +127,40 @@ fn a_session_in_an_unlocked_clone_stores_only_the_secrets_that_it_has_edited() {
 }
 
 #[test]
+fn a_session_in_the_persons_directory_stores_nothing_that_git_hides_or_encrypts() {
+    // An edit, and its file.
+    for (edit, name) in [
+        ("git update-index --skip-worktree app.ini; echo private >>app.ini", "app.ini"),
+        ("git update-index --assume-unchanged app.ini; echo private >>app.ini", "app.ini"),
+        ("echo private too >>a.key", "a.key"),
+        ("echo private >>new.key", "new.key"),
+        ("echo private too >>a.vault", "a.vault"),
+    ] {
+        for (from, folder) in [("a", "d/"), ("a/d", "")] {
+            let mut world =
+                clone_after("echo cell >a.nb; echo '*.ipynb filter=strip' >.gitattributes; save third");
+            world.is_in_place = true;
+            world.sh("a/d", edit);
+            let first = world.take(from).checkpoint;
+            let is_named =
+                |lines: &[String]| lines.iter().any(|line| line.starts_with(&format!("{folder}{name} (")));
+            assert!(is_named(&first.left_out) && first.unsaved == 0, "{edit}: {first:?}");
+
+            // An edit during the session may be work.
+            world.sh("a/d", &format!("{edit}; echo work | tee g new.ipynb"));
+            let second = world.take(from).checkpoint;
+            assert!(is_named(&second.left_out[..1]) && second.unsaved == 1, "{edit}: {second:?}");
+            assert_eq!(second.files_changed, 2, "{edit}");
+            let edited = world.sh("a/d", &format!("cat {name}"));
+            world.vault.rewind(&first, &second, &world.at(from)).unwrap();
+            assert_eq!(world.sh("a/d", &format!("cat {name} g")), edited + "\n1", "{edit}");
+            world.restore("b");
+            assert!(!world.has_stored(PRIVATE), "{from}: {edit}");
+        }
+    }
+}
+
+#[test]
 fn a_clean_clone_has_no_uncommitted_paths() {
     let mut world =
         clone_after("git update-index --skip-worktree app.ini; echo private | tee -a app.ini a.key new.key");

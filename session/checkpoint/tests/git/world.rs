@@ -24,6 +24,8 @@ pub(crate) struct World {
     pub(crate) base: Option<Checkpoint>,
     pub(crate) baseline: Option<Baseline>,
     pub(crate) root: Option<Checkpoint>,
+    /// The session works in the person's own directory.
+    pub(crate) is_in_place: bool,
 }
 
 impl World {
@@ -31,7 +33,15 @@ impl World {
     pub(crate) fn new(script: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let vault = Vault::open(&dir.path().join("vault")).unwrap();
-        let world = Self { dir, vault, histories: Vec::new(), base: None, baseline: None, root: None };
+        let world = Self {
+            dir,
+            vault,
+            histories: Vec::new(),
+            base: None,
+            baseline: None,
+            root: None,
+            is_in_place: false,
+        };
         let config = "[user]\nname=P\nemail=p@example.org\n[init]\ndefaultBranch=main\ntemplateDir=\n\
             [protocol]\nallow=always\n[gc]\nauto=0\n[maintenance]\nauto=false\n[uploadpack]\nallowFilter=true\n";
         fs::write(world.at(".gitconfig"), config).unwrap();
@@ -76,7 +86,8 @@ impl World {
             histories: &self.histories,
             secrets: &[SECRET.into(), "1".into()],
         };
-        self.vault.take(&request, &|_| ())
+        let take = if self.is_in_place { Vault::take_in_place } else { Vault::take };
+        take(&self.vault, &request, &|_| ())
     }
 
     /// Takes a checkpoint and moves its new packs to `store`, as the agent does at the end of a turn.
@@ -127,6 +138,16 @@ impl World {
         }
         bench.take_in(&checkpoint).unwrap();
         checkpoint
+    }
+
+    /// Takes a checkpoint without a base, as a host does when the store has lost packs.
+    #[track_caller]
+    pub(crate) fn take_anew(&mut self, tree: &str) {
+        let last = self.base.take();
+        self.histories.clear();
+        self.sh("", "rm store/*");
+        let taken = self.try_take(tree, last.as_ref()).unwrap().unwrap();
+        self.store(taken);
     }
 
     pub(crate) fn last(&self) -> &Checkpoint {
