@@ -12,6 +12,7 @@ use std::path::PathBuf;
 
 use stratavore_adapter::Kind;
 use stratavore_adapter::gaps::{Mender, line_identity};
+use stratavore_adapter::gate::Lengths;
 use stratavore_adapter::mail::Asking;
 use stratavore_checkpoint::Pack;
 use stratavore_journal::{MessageSource, Point, Record, Totals};
@@ -37,6 +38,8 @@ pub(super) struct Journal {
     unwritten: Vec<u8>,
     /// By file, the last transcript line that the journals have.
     last_lines: BTreeMap<String, LastLine>,
+    /// How much of each file on disk the journal had after the last complete [`Self::catch_up`].
+    pub(super) read_lengths: Lengths,
     /// How much of the driver's typed lines has been read.
     typed_end: u64,
     /// See [`RunPlan::restored_checkpoint_ms`].
@@ -108,6 +111,7 @@ impl Journal {
             length,
             unwritten: Vec::new(),
             last_lines,
+            read_lengths: Lengths::new(),
             typed_end: 0,
             restored_checkpoint_ms: plan.restored_checkpoint_ms,
             history,
@@ -169,13 +173,17 @@ impl Journal {
             (asking, self.typed_end) = (outbox.asking, outbox.typed_end);
         }
         let on_disk: BTreeSet<_> = transcripts.iter().map(|(path, _)| path.clone()).collect();
+        let mut read_lengths = Lengths::new();
         for (path, length) in transcripts {
             let name = self.recorded_name(&path, &on_disk);
             if length != self.last_lines.get(&name).map_or(0, |last| last.end) {
                 self.append_lines((session_dir, plan), (&path, &name), length, secrets)?;
             }
+            read_lengths.insert(path, self.last_lines.get(&name).map_or(0, |last| last.end));
         }
-        self.sync().map(|()| asking)
+        self.sync()?;
+        self.read_lengths = read_lengths;
+        Ok(asking)
     }
 
     /// The name under which the journal has the transcript at `path`. Claude Code moves a transcript to another folder of

@@ -51,6 +51,7 @@ mod session_dir;
 mod session_run;
 mod spare_trees;
 pub(crate) mod start_log;
+mod step_gate;
 mod target;
 mod task_files;
 mod terms;

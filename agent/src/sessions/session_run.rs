@@ -278,6 +278,7 @@ impl SessionRun {
         match action {
             Action::Look => self.look().await?,
             Action::Write(entry) => self.with_journal(|run, journal| run.write_entry(journal, entry)).await?,
+            Action::Permit(permit) => self.session_dir.publish_permit(permit).await?,
             // These two tell the core their outcome themselves.
             Action::Upload => drop(self.upload_journal().await),
             Action::Checkpoint { reason, resends } => Box::pin(self.store(reason, resends)).await,
@@ -419,6 +420,7 @@ impl SessionRun {
                 cause: status.cause.filter(|_| state == SessionState::Failed),
                 is_attached,
                 asking,
+                gate: run.look_at_gate(journal, has_ended),
             };
             // A preview's report also says whether it is in use.
             let start = (!run.has_started() || has_ended || plan.preview.is_some())

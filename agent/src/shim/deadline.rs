@@ -123,6 +123,11 @@ pub(super) fn too_late_failure() -> StartFailure {
     StartFailure::new(REASON, TOO_LATE.into())
 }
 
+/// Whether the shim in `dir` has recorded that its runner has a deadline.
+pub(crate) fn is_set(dir: &Path) -> bool {
+    std::fs::read_to_string(file_path(dir)).is_ok_and(|text| text.trim() != "0")
+}
+
 /// Whether the deadline that is recorded in `dir` has passed. The answer is meaningless if the host has rebooted since the shim
 /// ran.
 pub(crate) fn has_passed(dir: &Path) -> bool {

@@ -23,6 +23,7 @@ mod drive;
 pub mod failure;
 mod files;
 pub mod gaps;
+pub mod gate;
 mod git;
 mod home;
 pub mod images;

@@ -1,13 +1,14 @@
 //! What goes into a [`super::Run`], and what comes out.
 
 use stratavore_adapter::Mode;
+use stratavore_adapter::gate::Permit;
 use stratavore_adapter::mail::Asking;
 use stratavore_journal::CheckpointReason;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Exit, MailCall, SessionStart, SessionSummary};
 
 use super::task_report::Expectations;
-use super::{Collected, Entry, JournalFacts};
+use super::{Collected, Entry, GateLook, JournalFacts};
 
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
@@ -51,6 +52,8 @@ pub struct Look {
     pub is_attached: bool,
     /// `None` if the journal could not be brought up to date.
     pub asking: Option<Asking>,
+    /// `None` unless the program asks for permits.
+    pub gate: Option<GateLook>,
 }
 
 /// At most one action of each job is under way.
@@ -59,6 +62,7 @@ pub enum Job {
     Look,
     Write,
     Upload,
+    Permit,
     Checkpoint,
     Report,
     Mail,
@@ -73,6 +77,8 @@ pub enum Action {
     Write(Entry),
     /// Upload the journal.
     Upload,
+    /// Tell the program which tool calls it may begin.
+    Permit(Permit),
     /// Store the tree. With `resends`, first send whatever else the store lacks (rule S6).
     Checkpoint {
         reason: Option<CheckpointReason>,
@@ -133,6 +139,7 @@ impl Action {
             Self::Look => Job::Look,
             Self::Write(_) => Job::Write,
             Self::Upload => Job::Upload,
+            Self::Permit(_) => Job::Permit,
             Self::Checkpoint { .. } => Job::Checkpoint,
             Self::Report => Job::Report,
             Self::Mail { .. } => Job::Mail,

@@ -32,6 +32,7 @@ pub(super) mod request;
 mod run;
 #[cfg(test)]
 mod sequences;
+mod step_gate;
 mod step_pace;
 #[cfg(test)]
 mod step_tests;
@@ -49,3 +50,4 @@ pub use history::{Entry, History, JournalFacts, PreviousRun};
 pub use message_fetcher::Collected;
 pub use messages::Messages;
 pub use run::{NOT_STARTED, Run};
+pub use step_gate::GateLook;

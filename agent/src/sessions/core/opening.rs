@@ -235,7 +235,9 @@ impl Circumstances {
     /// What person and model are told about the tool calls that the end of the previous run has stopped.
     fn interruption(&self, history: &History) -> Vec<Record> {
         let Some(run) = &history.previous_run else { return Vec::new() };
-        let Some(interruption) = &run.interruption else { return Vec::new() };
+        // A host agent that has restarted opens the same run again.
+        let is_told = history.current_run().records_messages;
+        let Some(interruption) = run.interruption.as_ref().filter(|_| !is_told) else { return Vec::new() };
         let mut records = Vec::from_iter(interruption.remarks().into_iter().map(note));
         // After a host's death, the notice of the loss lists the calls without a result.
         let is_in_loss =

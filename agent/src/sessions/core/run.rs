@@ -3,11 +3,13 @@
 //! It is level-triggered: [`Run::observe`] only notes what is so, and [`Run::next_actions`] derives what to do from that. Nothing
 //! in it must survive the host agent, since a new one starts again from the journal.
 
+mod calls;
+
 use std::collections::BTreeMap;
 
 use stratavore_adapter::Mode;
 use stratavore_adapter::mail::Wants;
-use stratavore_journal::{CheckpointReason, Ending, Stop};
+use stratavore_journal::{CheckpointReason, Ending};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::SessionSummary;
 use stratavore_proto::v1::mail_call::Take;
@@ -15,6 +17,7 @@ use stratavore_proto::v1::mail_call::Take;
 use super::interruption::describe_failure;
 use super::message_fetcher::MessageFetcher;
 use super::progress::without_progress;
+use super::step_gate::StepGate;
 use super::step_pace::StepPace;
 use super::{Action, Entry, Event, Job, JournalFacts, Look, Process, Settings, verdict};
 
@@ -79,6 +82,7 @@ pub struct Run {
     /// How many steps had finished then.
     attempted_steps: u64,
     pace: StepPace,
+    gate: StepGate,
     must_resend: bool,
     is_checking: bool,
     parks: Option<bool>,
@@ -226,6 +230,7 @@ impl Run {
         match job {
             Job::Mail => self.fetcher.finish_call(None),
             Job::AwaitMail => self.fetcher.is_empty = false,
+            Job::Permit if has_failed => self.gate.forget_published(),
             _ => {}
         }
         if matches!(job, Job::Look | Job::Write) {
@@ -362,6 +367,7 @@ impl Run {
             Job::Look,
             Job::Write,
             Job::Upload,
+            Job::Permit,
             Job::Checkpoint,
             Job::Report,
             Job::Mail,
@@ -409,6 +415,7 @@ impl Run {
                 self.uploading = self.has_looked.then(|| (self.summary(now_ms), self.journal.length));
                 Action::Upload
             }),
+            Job::Permit => self.next_permit(now_ms).map(Action::Permit),
             Job::Checkpoint => {
                 let (reason, resends) = (self.due_checkpoint(now_ms), std::mem::take(&mut self.must_resend));
                 (reason.is_some() || resends).then_some(Action::Checkpoint { reason, resends })
@@ -496,13 +503,6 @@ impl Run {
                 return action;
             }
         }
-    }
-
-    /// The record of what has ended the program.
-    #[must_use]
-    pub fn describe_stop(&self) -> Stop {
-        let Process::Ended(Some(exit)) = &self.look.process else { return Stop::default() };
-        Stop { reason: exit.reason.clone(), ..Stop::default() }
     }
 
     /// Says whether a turn was interrupted, so that the next run can continue it.

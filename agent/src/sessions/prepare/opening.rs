@@ -92,7 +92,7 @@ impl Preparation<'_> {
             ask_for_plan(&mut self.plan.start, begins);
         }
         self.fetch_images(begins).await;
-        Ok(())
+        self.session_dir.install_gate(&self.plan.start).await
     }
 
     /// Returns the messages that the run begins with, and the ids of those that still wait.

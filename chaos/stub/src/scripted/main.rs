@@ -3,6 +3,7 @@
 //! It speaks as much of Claude Code's command line, `stream-json` and transcript format as our adapter uses for tasks and chats.
 //! It sends its whole conversation to `ANTHROPIC_BASE_URL` and runs the tool calls that come back, so the stub's scripts direct it.
 
+mod hooks;
 mod link;
 mod model;
 mod options;

@@ -123,6 +123,9 @@ impl Agent {
 
     fn use_tool(&mut self, call: &Value) -> Result<Outcome, Interrupted> {
         let (name, input) = (call["name"].as_str().unwrap_or(""), &call["input"]);
+        if name != tools::QUESTION {
+            crate::hooks::run_before(&self.options, call);
+        }
         let rule = json!({"toolName": name, "ruleContent": input["command"]});
         if name != tools::QUESTION && (self.options.allows(name) || self.rules.contains(&rule)) {
             return tools::call(&mut self.link, name, input);

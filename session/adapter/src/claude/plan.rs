@@ -178,6 +178,7 @@ fn configure(
     }
     if start.mode == Mode::Task {
         json::append_nested(&mut settings, &["permissions", "deny"], LATER_TURN_TOOLS.map(Value::from));
+        json::append_nested(&mut settings, &["hooks", "PreToolUse"], gate_hook(start));
     }
     settings["autoMemoryDirectory"] = files::join_to_string(&start.dir, MEMORY_FOLDER).into();
     if let Some(hook) = hook {
@@ -239,6 +240,12 @@ fn configure(
     }
     launch.files = vec![(SETTINGS_FILE, settings.to_string()), (STATE_FILE, state.to_string())];
     Ok(())
+}
+
+/// The hook that holds a step back while earlier ones are not stored.
+fn gate_hook(start: &Start) -> Option<Value> {
+    let matcher = format!("^(?!({})$)", super::transcript::READ_ONLY_TOOLS.join("|"));
+    Some(json!({"matcher": matcher, "hooks": [hook::settings_entry(start)?]}))
 }
 
 fn has_login(settings: &Value) -> bool {

@@ -21,7 +21,7 @@ const ABORTED_PREFIXES: [&str; 5] =
     [INTERRUPTED_PREFIX, "The user doesn't want to", "Exit code 130", "Exit code 137", "Exit code 143"];
 
 /// These tools change no file. Any other can, including those of MCP servers.
-const READ_ONLY_TOOLS: [&str; 10] = [
+pub(super) const READ_ONLY_TOOLS: [&str; 10] = [
     "AskUserQuestion",
     "Glob",
     "Grep",

@@ -207,7 +207,7 @@ fn add_settings(start: &Start, host: &Host, user_args: &mut Arguments, launch: &
         }
     }
     settings.extend(
-        hook::settings_entry(start).map(|handler| hook_settings(&handler, start.mode)).unwrap_or_default(),
+        hook::settings_entry(start).map(|handler| hook_settings(&handler, start)).unwrap_or_default(),
     );
     // These settings select the provider of the language model.
     settings.extend(provider::configure_provider(start, host, user_args, &user_config, launch));
@@ -255,15 +255,26 @@ const HOOKS: [Hook; 4] = [
     Hook { event: "Stop", trust_key: "stop", tool: None, in_background: true, modes: &[Mode::Terminal] },
 ];
 
+/// Holds a task's step back while earlier ones are not stored.
+const GATE_HOOK: Hook = Hook {
+    event: "PreToolUse",
+    trust_key: "pre_tool_use",
+    tool: None,
+    in_background: false,
+    modes: &[Mode::Task],
+};
+
 /// Returns the settings that define the hooks of a mode and mark them as trusted. `handler` describes the command that every hook
 /// runs.
 ///
 /// Codex trusts a hook only if the setting `hooks.state` contains the hash of the hook's definition. Codex also has an option to
 /// trust all hooks. That option is not used, because Codex would then also run hooks that the repository defines.
-fn hook_settings(handler: &Value, mode: Mode) -> Vec<String> {
+fn hook_settings(handler: &Value, start: &Start) -> Vec<String> {
+    // A woken task can have the mode of a chat here.
+    let gate = (start.is_woken || GATE_HOOK.modes.contains(&start.mode)).then_some(&GATE_HOOK);
     let (mut settings, mut trusted_hashes) = (Vec::new(), Vec::new());
     for Hook { event, trust_key, tool, in_background, .. } in
-        HOOKS.iter().filter(|hook| hook.modes.contains(&mode))
+        HOOKS.iter().filter(|hook| hook.modes.contains(&start.mode)).chain(gate)
     {
         let mut handler = handler.clone();
         handler["statusMessage"] = "waits for an answer in `stratavore inbox`".into();

@@ -4,7 +4,8 @@
 //! The hook is a process that reads the request on stdin and posts it to the inbox. It then waits for the answer and prints it.
 //! If the hook prints nothing, the coding agent asks the person itself.
 //!
-//! This file handles the hook event `PermissionRequest`, and passes Codex's other events to `codex/questions.rs`.
+//! This file handles the hook event `PermissionRequest`, and passes Codex's other events to `codex/questions.rs`. Every task also runs
+//! the hook before a tool call, for `gate.rs`.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -47,6 +48,12 @@ pub fn run_hook(arguments: &[OsString]) {
     };
     let shows_own_dialog = is_claude && mode == Mode::Terminal.name();
     let output = match (request["hook_event_name"].text(), coding_agent_program) {
+        // The hook prints nothing, so the usual permission rules decide about the call.
+        ("PreToolUse", _) if mode != Mode::Terminal.name() => {
+            let kind = if is_claude { Kind::Claude } else { Kind::Codex };
+            crate::gate::await_permit(kind, dir, request["tool_use_id"].text());
+            None
+        }
         // Codex has called its tool for asking questions, and waits for the answers.
         ("PreToolUse", _) => codex::questions::ask_and_wait(&request, dir),
         // Codex has asked questions without waiting. They are answered later, so the hook prints nothing.

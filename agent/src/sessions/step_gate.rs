@@ -1,0 +1,47 @@
+//! The files through which a task learns which tool calls it may begin (rule S16 in docs/internals/protocol.md).
+
+use stratavore_adapter::gate::Permit;
+use stratavore_adapter::{Mode, Start};
+
+use super::core::GateLook;
+use super::journal::Journal;
+use super::{Error, SessionDir, SessionRun, run_blocking};
+use crate::shim::deadline;
+
+fn has_gate(start: &Start) -> bool {
+    start.mode == Mode::Task && start.kind.has_gate()
+}
+
+impl SessionDir {
+    /// Leaves the first permit, before the program starts. All that the transcripts have then has come from the store.
+    pub(super) async fn install_gate(&self, start: &Start) -> Result<(), Error> {
+        if !has_gate(start) {
+            return Ok(());
+        }
+        let (dir, kind) = (self.clone(), start.kind);
+        let lengths = run_blocking(move || dir.owner.transcripts(kind, dir.coding_agent_home())).await?;
+        self.publish_permit(Permit::AfterStored(lengths.into_iter().collect())).await
+    }
+
+    pub(super) async fn publish_permit(&self, permit: Permit) -> Result<(), Error> {
+        let dir = self.clone();
+        run_blocking(move || dir.owner.publish_permit(dir.coding_agent_home(), permit)).await
+    }
+}
+
+impl SessionRun {
+    /// This blocks.
+    pub(super) fn look_at_gate(&self, journal: &Journal, has_ended: bool) -> Option<GateLook> {
+        if !has_gate(&self.plan.start) {
+            return None;
+        }
+        let runner_dir = self.sessions.registry.data_dir().epoch_dir(&self.plan.runner.parse().ok()?);
+        let read_held = || self.session_dir.owner.held_calls(self.session_dir.coding_agent_home());
+        Some(GateLook {
+            transcripts: journal.read_lengths.clone(),
+            journal_length: journal.length,
+            has_deadline: deadline::is_set(&runner_dir),
+            held_calls: if has_ended { read_held().unwrap_or_default() } else { Vec::new() },
+        })
+    }
+}
