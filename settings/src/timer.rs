@@ -16,6 +16,8 @@ pub enum Timer {
     NoProgress,
     /// The time between two requests that find out whether a usage limit has ended early.
     UsageProbe,
+    /// How long a drain waits for a running tool call.
+    Drain,
 }
 
 impl Timer {
@@ -29,6 +31,7 @@ impl Timer {
             Self::FirstRetry => "STRATAVORE_TEST_FIRST_RETRY_MS",
             Self::NoProgress => "STRATAVORE_TEST_NO_PROGRESS_MS",
             Self::UsageProbe => "STRATAVORE_TEST_USAGE_PROBE_MS",
+            Self::Drain => "STRATAVORE_TEST_DRAIN_MS",
         }
     }
 

@@ -246,7 +246,14 @@ pub(super) async fn reconnect(context: Arc<Context>, key: RunnerKey) {
 
 /// Sends a stop request to the shim, and retries until the shim has accepted the request or has exited. [`relay_reports`] then
 /// reports the runner's end.
-pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, reason: String) {
+pub(super) async fn stop(context: Arc<Context>, key: RunnerKey, force: bool, mut reason: String) {
+    if reason == crate::supervisor::DRAINED {
+        // Clients compare the whole reason of an exit.
+        reason.truncate(reason.find(':').unwrap_or(reason.len()));
+        if !force {
+            context.sessions.await_running_call(&key).await;
+        }
+    }
     let requested_at = Instant::now();
     loop {
         // Without a connection, `reconnect` is polling the runner's directory. It finds the request in `stops` and signals the

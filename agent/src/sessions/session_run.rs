@@ -219,7 +219,7 @@ impl SessionRun {
         self.sessions.registry.client(&self.plan.runner.parse().ok()?)
     }
 
-    fn now_ms(&self) -> u64 {
+    pub(super) fn now_ms(&self) -> u64 {
         self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX)
     }
 

@@ -1,15 +1,39 @@
 //! The files through which a task learns which tool calls it may begin (rule S16 in docs/internals/protocol.md).
 
+use std::time::Duration;
+
 use stratavore_adapter::gate::Permit;
 use stratavore_adapter::{Mode, Start};
+use stratavore_settings::timer::Timer;
 
-use super::core::GateLook;
+use super::core::{Event, GateLook};
 use super::journal::Journal;
-use super::{Error, SessionDir, SessionRun, run_blocking};
+use super::{Error, SessionDir, SessionRun, Sessions, run_blocking};
+use crate::epoch::RunnerKey;
 use crate::shim::deadline;
+
+/// How long a drain waits for a running tool call.
+const DRAIN_WAIT: Duration = Duration::from_secs(60);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 fn has_gate(start: &Start) -> bool {
     start.mode == Mode::Task && start.kind.has_gate()
+}
+
+impl Sessions {
+    /// Lets the runner's session begin no more tool calls, and returns when it can be stopped for a drain.
+    pub(crate) async fn await_running_call(&self, runner: &RunnerKey) {
+        let runner = runner.to_string();
+        let run = self.active_runs.lock().values().find(|run| run.plan.runner == runner).cloned();
+        let Some(run) = run else { return };
+        run.observe(Event::Drained);
+        let wait = async {
+            while !run.core.lock().is_between_calls(run.now_ms()) {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(Timer::Drain.length(DRAIN_WAIT), wait).await.ok();
+    }
 }
 
 impl SessionDir {
@@ -36,12 +60,13 @@ impl SessionRun {
             return None;
         }
         let runner_dir = self.sessions.registry.data_dir().epoch_dir(&self.plan.runner.parse().ok()?);
+        let is_ending = has_ended || self.core.lock().is_drained();
         let read_held = || self.session_dir.owner.held_calls(self.session_dir.coding_agent_home());
         Some(GateLook {
             transcripts: journal.read_lengths.clone(),
             journal_length: journal.length,
             has_deadline: deadline::is_set(&runner_dir),
-            held_calls: if has_ended { read_held().unwrap_or_default() } else { Vec::new() },
+            held_calls: if is_ending { read_held().unwrap_or_default() } else { Vec::new() },
         })
     }
 }

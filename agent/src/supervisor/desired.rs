@@ -121,6 +121,9 @@ fn on_order(
 ) {
     let want = match order.want() {
         v1::Want::Run => DesiredState::Run,
+        v1::Want::Stop if order.is_drained => {
+            DesiredState::Stop { force: order.force, reason: super::DRAINED.into() }
+        }
         v1::Want::Stop => {
             let reason =
                 if order.stop_reason.is_empty() { "stopped".into() } else { order.stop_reason.clone() };

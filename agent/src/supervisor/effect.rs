@@ -70,6 +70,9 @@ pub enum FailoverCause {
     NodeStopping,
 }
 
+/// The reason of a stop for a drain. The cluster reads the word before the colon.
+pub const DRAINED: &str = "restarted: its host is drained";
+
 /// Why the agent stops its runners and exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HaltCause {

@@ -51,7 +51,7 @@ use stratavore_proto::v1;
 use tracing::warn;
 
 pub use deadline::{AcceptedGrant, Deadline, DeadlineAndPolicy, DisconnectPolicy};
-pub use effect::{Effect, FailoverCause, FailoverRequest, HaltCause, RunnerEvent};
+pub use effect::{DRAINED, Effect, FailoverCause, FailoverRequest, HaltCause, RunnerEvent};
 pub use entry::blank_report;
 pub use halt::on_halt;
 pub use link::{LinkEvent, on_link, on_message};

@@ -75,6 +75,12 @@ pub(crate) fn build_line(
             line.want = v1::Want::Stop as i32;
             line.force = *force;
             line.stop_reason.clone_from(reason);
+            line.is_drained = state.runner(wanted.runner).is_some_and(|record| {
+                let host = record.host.and_then(|id| state.host(id));
+                record.run_details.is_moving
+                    && record.run_details.parked.is_none()
+                    && host.is_some_and(|host| host.draining)
+            });
         }
         RequiredHostAction::Gone => line.want = v1::Want::Gone as i32,
     }

@@ -124,6 +124,8 @@ pub enum Event {
     /// A move waits for the end of the turn, so the waiting messages stay in the cluster until `TurnsReleased`.
     TurnsHeld,
     TurnsReleased,
+    /// The program will be stopped for a drain, so it must begin no more tool calls.
+    Drained,
     /// The store has the tree from before a rewind.
     Rewound,
     /// Whether the checks are running beside the program.

@@ -127,6 +127,7 @@ pub struct JournalFacts {
     /// How many tool calls that can change files have finished, and how many of them the newest checkpoint has.
     pub(super) finished_steps: u64,
     pub(super) saved_steps: u64,
+    pub(super) has_running_call: bool,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
     pub(super) has_end: bool,
@@ -424,6 +425,7 @@ impl History {
             missing_in_task: self.lost_work.as_ref().unwrap_or(&self.messages.missing_for_good).clone(),
             finished_steps: self.reader.steps().count(),
             saved_steps: self.saved_steps.unwrap_or(0),
+            has_running_call: self.reader.steps().running().next().is_some(),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,
             has_ended_turn: self.turns > self.turns_before,

@@ -17,9 +17,10 @@ pub struct GateLook {
     pub held_calls: Vec<String>,
 }
 
-/// How far the store is.
+/// How far the store is, and whether the task is about to move.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Storing {
+    pub(super) is_drained: bool,
     pub(super) uploaded: u64,
     /// The store or the disk has refused the journal. The cluster is told, and keeps the session on this host (rule S12).
     pub(super) is_refused: bool,
@@ -49,7 +50,9 @@ impl StepGate {
         }
         let are_files_behind =
             storing.unsaved_steps > 1 && storing.checkpoint_ms.is_some_and(|ms| ms > SLOW_CHECKPOINT_MS);
-        let permit = if !look.has_deadline || storing.is_refused {
+        let permit = if storing.is_drained {
+            Permit::None
+        } else if !look.has_deadline || storing.is_refused {
             Permit::All
         } else if are_files_behind {
             Permit::None

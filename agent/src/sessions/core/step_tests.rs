@@ -1,16 +1,17 @@
 //! Checkpoints after steps, and what is said about the steps that they lack (rule S13).
 
 use serde_json::json;
+use stratavore_adapter::gate::Permit;
 use stratavore_adapter::mail::Asking;
 use stratavore_adapter::{Kind, Mode};
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::change::{self, WarningKind};
 use stratavore_journal::{Begin, CheckpointReason, CheckpointRecord, Ending, Record, Stop, Totals};
 use stratavore_proto::SessionState;
-use stratavore_proto::v1::SessionSummary;
+use stratavore_proto::v1::{Exit, SessionSummary};
 
 use super::opening::Circumstances;
-use super::{Action, Event, History, Job, Look, Process, Run, Settings};
+use super::{Action, Event, GateLook, History, Job, Look, Process, Run, Settings};
 
 fn write(history: &mut History, role: &str, block: serde_json::Value) {
     let message =
@@ -257,6 +258,42 @@ fn s15_a_result_names_the_last_interruptions_and_counts_the_others() {
         remarks[0].contains("(2 more)") && remarks[1].contains("echo 3") && remarks[7].contains("echo 9"),
         "{remarks:?}"
     );
+}
+
+#[test]
+fn s15_a_drain_lets_no_call_begin_and_waits_only_for_one_that_runs() {
+    use SessionState::{Waiting, Working};
+    for (case, has_call, process, state, held_calls, is_ready) in [
+        ("a running call", true, Process::Running, Working, vec![], false),
+        ("the model answers", false, Process::Running, Working, vec![], true),
+        ("the next call is held", true, Process::Running, Working, vec!["1".to_owned()], true),
+        ("it waits for a permission", true, Process::Running, Waiting, vec![], true),
+        ("it is paused", true, Process::Changing, Working, vec![], true),
+    ] {
+        let mut history = new_task();
+        if has_call {
+            call(&mut history, 1);
+        }
+        let gate = Some(GateLook { held_calls: held_calls.clone(), ..GateLook::default() });
+        let look = Look { process, state, gate, ..Look::default() };
+        let mut run = Run::new(Settings::default(), 0);
+        for event in
+            [Event::Journal(history.facts(1).into()), Event::Looked(look.clone().into()), Event::Drained]
+        {
+            run.observe(event, 0);
+        }
+        assert!(
+            run.next_actions(0).iter().any(|action| matches!(action, Action::Permit(Permit::None))),
+            "{case}"
+        );
+        assert_eq!(run.is_between_calls(5000), is_ready, "{case}");
+
+        for (reason, recorded) in [("restarted", Stop::DRAIN), ("lease_expired", "lease_expired")] {
+            let process = Process::Ended(Some(Exit { reason: reason.into(), ..Exit::default() }));
+            run.observe(Event::Looked(Look { process, ..look.clone() }.into()), 6000);
+            assert_eq!(run.describe_stop(), Stop { reason: recorded.into(), held_calls: held_calls.clone() });
+        }
+    }
 }
 
 /// Plays a minute with a step every two seconds. Returns how many checkpoints and reports it took.

@@ -2,15 +2,39 @@
 
 use stratavore_adapter::gate::Permit;
 use stratavore_journal::Stop;
+use stratavore_proto::SessionState;
 
 use super::Run;
 use crate::sessions::core::step_gate::Storing;
 use crate::sessions::core::{Job, Process};
 
+/// A call that has passed the gate just before a drain shows in the journal within this time.
+const DRAIN_SETTLE_MS: u64 = 1000;
+
 impl Run {
+    #[must_use]
+    pub const fn is_drained(&self) -> bool {
+        self.drained_at_ms.is_some()
+    }
+
+    /// Whether a drain would gain nothing by waiting longer.
+    #[must_use]
+    pub fn is_between_calls(&self, now_ms: u64) -> bool {
+        if self.look.process != Process::Running
+            || matches!(self.look.state, SessionState::Waiting | SessionState::Idle | SessionState::Failed)
+        {
+            return true;
+        }
+        // A held call is in the transcript too, and the others of its response wait behind it.
+        let is_held = self.look.gate.as_ref().is_some_and(|gate| !gate.held_calls.is_empty());
+        let has_settled = self.drained_at_ms.is_some_and(|at_ms| now_ms >= at_ms + DRAIN_SETTLE_MS);
+        has_settled && (is_held || !self.journal.has_running_call)
+    }
+
     pub(super) fn next_permit(&mut self, now_ms: u64) -> Option<Permit> {
         let is_storing_steps = self.settings.checkpoints_steps && self.is_under_way(Job::Checkpoint);
         let storing = Storing {
+            is_drained: self.is_drained(),
             uploaded: self.uploaded,
             is_refused: !self.upload_problem.is_empty() || !self.disk_problem.is_empty(),
             unsaved_steps: self.journal.finished_steps.saturating_sub(self.journal.saved_steps),
@@ -24,6 +48,9 @@ impl Run {
     pub fn describe_stop(&self) -> Stop {
         let held_calls = self.look.gate.as_ref().map(|gate| gate.held_calls.clone()).unwrap_or_default();
         let reason = match &self.look.process {
+            Process::Ended(Some(exit)) if self.is_drained() && exit.reason == "restarted" => {
+                Stop::DRAIN.into()
+            }
             Process::Ended(Some(exit)) => exit.reason.clone(),
             _ => String::new(),
         };
