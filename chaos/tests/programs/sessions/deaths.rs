@@ -169,6 +169,10 @@ fn s2_late_work_of_a_cut_off_host_is_kept_separately_and_stops_at_its_deadline()
     );
     assert!(stubs[0].requests().iter().all(|request| request.at < fence));
     assert!(farm.said(&name, "late", "result").iter().any(|result| result.contains("behind-42")));
+    farm.await_session(&name, "warned of the late calls", |session| {
+        let warnings = session["change"]["warnings"].to_string();
+        warnings.contains("may have run twice") && warnings.contains("`Bash: sleep 2`")
+    });
 
     // The session returns to the host whose files still have the lines that it wrote while it was cut off.
     farm.secret("ANTHROPIC_BASE_URL", &stubs[0].url());

@@ -1,4 +1,4 @@
-//! A dead host costs a task one minute and at most one step, and a short hold interrupts no task needlessly (rules P9, S13 and S14).
+//! A dead host costs a task one minute and at most one step, and a short hold interrupts no task needlessly (rules P9 and S13 to S16).
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::network::Network;
 use stratavore_chaos::processes;
-use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT, find_in_changing_tree};
+use stratavore_settings::timer::Timer;
 
 use super::{Night, plan, words};
 
@@ -86,6 +87,86 @@ fn s13_many_steps_leave_one_pack_and_their_files_can_be_read_meanwhile() {
     night.farm.cli(&["resume", "long", "--chat", "-d", "--host", &other]).ok();
     night.farm.await_session("long", "idle", |session| session["state"] == "idle");
     assert_eq!(night.farm.beside("long", "cat flip last"), "1\n");
+}
+
+/// How many of the files in the sessions of a host match these tests of `find`.
+fn count_files(farm: &SessionFarm, host: usize, tests: &str) -> usize {
+    let sessions = farm.agents[host].data.join("sessions");
+    farm.laptop(&find_in_changing_tree(&format!("{} {tests} -print", sessions.display()))).lines().count()
+}
+
+#[test]
+fn s16_a_task_of_a_silent_host_repeats_only_the_step_that_was_running_and_its_result_names_it() {
+    let night = Night::start(SessionFarm::real_when_long(plan(), 0), 2, &[]);
+    let Night { farm, server, .. } = &night;
+    night.configure("");
+    farm.await_deadlines();
+    let gate = server.gate("silent");
+    let steps = Vec::from_iter((1..=5).map(|step| {
+        let rest = if step == 2 { gate.as_str() } else { "true" };
+        format!("wait: 1 ;; run: curl -s {}/step-{step}; {rest}", server.address)
+    }));
+    // The model makes every call again of which it has no result.
+    farm.stub.teach("moved to another machine", &steps[1..].join(" ;; "));
+    night.run("task", "", &steps.join(" ;; "));
+    server.await_request("silent");
+    eventually_true("the stored call", TIMEOUT, || farm.said("task", "transcript", "tool").len() == 2);
+
+    let host = farm.host_of("task");
+    let agent = farm.agent_pid(host);
+    processes::signal(agent, Signal::STOP);
+    server.set("silent", 200);
+    eventually_true("the held call", TIMEOUT, || count_files(farm, host, "-path '*/held-calls/*'") == 1);
+    let remarks = night.result("task", "succeeded")["remarks"].to_string();
+    assert!(
+        remarks.contains("/step-2; until") && remarks.contains("its host stopped responding"),
+        "{remarks}"
+    );
+
+    processes::signal(agent, Signal::CONT);
+    let session =
+        farm.await_session("task", "told of the late journal", |session| session["kept_apart"] == true);
+    let mut received = server.requests.lock().clone();
+    received.retain(|path| path.starts_with("step-"));
+    assert_eq!(received, [1, 2, 2, 3, 4, 5].map(|step| format!("step-{step}")));
+    let warnings = session["change"]["warnings"].to_string();
+    assert!(warnings.contains("/step-2") && !warnings.contains("/step-3"), "{warnings}");
+}
+
+#[test]
+fn s15_a_drain_waits_for_a_running_call_and_names_one_that_outlasts_its_patience() {
+    let plan = plan().timer(Timer::Drain, Duration::from_secs(30));
+    let night = Night::start(SessionFarm::with_real_agents(plan, 0), 2, &[]);
+    let Night { farm, server, .. } = &night;
+    night.configure("");
+    farm.stub.teach("moved to another machine", "run: touch made ;; say: Done.");
+    farm.cli(&words("hosts cordon host-1")).ok();
+    night.run("short", "", &format!("run: {}; echo done >>whole ;; run: touch early", server.gate("short")));
+    night.run("long", "", &format!("run: echo begun >>half; {}", server.gate("long")));
+    server.await_request("short");
+    server.await_request("long");
+
+    farm.cli(&words("hosts uncordon host-1")).ok();
+    farm.cli(&words("hosts drain host-0")).ok();
+    let is_closed = "-name permit.json -exec grep -qx '.none.' {} ';'";
+    eventually_true("the drain to reach both tasks", TIMEOUT, || count_files(farm, 0, is_closed) == 2);
+    server.set("short", 200);
+
+    let remarks = night.result("short", "succeeded")["remarks"].to_string();
+    assert!(
+        remarks.contains("had to move, because its host was drained") && !remarks.contains("cut short"),
+        "{remarks}"
+    );
+    assert_eq!(farm.beside("short", "cat whole; ls early 2>/dev/null || true"), "done\n");
+
+    let remarks = night.result("long", "succeeded")["remarks"].to_string();
+    assert!(
+        remarks.contains("`Bash: echo begun") && remarks.contains("cut short, because its host was drained"),
+        "{remarks}"
+    );
+    let told = farm.request_with("These calls were cut short");
+    assert!(told.contains("- Bash: echo begun") && told.contains("nobody refused the call"), "{told}");
+    assert_eq!(farm.beside("long", "cat half"), "begun\n");
 }
 
 #[test]
