@@ -4,6 +4,7 @@ use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::inbox::ASKING_CLAUDE;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
+use stratavore_settings::timer::Timer;
 
 use super::LEASE;
 
@@ -11,7 +12,8 @@ use super::LEASE;
 const HELD: &str = "run: touch held; until test -e go; do sleep 0.1; done";
 
 fn farm() -> SessionFarm {
-    let farm = SessionFarm::start(Plan::default().lease(LEASE).configured("sessions: {hold: 20s}\n"), 2);
+    let plan = Plan::default().lease(LEASE).configured("sessions: {hold: 20s}\n");
+    let farm = SessionFarm::start(plan.timer(Timer::Drain, std::time::Duration::from_secs(2)), 2);
     farm.repository();
     farm
 }
