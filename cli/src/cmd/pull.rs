@@ -96,8 +96,9 @@ pub(super) async fn pull_session(
             (fields.branch, fields.commit) = (Some(pulled.branch), Some(pulled.commit));
             fields.other_branches = pulled.others;
         } else {
+            let files = if args.into.is_some() { Files::AsTheyAre } else { Files::WithoutSetupEdits };
             let dir = args.into.unwrap_or_else(|| unused_sibling(local_dir, &session.name));
-            let count = Box::pin(pull_into_directory(app, &session, &content, &dir)).await?;
+            let count = Box::pin(pull_into_directory(app, &session, &content, &dir, files)).await?;
             sentence_parts.push(outcome(dir.display().to_string(), count));
             fields.directory = Some(dir.to_string_lossy().into_owned());
         }
@@ -231,8 +232,21 @@ async fn fetch_root(
     is_fetched.then(|| root.clone())
 }
 
+/// What a pull into a directory writes.
+#[derive(Clone, Copy)]
+enum Files {
+    AsTheyAre,
+    WithoutSetupEdits,
+}
+
 /// Writes the newest checkpoint into a new directory. Returns how many files the session and its predecessors have changed.
-async fn pull_into_directory(app: &App, session: &Session, content: &Content, dir: &Path) -> Result<u32> {
+async fn pull_into_directory(
+    app: &App,
+    session: &Session,
+    content: &Content,
+    dir: &Path,
+    files: Files,
+) -> Result<u32> {
     let temp_vault = TempVault::new()?;
     let action = format!("write {}", dir.display());
     let target = std::path::absolute(dir).map_err(failed_to(&action))?;
@@ -246,7 +260,11 @@ async fn pull_into_directory(app: &App, session: &Session, content: &Content, di
         None
     };
     let restored = temp_vault.run_blocking(&action, move |vault, progress| {
-        vault.restore(&checkpoint, &target, progress)?;
+        let written = match files {
+            Files::AsTheyAre => checkpoint.clone(),
+            Files::WithoutSetupEdits => vault.without_setup_edits(&checkpoint)?,
+        };
+        vault.restore(&written, &target, progress)?;
         let changes = root.map(|root| vault.changed_files(&root, &checkpoint)).transpose()?;
         Ok(changes.map_or(checkpoint.files_changed, |changes| changes.len() as u32))
     });

@@ -7,6 +7,7 @@ mod broken_hosts;
 mod checks;
 mod continuing;
 mod deaths;
+mod delivery;
 mod demanding;
 pub(crate) mod habits;
 mod images;

@@ -14,7 +14,7 @@ use super::content::{BEGINNING_BYTES_MAX, is_ciphertext, is_edited_pointer, pars
 use super::guards::COPY_BYTES_MIN;
 use super::setup::{Contents, SetupEdits, read_note, read_versions, write_note};
 use super::stage::is_plain;
-use super::{Cause, Delivery, Refusal, Work};
+use super::{Cause, Delivery, Likeness, Refusal, Work};
 use crate::error::{Result, WithPath};
 use crate::git::bytes_to_path;
 use crate::manifest::ByteString;
@@ -120,6 +120,16 @@ impl Work<'_> {
 }
 
 impl Vault {
+    /// A checkpoint of a plain tree without what is not delivered, if its setup has edited files. Otherwise it is `checkpoint`.
+    pub fn without_setup_edits(&self, checkpoint: &Checkpoint) -> Result<Checkpoint> {
+        let _lock = self.lock()?;
+        let (store, manifest) = self.load(checkpoint, Need::Files)?;
+        if manifest.setup_edits.is_empty() {
+            return Ok(checkpoint.clone());
+        }
+        Work::read(&store, checkpoint)?.derive(Likeness::Work)
+    }
+
     /// Makes the stand-in of a plain tree, unless `home` has one. `checkpoint` is the tree's newest.
     pub fn note_plain_tree(&self, checkpoint: &Checkpoint, home: &Path) -> Result<()> {
         let folder = home.join(STAND_IN_FOLDER);

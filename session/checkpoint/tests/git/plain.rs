@@ -85,6 +85,10 @@ fn the_edits_of_the_setup_are_not_the_work_of_a_session_without_a_repository() {
             let paths = session.live().setup_edits().unwrap();
             assert_eq!(Vec::from_iter(paths.iter().map(|path| path.to_str().unwrap())).join(" "), named);
             assert_eq!(session.pulled(folder), pulled, "{from}: {work}");
+            let World { vault, .. } = &session.world;
+            let delivered = vault.without_setup_edits(session.world.last()).unwrap();
+            vault.restore(&delivered, &session.world.at("copy"), &|_| ()).unwrap();
+            assert_eq!(session.world.sh("copy", "echo $(grep -r . * | sort)"), pulled, "{from}: {work}");
         }
     }
 }
