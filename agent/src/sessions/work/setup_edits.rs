@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use stratavore_checkpoint::{LiveTree, Reason, SetupWatch, forget_setup_edits};
 use stratavore_settings::remove::force_remove_dir;
