@@ -18,8 +18,6 @@ pub enum Behaviour {
     #[default]
     Accept,
     Status(u16),
-    /// Answers 400 if the body contains these words, and otherwise accepts.
-    Refuse(&'static str),
     /// Never answers.
     Stall,
     Redirect(String),
@@ -42,6 +40,8 @@ impl Webhook {
     pub const PATH: &str = "/hook/path-that-is-secret";
     /// The body of every response.
     pub const BODY: &str = "words-of-the-server";
+    /// A request that contains this word is always answered with 400.
+    pub const REFUSED_WORD: &str = "unspeakable";
 
     #[must_use]
     pub fn start() -> Self {
@@ -55,17 +55,14 @@ impl Webhook {
         let url = server::start_at(address, move |request, stream| {
             let behaviour = {
                 let mut state = shared.lock();
-                let behaviour = match &state.behaviour {
-                    Behaviour::Refuse(words) if !request.body.contains(words) => Behaviour::Accept,
-                    behaviour => behaviour.clone(),
-                };
+                let is_refused = request.body.contains(Self::REFUSED_WORD);
+                let behaviour = if is_refused { Behaviour::Status(400) } else { state.behaviour.clone() };
                 state.requests.push((request, behaviour.clone()));
                 behaviour
             };
             match behaviour {
                 Behaviour::Accept => respond(stream, 200, "", Self::BODY),
                 Behaviour::Status(status) => respond(stream, status, "", Self::BODY),
-                Behaviour::Refuse(_) => respond(stream, 400, "", Self::BODY),
                 Behaviour::Stall => drop(stream.read_to_end(&mut Vec::new())),
                 Behaviour::Redirect(to) => respond(stream, 307, &format!("Location: {to}\r\n"), Self::BODY),
             }

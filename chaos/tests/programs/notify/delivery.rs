@@ -72,7 +72,7 @@ fn a_refused_message_is_set_aside_and_shown_but_a_broken_channel_skips_nothing()
     let mut farm = Plan::default().agents(0).start();
     let receiver = webhook(&farm, "hook", "--events project.created");
     receiver.behave(Behaviour::Status(400));
-    for project in ["first", "second", "poison", "third"] {
+    for project in ["first", "second", Webhook::REFUSED_WORD, "third"] {
         create(&farm, project);
     }
     eventually_true("two refused notices", SOON * 3, || {
@@ -80,7 +80,7 @@ fn a_refused_message_is_set_aside_and_shown_but_a_broken_channel_skips_nothing()
     });
     await_channel(&farm, "hook", |channel| channel["state"] == "failing" && channel["set_aside_count"] == 0);
 
-    receiver.behave(Behaviour::Refuse("poison"));
+    receiver.behave(Behaviour::Accept);
     // The new leader has only what the old one has stored.
     farm.kill_node();
     farm.start_node();
@@ -92,13 +92,14 @@ fn a_refused_message_is_set_aside_and_shown_but_a_broken_channel_skips_nothing()
     farm.kill_node();
     farm.start_node();
     let events = farm.events();
-    let refused =
-        events.iter().find(|event| event["type"] == "project.created" && event["project"] == "poison");
+    let refused = events
+        .iter()
+        .find(|event| event["type"] == "project.created" && event["project"] == Webhook::REFUSED_WORD);
     let id = text(refused.unwrap(), "id");
     assert_eq!(await_channel(&farm, "hook", |_| true)["set_aside"][0]["event"], id);
     assert_eq!(events.iter().filter(|event| event.to_string().contains("was set aside")).count(), 1);
     let table = farm.cli(&words("notify list")).ok().stdout;
-    for words in ["Set aside by channel hook", "poison", &id, "HTTP 400"] {
+    for words in ["Set aside by channel hook", Webhook::REFUSED_WORD, &id, "HTTP 400"] {
         assert!(table.contains(words), "{table}");
     }
     for command in ["status", "doctor"] {
