@@ -66,15 +66,7 @@ impl RecordSessionSummaries {
         }
         // Shorten the summary's texts, so that a host cannot make the session's record arbitrarily large.
         let mut reported = note.summary.truncated(tx.state());
-        // A report can lack the start, and a run learns its inputs only when it has its tree.
-        if let Some(known) = &session.summary.start {
-            let start = reported.start.get_or_insert_with(|| known.clone());
-            start.cost_limit = known.cost_limit.or(start.cost_limit);
-            start.has_preview |= known.has_preview && reported.tree.is_empty();
-            if start.inputs.is_empty() {
-                start.inputs.clone_from(&known.inputs);
-            }
-        }
+        keep_known_start(&session.summary, &mut reported);
         if reported.change.is_none() {
             reported.change = session.summary.change.as_ref().map(|known| known.without_files().into());
         }
@@ -144,6 +136,17 @@ impl RecordSessionSummaries {
         crate::migration::hosts::add_needs_to_project(tx, &session);
         session.active_at = tx.now();
         tx.put(session.into());
+    }
+}
+
+/// A report can lack the start, and a run learns its inputs only when it has its tree.
+fn keep_known_start(earlier: &Summary, reported: &mut Summary) {
+    let Some(known) = &earlier.start else { return };
+    let start = reported.start.get_or_insert_with(|| known.clone());
+    start.cost_limit = known.cost_limit.or(start.cost_limit);
+    start.has_preview |= known.has_preview && reported.tree.is_empty();
+    if start.inputs.is_empty() {
+        start.inputs.clone_from(&known.inputs);
     }
 }
 

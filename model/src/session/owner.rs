@@ -179,15 +179,8 @@ pub(crate) fn make_session_owner(tx: &mut Tx<'_>, mut runner: RunnerRecord) -> R
     }
     let mut task = TaskRecord::for_run(tx.state(), &runner, previous.as_ref());
     if let Some(session) = spec.session.as_deref_mut() {
-        let branch = task.branch.as_deref();
-        crate::forge::publishing::attach(
-            tx,
-            session,
-            branch,
-            &runner.project,
-            &runner.name,
-            &runner.created_by,
-        );
+        let RunnerRecord { project, name, created_by, .. } = &runner;
+        crate::forge::publishing::attach(tx, session, task.branch.as_deref(), project, name, created_by);
     }
     runner.spec = Arc::new(spec);
     let now = tx.now();

@@ -46,13 +46,9 @@ fn wait_schema(default: u64) -> Value {
     integer_schema("How many seconds to wait for the end of the session's turn.", default, WAIT_SECONDS_MAX)
 }
 
-pub(super) fn tools() -> Vec<Tool> {
-    let session = string_schema("The session's name or id.");
-    let project = string_schema(
-        "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
-    );
+fn start_properties(project: &Value) -> Value {
     let agents = Vec::from_iter(stratavore_adapter::CODING_AGENTS.iter().map(|agent| agent.program));
-    let start_properties = json!({
+    json!({
         "prompt": string_schema("The task, with everything that the session needs to know; at most 16 KiB."),
         "project": project,
         "name": string_schema("A name for the session, made of lower-case letters, digits and hyphens. Defaults to the project's name followed by a number."),
@@ -70,7 +66,14 @@ pub(super) fn tools() -> Vec<Tool> {
         "pull_request": {"type": "boolean", "default": false, "description": "Run as a task, and publish the work as a pull request. Not available if you run in a session yourself."},
         "include_uncommitted": {"type": "boolean", "default": false, "description": "With `files: here`, lets the pull request have your uncommitted files too. Set it only if the person has agreed to publish them. Without it, the call fails and lists them."},
         "wait_seconds": wait_schema(0),
-    });
+    })
+}
+
+pub(super) fn tools() -> Vec<Tool> {
+    let session = string_schema("The session's name or id.");
+    let project = string_schema(
+        "The project's name. Defaults to the project given when this MCP server was started, or else the project that you run in.",
+    );
     let read_properties = json!({
         "session": session,
         "last": integer_schema("How many of the newest messages to return.", 20, 1000),
@@ -90,7 +93,7 @@ pub(super) fn tools() -> Vec<Tool> {
              The session keeps running and accepts further messages until it is stopped. \
              If its repository has checks, it ends when they have run, and `session.result` says whether it has succeeded.",
             &["prompt"],
-            &start_properties,
+            &start_properties(&project),
             CHANGES_STATE,
         ),
         tool(
