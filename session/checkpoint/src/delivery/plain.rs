@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{BEGINNING_BYTES_MAX, is_ciphertext, is_edited_pointer, parse_pointer, read_beginnings};
 use super::guards::COPY_BYTES_MIN;
-use super::setup::{Contents, SetupEdits, read_note, read_versions, write_note};
+use super::setup::{Contents, SetupEdits, open_repository, read_note, read_versions, write_note};
 use super::stage::is_plain;
 use super::{Cause, Delivery, Likeness, Refusal, Work};
 use crate::error::{Result, WithPath};
@@ -33,6 +33,7 @@ const NOTE: &str = "given";
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Given {
+    is_subdirectory: bool,
     /// See [`crate::manifest::SubtreeLocation::ignore_rules`].
     outer_rules: Vec<String>,
     paths: BTreeSet<ByteString>,
@@ -47,7 +48,7 @@ impl Given {
     fn of(work: &Work<'_>) -> Result<Self> {
         let within = work.checkpoint.line.within.as_ref();
         let outer_rules = within.map(|within| within.ignore_rules.clone()).unwrap_or_default();
-        let mut given = Self { outer_rules, ..Self::default() };
+        let mut given = Self { is_subdirectory: within.is_some(), outer_rules, ..Self::default() };
         let files = work.store.files(work.first_tree())?;
         let beginnings = read_beginnings(work.store, files.values().filter(|file| is_plain(file)))?;
         let mut open_ids = BTreeSet::new();
@@ -169,6 +170,10 @@ pub(super) fn open_stand_in(top: &Path, home: &Path) -> Option<Repository> {
     Some(at(top, folder.join(format.name()), format))
 }
 
+pub(super) fn is_subdirectory(stand_in: &Repository) -> Result<bool> {
+    Ok(read_note::<Given>(stand_in, NOTE)?.is_subdirectory)
+}
+
 /// The paths of the files that would be delivered.
 pub(super) fn list_files(stand_in: &Repository) -> Result<Vec<ByteString>> {
     let (mut paths, carried) = read_note::<Given>(stand_in, NOTE)?.list(stand_in)?;
@@ -229,7 +234,10 @@ impl PlainTree {
 
     /// The files that still are as the setup has left them.
     pub fn setup_edits(&self) -> Result<Vec<PathBuf>> {
-        let edits = SetupEdits::read(&self.stand_in).0;
+        let mut edits = SetupEdits::read(&self.stand_in).0;
+        if let Some(repository) = open_repository(&self.stand_in.top)? {
+            edits.extend(SetupEdits::read(&repository).0);
+        }
         let mut paths = Vec::new();
         for (path, now) in read_versions(&self.stand_in, edits.keys().cloned().collect(), Contents::Hashed)? {
             if edits.get(&path).is_some_and(|edit| edit.after == now && edit.before != now) {

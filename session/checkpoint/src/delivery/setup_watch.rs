@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
-use super::plain::open_stand_in;
+use super::plain::{is_subdirectory, open_stand_in};
 use super::setup::{
     BeforeSetup, NOTES, SetupEdits, Site, Version, open_repository, read_note, with_submodules, write_note,
 };
@@ -77,12 +77,16 @@ impl SetupWatch<'_> {
         stand_in.into_iter().chain([self.top.join(".git")]).map(|git_dir| git_dir.join(NOTES))
     }
 
-    /// The site that has the note.
+    /// The site that has the note. Once the session has made a plain tree a repository, that is what it delivers from, unless the tree
+    /// is a subdirectory.
     fn open(self) -> Result<Option<Site>> {
-        if let Some(stand_in) = open_stand_in(&self.top.canonicalize().with_path(self.top)?, self.home) {
+        let has_git = self.top.join(".git").is_dir();
+        if let Some(stand_in) = open_stand_in(&self.top.canonicalize().with_path(self.top)?, self.home)
+            && (!has_git || note_of(&stand_in).exists() || is_subdirectory(&stand_in)?)
+        {
             return Ok(Some(Site { prefix: ByteString::default(), repository: stand_in, is_plain: true }));
         }
-        let repository = if self.top.join(".git").is_dir() { open_repository(self.top)? } else { None };
+        let repository = if has_git { open_repository(self.top)? } else { None };
         Ok(repository.map(|repository| Site { prefix: ByteString::default(), repository, is_plain: false }))
     }
 
@@ -95,15 +99,15 @@ impl SetupWatch<'_> {
     pub(crate) fn complete(self, taken: &Taken<'_>, states: &mut [RepositoryState]) -> Result<SetupEdits> {
         let store = taken.store;
         let stand_in = open_stand_in(self.top, self.home).filter(|stand_in| stand_in.format == store.format);
+        let mut edits = SetupEdits::default();
         if let Some(stand_in) = stand_in {
             store.add_alternate(&stand_in.objects_dir())?;
-            let mut edits = SetupEdits::read(&stand_in);
+            edits = SetupEdits::read(&stand_in);
             if let Some(open) = Open::read(&stand_in.git_dir) {
                 let earlier = open.before.repositories.get(&b""[..]).cloned().unwrap_or_default();
                 open.add(&mut edits, taken, b"", [Versions::new(), earlier, taken.versions(b"", &[])]);
             }
             taken.forget_unusable(&mut edits)?;
-            return Ok(edits);
         }
         if let Some(open) = Open::read(&self.top.join(".git")) {
             let prefixes = Vec::from_iter(states.iter().map(|state| state.prefix.0.clone()));
@@ -111,7 +115,7 @@ impl SetupWatch<'_> {
                 open.add_to_repository(state, taken, &prefixes)?;
             }
         }
-        Ok(SetupEdits::default())
+        Ok(edits)
     }
 }
 

@@ -94,6 +94,15 @@ fn the_edits_of_the_setup_are_not_the_work_of_a_session_without_a_repository() {
 }
 
 #[test]
+fn a_repository_that_the_session_has_cloned_keeps_the_record_of_later_setups() {
+    let mut session = Session::new("loose", ":");
+    session.work("git init -q; git fetch -q ~/a main:refs/remotes/origin/main; git reset -q --hard origin/main; echo own >d/f");
+    session.set_up("echo setup >d/f");
+    session.work(":");
+    assert_eq!(session.pulled("d"), "f:own g:1");
+}
+
+#[test]
 fn a_checkpoint_in_the_middle_of_the_setup_has_no_work() {
     for (from, folder) in KINDS {
         let mut session = Session::new(from, ":");
