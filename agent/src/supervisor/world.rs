@@ -466,6 +466,7 @@ impl World {
 
 fn build_order(key: &RunnerKey, placed: &Placement) -> v1::DesiredRunner {
     v1::DesiredRunner {
+        is_drained: false,
         runner: key.runner_id().into(),
         epoch: Some(key.epoch().into()),
         want: placed.want.into(),

@@ -17,7 +17,7 @@ const CORRECTION_TEXT: &str = "If the conversation says that the user rejected, 
 
 /// The end of a run that has stopped tool calls, or that a drain has caused.
 #[derive(Debug, Clone)]
-pub struct Interruption {
+pub(super) struct Interruption {
     /// Continues "because".
     cause: &'static str,
     is_drain: bool,
