@@ -33,8 +33,9 @@ impl Key {
     /// The other rows whose status can change with this one.
     pub(super) fn relatives(self, state: &State) -> Vec<Self> {
         let Self::Session(id) = self else { return Vec::new() };
-        let relatives = state.session(id).map(|session| session.relatives(state)).unwrap_or_default();
-        relatives.into_iter().map(Self::Session).collect()
+        let Some(session) = state.session(id) else { return Vec::new() };
+        let checked_task = session.spec.check_run().map(|run| run.task);
+        session.relatives(state).into_iter().chain(checked_task).map(Self::Session).collect()
     }
 
     /// Builds an [`Entry`]: the row, and the data that decides who can see it. Returns `None` if the session or runner no longer
