@@ -18,13 +18,14 @@ test -z "$failure"
 END"#;
 
 fn task(farm: &SessionFarm, flags: &str, prompt: &str) {
-    farm.launch("web", &words(flags), &[&CLAUDE[..], &["-p", prompt]].concat());
+    farm.cli(&[&words("launch web --detach")[..], &words(flags), &["--"], &CLAUDE, &["-p", prompt]].concat())
+        .ok();
 }
 
 #[track_caller]
 fn result(farm: &SessionFarm, name: &str) -> serde_json::Value {
-    farm.cli(&["wait", name]);
-    farm.await_session(name, "closed", |session| session["closed"] == true)["result"].clone()
+    let has_ended = |session: &serde_json::Value| session["closed"] == true && session["result"].is_object();
+    farm.await_session(name, "ended", has_ended)["result"].clone()
 }
 
 #[test]
@@ -36,7 +37,9 @@ fn a_session_in_the_projects_directory_does_not_store_a_hidden_edit() {
         "git clone -q . {checkout}; cd {checkout}; git update-index --skip-worktree README; echo own-password >>README"
     ));
     let workdir = farm.path("checkout").display().to_string();
-    farm.launch("web", &["--name", "here", "--workspace", "path", "--workdir", &workdir], &IDLE);
+    let flags =
+        ["launch", "web", "--detach", "--name", "here", "--workspace", "path", "--workdir", &workdir, "--"];
+    farm.cli(&[&flags[..], &IDLE].concat()).ok();
     farm.await_session("here", "started", |session| {
         session["tree"].is_string() && session["state"] != "starting"
     });
