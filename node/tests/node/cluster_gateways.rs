@@ -47,7 +47,7 @@ impl Fixture {
         // Periodic sends would hide a message that should have been sent immediately.
         let rare_resync =
             |config: &mut stratavore_node::config::Config| config.daemon.reconcile_interval_seconds = 3600;
-        let cluster = Cluster::start_with(3, rare_resync).await;
+        let cluster = Box::pin(Cluster::start_with(3, rare_resync)).await;
         let gateway = cluster.follower().await;
         let host = Box::pin(Host::join(&cluster.nodes[0], "h1")).await;
         // A real agent tries again if the node has not learned its key yet.
@@ -59,7 +59,7 @@ impl Fixture {
         let leader = cluster.leader().await;
         let mut client = cluster.client(leader).await;
         client.project("demo").await;
-        let id = client.launch("demo", 1).await.runners[0].id.clone();
+        let id = Box::pin(client.launch("demo", 1)).await.runners[0].id.clone();
         let order = agent.order(&id, v1::Want::Run).await;
         agent.report(vec![observation(&order, 1, v1::RunnerState::Running)]).await;
         agent.acknowledged().await;
