@@ -151,13 +151,24 @@ fn provides(path: &str, module: &str, tests: &[String]) -> bool {
 mod tests {
     use super::*;
 
+    /// Each case has an output, the changed file, and whether the output shows that the tests need that file.
+    fn expect(cases: &[(&str, &str, bool)]) {
+        for &(output, changed, is_needed) in cases {
+            let comparison = Comparison {
+                tests: vec!["tests/new".into()],
+                changed: ["tests/new".into(), changed.into()].into(),
+                ..Comparison::default()
+            };
+            let found = Finding::new("test", "exited with 1".into(), Some(output.into()));
+            assert!(has_not_loaded(&found), "{output}");
+            let expected = Vec::from_iter(is_needed.then_some(changed));
+            assert_eq!(needed_files(&found, &comparison), expected, "{output}");
+        }
+    }
+
     #[test]
-    fn only_an_error_about_the_change_itself_shows_that_the_tests_need_it() {
-        let rust = "error: could not compile `shop` (test \"cart\")";
-        let go = |error: &str| format!("# shop\na_test.go:3:8: {error}\nFAIL\tshop [setup failed]\nFAIL");
-        let java = "src/main/java/shop/refund/Refund.java";
-        let maven = |error: &str| format!("[ERROR] COMPILATION ERROR : \n[ERROR] /w/A.java:[3,17] {error}");
-        for (output, changed, is_needed) in [
+    fn only_an_import_error_about_the_change_itself_shows_that_the_tests_need_it() {
+        expect(&[
             ("E   ModuleNotFoundError: No module named 'shop.refund'", "shop/refund.py", true),
             ("ModuleNotFoundError: No module named 'shop'", "src/shop/__init__.py", true),
             (
@@ -185,6 +196,33 @@ mod tests {
             ("Error: Cannot find package 'left-pad' imported from /w/test/c.test.mjs", "cart.mjs", false),
             ("Error: Cannot find module '/w/node_modules/cart'", "cart.js", false),
             ("cannot load such file -- shop/refund (LoadError)", "lib/shop/refund.rb", true),
+            (
+                "An error occurred while loading ./spec/a_spec.rb.\nNameError:\n  uninitialized constant A",
+                "lib/a.rb",
+                false,
+            ),
+        ]);
+    }
+
+    #[test]
+    fn a_compile_error_shows_that_the_tests_need_the_change_unless_a_library_is_missing() {
+        let rust = "error: could not compile `shop` (test \"cart\")";
+        let go = |error: &str| format!("# shop\na_test.go:3:8: {error}\nFAIL\tshop [setup failed]\nFAIL");
+        let java = "src/main/java/shop/refund/Refund.java";
+        let maven = |error: &str| format!("[ERROR] COMPILATION ERROR : \n[ERROR] /w/A.java:[3,17] {error}");
+        let tsc = |name: &str| {
+            format!(
+                "a.test.ts(2,17): error TS2307: Cannot find module '{name}' or its corresponding type declarations."
+            )
+        };
+        expect(&[
+            (
+                "a.test.ts(1,9): error TS2305: Module '\"./cart\"' has no exported member 'b'.",
+                "cart.ts",
+                true,
+            ),
+            (&tsc("./count"), "count.ts", true),
+            (&tsc("left-pad"), "cart.ts", false),
             (&format!("error[E0432]: unresolved import `shop::count`\n{rust}"), "src/lib.rs", true),
             (
                 &format!("  |     ^^^^^ use of unresolved module or unlinked crate `serde`\n{rust}"),
@@ -227,21 +265,6 @@ mod tests {
             ),
             (&maven("cannot find symbol\n[ERROR]   location: package org.mockito"), java, false),
             (&maven("package shop.refund does not exist"), java, true),
-            (
-                "An error occurred while loading ./spec/a_spec.rb.\nNameError:\n  uninitialized constant A",
-                "lib/a.rb",
-                false,
-            ),
-        ] {
-            let comparison = Comparison {
-                tests: vec!["tests/new".into()],
-                changed: ["tests/new".into(), changed.into()].into(),
-                ..Comparison::default()
-            };
-            let found = Finding::new("test", "exited with 1".into(), Some(output.into()));
-            assert!(has_not_loaded(&found), "{output}");
-            let expected = Vec::from_iter(is_needed.then_some(changed));
-            assert_eq!(needed_files(&found, &comparison), expected, "{output}");
-        }
+        ]);
     }
 }
