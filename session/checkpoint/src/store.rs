@@ -9,6 +9,7 @@ use std::fs;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::Digest;
 use tempfile::{NamedTempFile, TempPath};
@@ -106,6 +107,8 @@ pub(crate) struct Store {
     /// On a node, git gets one core and less memory and time.
     pub(crate) is_on_node: bool,
     pub(crate) on_pack: Option<crate::OnPack>,
+    /// By commit. A store lasts for one operation, which asks for the same few many times.
+    pub(crate) manifests: Mutex<BTreeMap<String, Vec<u8>>>,
 }
 
 impl Store {
@@ -116,6 +119,7 @@ impl Store {
             format,
             is_on_node: false,
             on_pack: None,
+            manifests: Mutex::default(),
         };
         fs::create_dir_all(&store.scratch).with_path(vault)?;
         if !store.dir.join("HEAD").metadata().is_ok_and(|head| head.len() > 0) {
@@ -288,7 +292,13 @@ impl Store {
 
     /// Reads the file `manifest` in a checkpoint's commit, which describes the checkpoint.
     pub(crate) fn read_manifest(&self, commit: &str) -> Result<Manifest> {
-        Manifest::parse(&self.git("cat-file blob").args([format!("{commit}:manifest")]).run()?)
+        if let Some(content) = self.manifests.lock().get(commit) {
+            return Manifest::parse(content);
+        }
+        let content = self.git("cat-file blob").args([format!("{commit}:manifest")]).run()?;
+        let manifest = Manifest::parse(&content)?;
+        self.manifests.lock().insert(commit.into(), content);
+        Ok(manifest)
     }
 
     /// The files of a tree or commit.

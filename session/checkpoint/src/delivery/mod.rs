@@ -47,7 +47,7 @@ use crate::git::{bytes_to_path, printable_tail};
 use crate::manifest::{DIRECTORY, Manifest};
 use crate::state::RepositoryState;
 use crate::store::{Entry, Files, Store};
-use crate::tree_writer::ancestors;
+use crate::tree_writer::{ancestors, is_path_allowed};
 use crate::vault::Need;
 use crate::{Checkpoint, Vault};
 
@@ -124,6 +124,25 @@ impl Delivery {
             None => store.write_tree(&[])?,
         };
         edited_tree(store, &base, &Vec::from_iter(self.changes.iter().map(|change| change.new.clone())))
+    }
+
+    /// Turns the files of `head` into those of [`Self::tree`]. As in git's index, a file replaces whatever is in its way.
+    pub(crate) fn apply_to(&self, files: &mut Files) {
+        for Difference { new, .. } in self.changes.iter().filter(|change| is_path_allowed(&change.new.path)) {
+            if new.mode == ABSENT {
+                files.remove(&new.path);
+                continue;
+            }
+            for folder in ancestors(&new.path) {
+                files.remove(folder);
+            }
+            let prefix = [&new.path[..], b"/"].concat();
+            let below = files.range(prefix.clone()..).map(|(path, _)| path);
+            for path in Vec::from_iter(below.take_while(|path| path.starts_with(&prefix)).cloned()) {
+                files.remove(&path);
+            }
+            files.insert(new.path.clone(), new.clone());
+        }
     }
 
     /// Taking a carried file out of HEAD does not count, since no further commit takes it out of the history.

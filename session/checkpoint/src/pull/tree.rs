@@ -60,8 +60,10 @@ impl<'a> NewTree<'a> {
             added: Vec::new(),
         };
         let moved = |file: &Entry| file.moved_to([subdirectory, &file.path].concat());
-        if delivery.head.is_some() {
-            tree.files = pull.store.files(&delivery.tree(pull.store)?)?;
+        if let Some(head) = delivery.head.as_deref() {
+            tree.files =
+                if parent == Some(head) { tree.parent_files.clone() } else { pull.store.files(head)? };
+            delivery.apply_to(&mut tree.files);
         } else {
             tree.files.extend(delivery.changes.iter().map(|change| moved(&change.new)));
             // The store's ids can be of another hash function.
