@@ -10,6 +10,8 @@ use super::sandbox::{NOW, PROJECT, farm, start_host};
 use super::start::Bench;
 use crate::bench::Figure;
 
+/// The size of the large repository, if not the usual one.
+const FILES_VARIABLE: &str = "STRATAVORE_BENCH_FILES";
 const ROUNDS: usize = 3;
 const STEPS: [&str; 4] = ["by_hand", "verdict", "diff", "pull"];
 
@@ -61,5 +63,6 @@ fn measure(files: u64) -> Vec<Figure> {
 
 #[must_use]
 pub fn run() -> Vec<Figure> {
-    [measure(200), measure(50_000)].concat()
+    let large = std::env::var(FILES_VARIABLE).map_or(50_000, |text| text.parse().expect("a number of files"));
+    [measure(200), measure(large)].concat()
 }
