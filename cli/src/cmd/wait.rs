@@ -248,7 +248,10 @@ fn timeout_failure(runner: &Runner, wanted: Option<State>, max_wait: Duration) -
             .cause("none of its attempts is chosen yet")
             .advise(format!("stratavore sessions attempts {name}"));
     }
-    let state = if runner.outcome == STORING { STORING } else { view::runner::state_word(runner.state()) };
+    let state = match runner.outcome.as_str() {
+        outcome @ (STORING | CHECKING) => outcome,
+        _ => view::runner::state_word(runner.state()),
+    };
     let reason_suffix =
         if runner.reason.is_empty() { String::new() } else { format!(" ({})", runner.reason) };
     Failure::new(Exit::Timeout, format!("timed out: {name} {unmet_condition}"))
