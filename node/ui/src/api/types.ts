@@ -487,6 +487,7 @@ export interface ExplainRunnerRequest {
 export interface ExplainRunnerResponse {
   advice: string;
   hosts: HostVerdict[];
+  lacks_program: boolean;
   queue_position: number;
   runner?: Runner;
   summary: string;
@@ -669,6 +670,7 @@ export interface GetSessionCostsResponse {
 
 export interface GetSessionRequest {
   session: string;
+  session_or_task: string;
 }
 
 export interface GetSessionResponse {
@@ -793,6 +795,7 @@ export interface LaunchRunnersRequest {
   action?: ChangeAction;
   choices?: LaunchChoices;
   count: number;
+  include_uncommitted: boolean;
   name: string;
   no_queue: boolean;
   project: string;
@@ -1087,6 +1090,8 @@ export interface NotifyChannel {
   quiet_hours: string;
   remind_after_ms: number;
   service: string;
+  set_aside: SetAsideMessage[];
+  set_aside_count: number;
   state: string;
   text: string;
   time_zone: string;
@@ -1766,6 +1771,7 @@ export interface Session {
   preview?: SessionPreview;
   project: string;
   pull?: Pull;
+  request?: string;
   result?: TaskResult;
   runner: string;
   spec?: RunnerSpec;
@@ -1894,6 +1900,13 @@ export interface SessionSummary {
   withheld: number;
 }
 
+export interface SetAsideMessage {
+  answer: string;
+  at_unix_ms: number;
+  event: string;
+  title: string;
+}
+
 export interface SetProviderRequest {
   api: string;
   bearer: boolean;
@@ -1945,6 +1958,7 @@ export interface StartTaskRequest {
   god: string;
   home: string;
   host: string;
+  include_uncommitted: boolean;
   isolation: ("ISOLATION_UNSPECIFIED" | "ISOLATION_PROCESS" | "ISOLATION_USER" | "ISOLATION_SANDBOX" | "ISOLATION_CONTAINER");
   max_runtime_ms: number;
   model: string;
@@ -2027,6 +2041,7 @@ export interface TaskReport {
   edited_tests: string[];
   elsewhere: string[];
   ignored: string[];
+  interruptions: string[];
   later_replies: string[];
   left_running: string[];
   problem?: string;

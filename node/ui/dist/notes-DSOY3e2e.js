@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-DWpL9jKq.js";var t=e({id:``,notes:[]});export{t};
