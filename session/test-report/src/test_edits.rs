@@ -31,13 +31,13 @@ struct Side {
 impl Side {
     /// `None` if the name is generated, or the test is in none of these files.
     fn find(&self, name: &str, file: Option<&str>, other: &Self) -> Option<Declaration> {
+        let title = own_title(name);
         // Of equal candidates the last wins, which is one that was touched.
-        let candidates = self.untouched.iter().chain(&self.touched).filter(|test| test.has_name(name));
+        let candidates = self.untouched.iter().chain(&self.touched).filter(|test| test.has_name(name, title));
         if let Some(test) = candidates.max_by_key(|test| (file == Some(test.file.as_str()), test.title.len()))
         {
             return Some(test.clone());
         }
-        let title = own_title(name);
         if other.sources.values().any(|source| has_word(source, title)) {
             return None;
         }

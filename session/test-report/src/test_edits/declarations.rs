@@ -24,9 +24,13 @@ pub(super) struct Declaration {
 }
 
 impl Declaration {
-    /// Whether a runner's `name` can stand for this test.
-    pub(super) fn has_name(&self, name: &str) -> bool {
-        if self.is_prefix { name.contains(&self.title) } else { ends_with_title(name, &self.title) }
+    /// Whether a runner's `name` can stand for this test. `own` is the name's [`own_title`].
+    pub(super) fn has_name(&self, name: &str, own: &str) -> bool {
+        if self.is_prefix {
+            name.contains(&self.title)
+        } else {
+            self.title == own || ends_with_words(name, &self.title)
+        }
     }
 
     /// For a test whose form is not known: the first line that has `title`, with the lines that are indented below it.
@@ -49,8 +53,11 @@ pub(super) fn own_title(name: &str) -> &str {
 }
 
 pub(crate) fn ends_with_title(name: &str, title: &str) -> bool {
-    own_title(name) == title
-        || name.strip_suffix(title).is_some_and(|outer| outer.is_empty() || outer.ends_with(' '))
+    own_title(name) == title || ends_with_words(name, title)
+}
+
+fn ends_with_words(name: &str, words: &str) -> bool {
+    name.strip_suffix(words).is_some_and(|outer| outer.is_empty() || outer.ends_with(' '))
 }
 
 pub(super) fn has_word(text: &str, word: &str) -> bool {
