@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use stratavore_adapter::shell;
 use stratavore_adapter::{ChatCommand, Kind, Mode};
+use stratavore_proto::SessionState;
 use stratavore_proto::v1::{
     ContinueTaskRequest, GetScreenRequest, Isolation, ListAttemptsRequest, ResolveLaunchRequest, Session,
 };
@@ -158,7 +159,8 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
         if session.live && changes.needs_new_run() {
             return Err(still_running(&session));
         }
-        let has_mailbox = session::latest_report(&session).takes_messages;
+        let is_queued_task = ends_by_itself(&session) && session.state() == SessionState::Pending;
+        let has_mailbox = is_queued_task || session::latest_report(&session).takes_messages;
         // On a program's own screen, Enter would answer a question that comes up at that moment.
         if session.live && chat::is_busy(&session) && !has_mailbox {
             waiting.get_or_insert_with(|| {
