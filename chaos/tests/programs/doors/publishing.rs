@@ -28,7 +28,10 @@ fn the_node_publishes_uncommitted_work_only_with_consent() {
         farm.line(&format!("wait {name}"));
     }
     farm.line("hosts cordon host-0");
+    // An upload stays in the store until its session has started.
     farm.line("launch web --from . -d --name queued -- true");
+    farm.laptop("rm .env");
+    farm.line("launch web --from . -d --name tidy -- true");
     farm.line("launch web --after clean --after queued -d --name waiting -- true");
     let session = |name: &str| api.get(&format!("sessions/{name}")).ok()["session"].take();
     let upload = |name: &str| session(name)["spec"]["session"]["origin"].take();
@@ -36,23 +39,23 @@ fn the_node_publishes_uncommitted_work_only_with_consent() {
     let after = |name: &str| launch(json!({"pull_request": true, "after": [name]}));
     let mut in_directory = launch(json!({"pull_request": true}));
     in_directory["spec"]["workdir"] = "/srv/web".into();
-    let mut first = launch(json!({"origin": upload("sent")}));
+    let mut first = launch(json!({"origin": upload("queued")}));
     first["name"] = "first".into();
-    let task = json!({"prompt": "say: Hello.", "pull_request": true, "upload": {"origin": upload("sent")}});
+    let task = json!({"prompt": "say: Hello.", "pull_request": true, "upload": {"origin": upload("queued")}});
 
-    for clean in [from(upload("clean")), after("clean"), launch(json!({"pull_request": true}))] {
+    for clean in [from(upload("tidy")), after("clean"), launch(json!({"pull_request": true}))] {
         api.post("runners", &clean).ok();
     }
     // The path, the request, the launch within it, and what the refusal names.
     let cases = [
-        ("runners", from(upload("sent")), "", ".env"),
+        ("runners", from(upload("queued")), "", ".env"),
         ("runners", from(json!({"scope": session("sent")["id"], "offset": 1})), "", ".env"),
         ("runners", after("sent"), "", ".env"),
         ("runners", after("waiting"), "", ".env"),
         ("runners", in_directory, "", "/srv/web"),
         ("projects/web/tasks", task, "", ".env"),
         ("tasks", json!({"launches": [first, after("first")]}), "/launches/1", ".env"),
-        ("schedules", json!({"launch": from(upload("sent")), "cron": "@yearly"}), "/launch", ".env"),
+        ("schedules", json!({"launch": from(upload("queued")), "cron": "@yearly"}), "/launch", ".env"),
         ("sessions/waiting/publish", json!({}), "", ".env"),
         ("sessions/sent/publish", json!({}), "", ".env"),
     ];
