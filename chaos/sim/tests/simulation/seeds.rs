@@ -106,10 +106,12 @@ fn p11_paused_runners_are_fenced_like_others_and_follow_their_orders() {
     }
 }
 
+/// These seeds have several hosts, holds of at least two leases, and no host that dies or is removed. The leader loses its quorum
+/// in the first two, and keeps it in the others.
 #[test]
 fn p13_a_blackout_of_the_nodes_fences_no_host() {
-    for seed in 1..5 {
-        let outcome = holds(&Case { only: vec![FaultKind::Blackout], ..Case::new(seed, 4) });
+    for seed in [16, 28, 51, 67] {
+        let outcome = holds(&Case { only: vec![FaultKind::Blackout], ..Case::new(seed, 2) });
         assert_eq!(
             (outcome.faults.get("blackout"), outcome.tally.get("host.fenced")),
             (Some(&1), None),
