@@ -323,6 +323,13 @@ impl Survey {
         };
         match enclosing {
             Some(bare) if bare.git_dir == tree => return Err(Error::BareRepository { path: tree.into() }),
+            // The session has made a subdirectory a repository, whose index knows nothing of the rules from above.
+            Some(repository) if repository.top == tree && !outer_rules.is_empty() => {
+                let (state, _) = RepositoryState::read(&repository, b"", store)?;
+                survey.repositories.push((repository.clone(), state));
+                region.repository = Some(repository);
+                survey.walk(&region, tracked)?;
+            }
             Some(repository) if repository.top == tree => survey.walk_top(repository, store)?,
             Some(outer_repository) => {
                 let (prefix, head) =

@@ -36,6 +36,7 @@ fn a_session_in_the_projects_directory_does_not_store_a_hidden_edit() {
     farm.laptop(&format!(
         "git clone -q . {checkout}; cd {checkout}; git update-index --skip-worktree README; echo own-password >>README"
     ));
+    farm.cli(&words("new web")).ok();
     let workdir = farm.path("checkout").display().to_string();
     let flags =
         ["launch", "web", "--detach", "--name", "here", "--workspace", "path", "--workdir", &workdir, "--"];
@@ -61,9 +62,11 @@ fn a_task_in_a_subdirectory_has_guards_and_leaves_out_the_edits_of_its_setup() {
         task(&farm, &flags, "run: touch new");
         let found = result(&farm, isolation);
         assert_eq!(found["outcome"], "succeeded", "{found}");
-        farm.cli(&["pull", isolation]).ok().says(&["1 changed file"]);
+        farm.cli(&["pull", isolation])
+            .ok()
+            .says(&["the setup's edits to these files are left out: lock, made"]);
+        assert_eq!(farm.session(isolation)["files_changed"], 1);
         assert_eq!(farm.laptop(&format!("git diff --name-only main stratavore/{isolation}")), "api/new\n");
-        farm.cli(&["sessions", "show", isolation]).ok().says(&["lock, made"]);
 
         task(&farm, &format!("{flags}-copy"), &format!("run: cp .env {isolation}"));
         farm.request_with(&format!("{isolation} is a copy of a file that the session only carries"));
@@ -79,12 +82,14 @@ fn a_test_that_uploaded_or_inherited_files_have_fixed_is_not_excused() {
     let flags = "--isolation process --check-rounds 0";
     task(&farm, &format!("{flags} --from . --name fix"), "run: echo yes >fixed");
     task(&farm, &format!("{flags} --after fix --name inherited"), "run: echo never >fixed");
-    task(&farm, &format!("{flags} --from . --name excused"), "run: echo never >fixed");
+    task(&farm, &format!("{flags} --from . --name unfixed"), "run: echo never >fixed");
     farm.laptop("echo yes >fixed");
     task(&farm, &format!("{flags} --from . --name uploaded"), "run: echo never >fixed");
-    for (name, state) in [("inherited", "failed"), ("uploaded", "failed"), ("excused", "fails_on_base")] {
+    for (name, verdict) in
+        [("inherited", "regression"), ("uploaded", "regression"), ("unfixed", "already_failing")]
+    {
         let found = result(&farm, name);
-        assert_eq!(farm.session(name)["checks"]["state"], state, "{name}: {found}");
+        assert_eq!(found["tests"][0]["verdicts"][verdict], 1, "{name}: {found}");
     }
 }
 
