@@ -23,6 +23,9 @@ pub(super) fn checked_farm() -> ForgeFarm {
         ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::Gitea), &files);
     farm.laptop(&format!("git clone -q {} .", farm.repo.git_url_as("writer")));
     farm.line("projects set web --isolation sandbox");
+    // Checks would get this key, so no check run could take their place.
+    farm.line("secrets remove OPENAI_API_KEY");
+    farm.line("secrets remove OPENAI_API_KEY --project web");
     farm.stub.teach("conflict", r"run: sed -i '/^[<=>|]\{7\}/d' src/* ;; say: Resolved.");
     farm
 }

@@ -9,10 +9,8 @@ use crate::roles::words;
 
 /// Returns how many requests the model has got so far.
 fn take_away_the_model(farm: &ForgeFarm) -> usize {
-    for name in ["ANTHROPIC_API_KEY", "OPENAI_API_KEY"] {
-        farm.line(&format!("secrets remove {name}"));
-        farm.line(&format!("secrets remove {name} --project web"));
-    }
+    farm.line("secrets remove ANTHROPIC_API_KEY");
+    farm.line("secrets remove ANTHROPIC_API_KEY --project web");
     farm.line("budget set --scope project:web daily 0 --action stop");
     farm.stub.requests().len()
 }
