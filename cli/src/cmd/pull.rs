@@ -300,7 +300,14 @@ pub(crate) async fn pull_into_branch(
     });
     match pulled.await? {
         Ok(pulled) => {
-            pulled.notes.iter().for_each(|note| view::print_message(&filter::one_line(note)));
+            let is_in_result = |note: &str| {
+                note.starts_with(stratavore_checkpoint::SETUP_NOTE)
+                    && session.result.is_some()
+                    && !has_later_edits(session, content)
+            };
+            for note in pulled.notes.iter().filter(|note| !is_in_result(note)) {
+                view::print_message(&filter::one_line(note));
+            }
             notes.iter().for_each(|note| view::print_message(&filter::one_line(&format!("note: {note}"))));
             Ok(Some(pulled))
         }

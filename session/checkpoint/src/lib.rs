@@ -89,7 +89,7 @@ pub use contents::tree::{complete_tree, follow_submodules, prepare_merge, withdr
 pub use contents::{Route as SupplyRoute, Supplier};
 pub use delivery::{
     BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, PlainTree, Reason, Refusal, Route,
-    STAND_IN_FOLDER, SetupWatch, forget_setup_edits, note_start,
+    SETUP_NOTE, STAND_IN_FOLDER, SetupWatch, forget_setup_edits, note_start,
 };
 pub use error::{CheckoutObstacle, Error, Result};
 pub use file_kinds::FileKind;

@@ -62,9 +62,8 @@ fn a_task_in_a_subdirectory_has_guards_and_leaves_out_the_edits_of_its_setup() {
         task(&farm, &flags, "run: touch new");
         let found = result(&farm, isolation);
         assert_eq!(found["outcome"], "succeeded", "{found}");
-        farm.cli(&["pull", isolation])
-            .ok()
-            .says(&["the setup's edits to these files are left out: lock, made"]);
+        let pulled = farm.cli(&["pull", isolation]).ok();
+        assert_eq!(pulled.stderr.matches("left out: lock, made").count(), 1, "{pulled}");
         assert_eq!(farm.session(isolation)["files_changed"], 1);
         assert_eq!(farm.laptop(&format!("git diff --name-only main stratavore/{isolation}")), "api/new\n");
 

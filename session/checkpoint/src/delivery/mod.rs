@@ -53,6 +53,8 @@ use crate::{Checkpoint, Vault};
 
 /// Begins a line of `.git/info/exclude` that has the path of a masked setting, in hex (rule G5).
 pub const MASK_MARK: &str = "# masked by Stratavore: ";
+/// Begins the sentence that names the setup's edits, which a task's result does too.
+pub const SETUP_NOTE: &str = "The setup's changes are";
 /// How many paths a sentence names.
 const NAMES_MAX: usize = 5;
 
@@ -368,7 +370,7 @@ impl<'a> Work<'a> {
         for (reason, mut names) in by_reason {
             let what = match reason {
                 Reason::Carried => "The changes to carried files are",
-                Reason::Setup => "The setup's changes are",
+                Reason::Setup => SETUP_NOTE,
                 Reason::Hidden => "Edits that git's index hides are",
                 Reason::NestedRepository => "The files of nested repositories are",
                 // The checkpoint names these by itself.
