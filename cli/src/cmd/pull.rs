@@ -92,6 +92,12 @@ pub(super) async fn pull_session(
             && let Some(pulled) =
                 Box::pin(pull_into_branch(app, &session, &content, local_dir, args.branch)).await?
         {
+            let shows_setup_edits = session.result.is_some() && !has_later_edits(&session, &content);
+            for note in &pulled.notes {
+                if !(shows_setup_edits && note.starts_with(stratavore_checkpoint::SETUP_NOTE)) {
+                    view::print_message(&filter::one_line(note));
+                }
+            }
             sentence_parts.push(outcome(format!("branch {}", pulled.branch), pulled.files_changed));
             (fields.branch, fields.commit) = (Some(pulled.branch), Some(pulled.commit));
             fields.other_branches = pulled.others;
@@ -271,7 +277,8 @@ async fn pull_into_directory(
     restored.await
 }
 
-/// Creates a branch from the newest checkpoint. Returns `None` if `repository` is not a Git repository.
+/// Creates a branch from the newest checkpoint. Returns `None` if `repository` is not a Git repository. The caller prints
+/// the branch's notes.
 pub(crate) async fn pull_into_branch(
     app: &App,
     session: &Session,
@@ -300,14 +307,6 @@ pub(crate) async fn pull_into_branch(
     });
     match pulled.await? {
         Ok(pulled) => {
-            let is_in_result = |note: &str| {
-                note.starts_with(stratavore_checkpoint::SETUP_NOTE)
-                    && session.result.is_some()
-                    && !has_later_edits(session, content)
-            };
-            for note in pulled.notes.iter().filter(|note| !is_in_result(note)) {
-                view::print_message(&filter::one_line(note));
-            }
             notes.iter().for_each(|note| view::print_message(&filter::one_line(&format!("note: {note}"))));
             Ok(Some(pulled))
         }

@@ -18,7 +18,7 @@ use crate::session::content::{self, Content};
 use crate::session::{self, failed_to, tree};
 use crate::view::json;
 use crate::view::session::{ExportedDirectoryJson, SessionJson};
-use crate::{complete, view};
+use crate::{complete, filter, view};
 
 /// The `kind` field of the JSON output.
 const JSON_KIND: &str = "SessionExport";
@@ -122,6 +122,9 @@ async fn export_to_git(app: &App, session: &Session, content: &Content, dir: &Pa
         failed_to(&action)("it is neither empty nor a repository")
             .advise("name a repository, or a new directory")
     })?;
+    for note in &pulled.notes {
+        view::print_message(&filter::one_line(note));
+    }
     if was_empty {
         run_git(&["checkout", "--quiet", &pulled.branch])?;
     }
