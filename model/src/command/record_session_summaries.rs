@@ -91,7 +91,7 @@ impl RecordSessionSummaries {
         }
         let before = replace_summary(&mut session, summary);
         session.note_new_target(tx.state());
-        session.follow_commit(tx.state(), &before);
+        session.follow_files(tx.state(), &before);
         let after = &session.summary;
         let became = |state| after.state() == state && before.state() != state;
         let checks_became = |state| after.check_state() == state && before.check_state() != state;

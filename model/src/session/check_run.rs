@@ -283,8 +283,14 @@ impl SessionRecord {
             && self.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::Succeeded)
     }
 
-    /// Call it with the summary that its host has just replaced. If the judged files were only committed, it hands on that commit.
-    pub(crate) fn follow_commit(&mut self, state: &State, before: &Summary) {
+    /// Call it with the summary that its host has just replaced.
+    pub(crate) fn follow_files(&mut self, state: &State, before: &Summary) {
+        self.follow_commit(state, before);
+        self.forget_undone_failure(state);
+    }
+
+    /// If the judged files were only committed, it hands on that commit.
+    fn follow_commit(&mut self, state: &State, before: &Summary) {
         let has_same_files = before.closed
             && self.current_change().is_some_and(|change| {
                 before.change.as_ref().is_some_and(|earlier| earlier.tree == change.tree)
@@ -300,6 +306,26 @@ impl SessionRecord {
             if *checkpoint == before.checkpoint {
                 checkpoint.clone_from(&newest);
             }
+        }
+    }
+
+    /// A check run's failure ends once the files are back to ones that have passed.
+    fn forget_undone_failure(&mut self, state: &State) {
+        let has_failed_later = self.has_succeeded
+            && self.task.check_runs.iter().any(|run| run.verdict.is_some())
+            && self.task.result.as_ref().is_some_and(|result| result.outcome == Outcome::ChecksFailed);
+        let succeeds = has_failed_later
+            && self.owning_runner(state).is_none()
+            && matches!(self.checks(state).0, CheckStatus::Passed | CheckStatus::FailsOnBase)
+            && self.depends_only_on_checks(state)
+            && failure_of_work(self).is_none()
+            && failure_of_storing(self).is_none();
+        if succeeds
+            && let (Some(newest), Some(result)) = (self.stored_checkpoint().cloned(), &mut self.task.result)
+        {
+            result.outcome = Outcome::Succeeded;
+            result.reason = None;
+            result.checkpoint = Some(newest);
         }
     }
 

@@ -1,7 +1,6 @@
 //! Prepares a launch that checks or updates a session's change, and starts check runs.
 
 use stratavore_journal::names;
-use stratavore_model::command::Launch;
 use stratavore_model::session::check_run;
 use stratavore_model::{Code, Command, Rejected, Reply, RunnerId, SessionRecord, State, session};
 use stratavore_proto::v1::continue_task_request::Purpose;
@@ -13,7 +12,7 @@ use super::workflows::resolve_task;
 use crate::convert::session::parse_session_id;
 use crate::error::ApiError;
 use crate::persons;
-use crate::sessions::check_runs::{Files, needs_model_key};
+use crate::sessions::check_runs::Files;
 
 impl Api {
     pub(super) async fn prepare_action(
@@ -92,74 +91,26 @@ impl Api {
             caller.require_permission(state, Some(&task.project))?;
             Ok::<_, Rejected>(task.clone())
         })?);
-        self.require_cluster_version(check_run::CLUSTER_VERSION).await?;
-        let is_committed = false;
-        let plan = self.sessions.plan_check_run(&task, caller.actor(), Files::OfTurn(turn), is_committed);
-        let launch = Box::pin(plan).await?;
-        let runner = Box::pin(self.start_check_run(caller, &request.request_id, &task, launch)).await?;
-        Ok(self.check_run_response(caller, &task, runner))
-    }
-
-    /// Answers a request that only asks for the checks, if a check run can serve. Anything else is left to a run of the session.
-    pub(super) async fn check_newest_files(
-        &self,
-        caller: &Authorized<Operate>,
-        request: &v1::ContinueTaskRequest,
-    ) -> Result<Option<v1::ContinueTaskResponse>, ApiError> {
-        let only_checks = v1::ContinueTaskRequest {
-            request_id: request.request_id.clone(),
-            task: request.task.clone(),
-            purpose: Some(Purpose::Action(v1::ChangeAction { action: Some(Action::Check(true)) })),
-            // The coding agent's settings mean nothing to the checks.
-            home: request.home.clone(),
-            only_if_ended: request.only_if_ended,
-            ..Default::default()
-        };
-        if *request != only_checks {
-            return Ok(None);
-        }
-        self.confirm_state_is_current().await?;
-        let task = self.raft.read(|state| {
-            let task = resolve_task(state, caller, &request.task).ok()?;
-            let can_serve = caller.is_allowed(state, Some(&task.project))
-                && task.can_be_rechecked_by_check_run(state)
-                && !needs_model_key(state, task, caller.actor());
-            can_serve.then(|| Box::new(task.clone()))
-        });
-        let Some(task) = task else { return Ok(None) };
-        let is_committed = false;
-        let files = Files::Checkpoint(&task.summary.checkpoint);
-        let launch =
-            match Box::pin(self.sessions.plan_check_run(&task, caller.actor(), files, is_committed)).await {
-                Ok(launch) => launch,
-                Err(ApiError::Rejected(_)) => return Ok(None),
-                Err(error) => return Err(error),
-            };
-        let runner = Box::pin(self.start_check_run(caller, &request.request_id, &task, launch)).await?;
-        Ok(Some(self.check_run_response(caller, &task, runner)))
-    }
-
-    fn check_run_response(
-        &self,
-        caller: &Authorized<Operate>,
-        task: &SessionRecord,
-        runner: RunnerId,
-    ) -> v1::ContinueTaskResponse {
-        self.raft.read(|state| v1::ContinueTaskResponse {
+        let runner = Box::pin(self.start_check_run(caller, &request.request_id, &task, turn)).await?;
+        Ok(self.raft.read(|state| v1::ContinueTaskResponse {
             task: state.session(task.id).map(|task| persons::session_for(caller.actor(), task, state)),
             check_run: Some(runner.to_string()),
             ..Default::default()
-        })
+        }))
     }
 
-    /// Starts the check run, unless one runs on the same files already. Returns its runner.
+    /// Starts a check run on the files that `task` had at the end of `turn`, unless one runs on them already. Returns its runner.
     async fn start_check_run(
         &self,
         caller: &Authorized<Operate>,
         request_id: &str,
         task: &SessionRecord,
-        launch: Launch,
+        turn: u32,
     ) -> Result<RunnerId, ApiError> {
+        self.require_cluster_version(check_run::CLUSTER_VERSION).await?;
+        let is_committed = false;
+        let plan = self.sessions.plan_check_run(task, caller.actor(), Files::OfTurn(turn), is_committed);
+        let launch = Box::pin(plan).await?;
         let name = launch.name.clone();
         let launched = |_: &State, reply: &Reply| match reply {
             Reply::Launched { runners, .. } => runners.first().copied(),

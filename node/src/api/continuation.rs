@@ -139,9 +139,6 @@ impl Api {
         if let Some(Purpose::CheckTurn(turn)) = request.purpose {
             return Box::pin(self.check_turn(&caller, &request, turn)).await;
         }
-        if let Some(response) = Box::pin(self.check_newest_files(&caller, &request)).await? {
-            return Ok(response);
-        }
         self.continue_once(&caller, &request, Box::pin(self.deliver_or_launch(&caller, &request))).await
     }
 

@@ -44,39 +44,6 @@ fn g9_any_turn_is_checked_and_updated_without_a_key_or_a_budget() {
 }
 
 #[test]
-fn g9_a_check_decides_the_result_of_edited_files_without_a_run_of_the_task() {
-    let farm = checked_farm();
-    farm.cli(&["run", "--name", "fix", "run: echo BAD >src/new"]).exits(10);
-    let runner = farm.session("fix")["runner"].clone();
-
-    farm.beside("fix", "echo mended >src/new");
-    let shown = farm.cli(&words("sessions check fix")).ok().stdout;
-    assert!(shown.contains("fix: succeeded") && shown.contains("passed: sh check"), "{shown}");
-    assert_eq!(farm.session("fix")["state"], "resting");
-    farm.cli(&[
-        "launch",
-        "web",
-        "-d",
-        "--unattended",
-        "--name",
-        "next",
-        "--after",
-        "fix",
-        "--task",
-        "run: touch src/next",
-    ])
-    .ok();
-    farm.line("wait next --propagate-exit");
-    assert_eq!(farm.beside("next", "cat src/new"), "mended\n");
-
-    farm.beside("fix", "echo BAD again >src/new");
-    farm.line("sessions check fix -d");
-    farm.cli(&words("wait fix --propagate-exit")).exits(10);
-    let session = farm.session("fix");
-    assert_eq!((&session["runner"], &session["change"]["checks"]), (&runner, &"failed".into()), "{session}");
-}
-
-#[test]
 fn g2_a_resting_task_is_committed_and_merged_without_a_run_until_the_model_is_needed() {
     let farm = checked_farm();
     let hook =

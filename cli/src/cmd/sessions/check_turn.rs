@@ -48,7 +48,15 @@ async fn run(app: &App, session: &str, turn: u32, detach: bool) -> Result<ExitCo
     let run = if detach {
         find(&task, &runner)?
     } else {
-        Box::pin(await_end(app, &task.id, &runner, &subject)).await?
+        let timed_out = |_| {
+            Failure::new(Exit::Timeout, format!("timed out: the checks of {subject} have not ended"))
+                .cause("--timeout has passed")
+                .advise(format!("stratavore explain {runner}"))
+        };
+        let ended = Box::pin(await_end(app, &task.id, &runner));
+        tokio::time::timeout(app.globals.timeout.unwrap_or(Duration::MAX), ended)
+            .await
+            .map_err(timed_out)??
     };
     let code = match CheckStatus::parse(&run.checks) {
         CheckStatus::Passed | CheckStatus::FailsOnBase | CheckStatus::Running => OK,
@@ -58,29 +66,17 @@ async fn run(app: &App, session: &str, turn: u32, detach: bool) -> Result<ExitCo
                 .cause("its base has none in .stratavore.yaml, and it was started without --check")
                 .advise("run `stratavore init`, and commit the file"));
         }
-        _ => return Err(no_result(&subject).advise(format!("stratavore logs {runner}"))),
+        _ => {
+            return Err(Failure::new(Exit::Generic, format!("the checks of {subject} have no result"))
+                .cause("their setup has failed, or their run was stopped")
+                .advise(format!("stratavore logs {runner}")));
+        }
     };
     view::check_run::print(app.output(), &task, turn, run)?;
     code
 }
 
-pub(super) fn no_result(subject: &str) -> Failure {
-    Failure::new(Exit::Generic, format!("the checks of {subject} have no result"))
-        .cause("their setup has failed, or their run was stopped")
-}
-
-/// Waits for the check run with this `runner`. `subject` says what it checks.
-pub(super) async fn await_end(app: &App, task: &str, runner: &str, subject: &str) -> Result<CheckRun> {
-    let timed_out = |_| {
-        Failure::new(Exit::Timeout, format!("timed out: the checks of {subject} have not ended"))
-            .cause("--timeout has passed")
-            .advise(format!("stratavore explain {runner}"))
-    };
-    let ended = Box::pin(poll_until_end(app, task, runner));
-    tokio::time::timeout(app.globals.timeout.unwrap_or(Duration::MAX), ended).await.map_err(timed_out)?
-}
-
-async fn poll_until_end(app: &App, task: &str, runner: &str) -> Result<CheckRun> {
+async fn await_end(app: &App, task: &str, runner: &str) -> Result<CheckRun> {
     loop {
         let run = find(&chat::get_with_retries(app, task).await?, runner)?;
         if CheckStatus::parse(&run.checks) != CheckStatus::Running {

@@ -12,13 +12,11 @@ use stratavore_proto::v1::continue_task_request::Purpose;
 use stratavore_proto::v1::{ChangeAction, ContinueTaskRequest, FetchedBranch, Session, UploadedBranch};
 use uuid::Uuid;
 
-use super::check_turn;
 use crate::app::App;
-use crate::args::Output;
 use crate::cmd::run;
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{preflight, task};
-use crate::errors::{Exit, Failure, OK, Result};
+use crate::errors::{Exit, Failure, Result};
 use crate::session::failed_to;
 use crate::session::store::{Operation, Store};
 use crate::{complete, session, view};
@@ -92,30 +90,7 @@ async fn carry_out(app: &App, session: Session, action: Action, detach: bool) ->
     let request = ContinueTaskRequest { purpose: Some(purpose), ..Default::default() };
     let response = Box::pin(task::resume(app, &followed.session, request, None)).await?;
     followed.session = response.task.unwrap_or_default();
-    if let Some(runner) = response.check_run {
-        let name = &followed.session.name;
-        view::print_message(&format!("checking {name}; `stratavore logs {runner}` shows the output"));
-        if detach {
-            match app.output() {
-                Output::Table => view::print(&format!("{name}\n"))?,
-                Output::Json => view::session::print(Output::Json, std::slice::from_ref(&followed.session))?,
-            }
-            return OK;
-        }
-        Box::pin(await_verdict(app, &followed.session, &runner)).await?;
-    }
     Box::pin(run::follow_and_report(app, followed, detach)).await
-}
-
-async fn await_verdict(app: &App, task: &Session, runner: &str) -> Result<()> {
-    let name = &task.name;
-    let run = Box::pin(check_turn::await_end(app, &task.id, runner, name)).await?;
-    if CheckStatus::parse(&run.checks) == CheckStatus::Missing {
-        return Err(check_turn::no_result(name).advise(format!(
-            "read `stratavore logs {runner}`; another `stratavore sessions check {name}` runs them in the task's own sandbox"
-        )));
-    }
-    Ok(())
 }
 
 /// The branch in the current directory's clone, if the session is to be updated from there.

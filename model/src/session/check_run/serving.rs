@@ -48,14 +48,6 @@ impl SessionRecord {
         self.current_check_run().is_some_and(|run| run.running_session(state).is_some())
     }
 
-    /// Whether a check run answers a person's request to check it. With a pull request, that request also merges and pushes.
-    #[must_use]
-    pub fn can_be_rechecked_by_check_run(&self, state: &State) -> bool {
-        self.can_use_check_run(state)
-            && self.depends_only_on_checks(state)
-            && !state.contribution_of(self).is_some_and(|pull| pull.is_continued_by(self.id))
-    }
-
     /// Whether its host can commit its files, and merge people's commits, while it rests. A check run then checks the commit.
     #[must_use]
     pub fn can_be_committed_at_rest(&self, state: &State) -> bool {

@@ -287,22 +287,28 @@ fn g9_a_check_run_serves_only_where_it_comes_to_the_sessions_result() {
         (10, "make test", None, true),
         (0, "", Some(LOST_WORK), true),
         (0, "", Some("vanished_test"), false),
-        (10, "git merge", None, false),
-        (1, "", None, false),
     ] {
         let scene = Scene::edited_after(code, failed_command, warning);
-        let serves = scene.task().can_be_rechecked_by_check_run(&scene.lab.state);
+        let serves = scene.task().can_use_check_run(&scene.lab.state);
         assert_eq!(serves, can_serve, "{code} {failed_command} {warning:?}");
     }
-    for (version, own, can_serve) in
-        [(11, CheckStatus::Passed, true), (11, CheckStatus::Failed, false), (10, CheckStatus::Passed, false)]
+    for (version, can_serve) in [(11, true), (10, false)] {
+        let scene = Scene::new(version, CheckStatus::Passed);
+        assert_eq!(scene.task().can_use_check_run(&scene.lab.state), can_serve, "{version}");
+    }
+}
+
+#[test]
+fn g9_the_failure_of_a_check_run_ends_when_the_files_are_back_to_ones_that_passed() {
+    use CheckStatus::{Outdated, Passed};
+    for (tree, own, outcome) in
+        [("t", Passed, Outcome::Succeeded), ("other", Outdated, Outcome::ChecksFailed)]
     {
-        let scene = Scene::new(version, own);
-        assert_eq!(
-            scene.task().can_be_rechecked_by_check_run(&scene.lab.state),
-            can_serve,
-            "{version} {own:?}"
-        );
+        let mut scene = Scene::edited_after(0, "", None);
+        scene.check("edited", CheckStatus::Failed);
+        scene.edit("newer", change(tree, "b", "c", own));
+        assert_eq!(scene.shown(), (own, Some(outcome)), "{tree}");
+        assert_eq!(scene.handed().as_deref() == Some("newer"), outcome == Outcome::Succeeded, "{tree}");
     }
 }
 
