@@ -135,12 +135,12 @@ pub(crate) fn checks_failed(session: &Session) -> String {
         return format!("{CHECKS_FAIL} in a fresh sandbox");
     };
     let failed = report.results.iter().filter(is_new);
-    format!(
-        "{CHECKS_FAIL} after {} {}: {}",
-        report.round,
-        if report.round == 1 { "round" } else { "rounds" },
-        Vec::from_iter(failed.map(|result| result.command.as_str())).join("; ")
-    )
+    let commands = Vec::from_iter(failed.map(|result| result.command.as_str())).join("; ");
+    match report.round {
+        0 => format!("{CHECKS_FAIL}: {commands}"),
+        1 => format!("{CHECKS_FAIL} after 1 round: {commands}"),
+        rounds => format!("{CHECKS_FAIL} after {rounds} rounds: {commands}"),
+    }
 }
 
 pub(crate) fn approval(hazards: &[String], session: &str) -> String {
