@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use stratavore_adapter::TranscriptEntry;
 use stratavore_adapter::retry::{Next, Retries, RetryPolicy, Service};
+use stratavore_adapter::{Stopwatch, TranscriptEntry};
 use stratavore_checkpoint::Settings;
 
 use super::{download_error, kill_descendants, own_pid};
@@ -19,6 +19,7 @@ use crate::isolation::say;
 
 const TAIL_BYTES: usize = 64 << 10;
 const LINES_MAX: usize = 30;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const LINE_CHARS_MAX: usize = 600;
 /// How long to wait for the rest of the output. A daemon can keep the pipe open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -129,7 +130,14 @@ pub(super) fn run_unannounced(
     let mut child = spawn().map_err(|error| SetupFailure::new(format!("has failed to start ({error})")))?;
     let (ended, end) = mpsc::channel();
     std::thread::spawn(move || ended.send(child.wait()));
-    let exit = end.recv_timeout(timeout).inspect_err(|_| own_pid().into_iter().for_each(kill_descendants));
+    // Time in which the session is paused or frozen does not count.
+    let mut began = Stopwatch::start();
+    let exit = loop {
+        match end.recv_timeout(POLL_INTERVAL) {
+            Err(mpsc::RecvTimeoutError::Timeout) if began.elapsed() < timeout => {}
+            exit => break exit.inspect_err(|_| own_pid().into_iter().for_each(kill_descendants)),
+        }
+    };
     drained.recv_timeout(DRAIN_TIMEOUT).ok();
     let mut failure = SetupFailure::new(match exit {
         Ok(Ok(status)) if status.success() => return Ok(()),
