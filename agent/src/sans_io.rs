@@ -12,7 +12,7 @@ pub use crate::runner::DeadShim;
 pub use crate::event_loop::connection_numbers::highest_used_connection;
 // A command's *deadline* is the time by which it must be dead, unless the host hears from the cluster first.
 pub use crate::event_loop::deadlines::{Deadlines, QueuedDeadline};
-pub use crate::shim::countdown::Countdown;
+pub use crate::shim::countdown::{Countdown, DeadlineChange, DueStep};
 pub use crate::shim::ended::ProcessExit;
 pub use crate::shim::state::{Outcome, RunnerReport as ShimState};
 pub use crate::shim::stop_sequence::{StopAction, StopSequence};

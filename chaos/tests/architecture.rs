@@ -551,7 +551,7 @@ fn no_file_exceeds_the_line_limit() {
 fn cites_a_rule(text: &str) -> bool {
     let is_rule = |word: &str| {
         let number = word.strip_prefix(['P', 'I', 'S', 'X']).and_then(|number| number.parse::<u8>().ok());
-        number.is_some_and(|number| (1..=30).contains(&number)) && word != "S3"
+        number.is_some_and(|number| (1..=31).contains(&number)) && word != "S3"
     };
     text.split(|c: char| !c.is_alphanumeric() && c != '_').any(is_rule)
         || text.contains("(S3")

@@ -18,7 +18,7 @@ use crate::files::{self, LIMITS, Limits, TERMS, Terms, WAITING, WAITING_RENEW_MS
 use crate::ledger::{Position, Slot, Tally, UsageLedger};
 use crate::price::{FAST, Service, Tariff};
 use crate::usage::{Counter, Tokens, cost};
-use crate::{Clocks, Dir, HasRunnerEnded, RUNNER_ENDED_MESSAGE, Route, random_bytes};
+use crate::{Clocks, Dir, Life, RUNNER_ENDED_MESSAGE, ReadLife, Route, random_bytes};
 
 /// The most models whose rate limits are remembered for one runner.
 const LIMITS_MAX: usize = 16;
@@ -34,7 +34,7 @@ pub struct RunnerContext {
     /// The runner's directory, inside the proxy's directory `dir`.
     pub(crate) path: PathBuf,
     dir: Dir,
-    has_ended: HasRunnerEnded,
+    read_life: ReadLife,
     clocks: Clocks,
     /// This process's ledger, and the sums over all ledgers of the runner. Locked on blocking threads only.
     accounting: Mutex<(Option<UsageLedger>, Tally)>,
@@ -73,13 +73,13 @@ pub enum AdmitDecision {
 }
 
 impl RunnerContext {
-    pub fn load(dir: &Dir, name: &str, has_ended: HasRunnerEnded, clocks: Clocks) -> Option<Self> {
+    pub fn load(dir: &Dir, name: &str, read_life: ReadLife, clocks: Clocks) -> Option<Self> {
         Some(Self {
             name: name.into(),
             route: dir.route(name)?,
             path: dir.runner_dir(name),
             dir: dir.clone(),
-            has_ended,
+            read_life,
             clocks,
             accounting: Mutex::default(),
             published_waiting: Mutex::default(),
@@ -125,10 +125,10 @@ impl PendingRequest {
     ///
     /// This function blocks on file I/O. The caller must sync the returned ledger entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
-        let RunnerContext { name, route, path, dir, has_ended, clocks, accounting, .. } = &*self.runner;
+        let RunnerContext { name, route, path, dir, read_life, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/internals/protocol.md).
-        if has_ended(dir, name) {
+        if read_life(dir, name) == Life::Over {
             return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }
         let (mut accounting, _lock) = (accounting.lock(), files::lock(path)?);

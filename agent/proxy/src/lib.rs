@@ -52,12 +52,19 @@ pub use route::{
     selects_cloud, take_explicit_logins,
 };
 
-/// A function that tells whether the named runner has ended. [`Dir`] is the directory with the files listed above. The proxy
-/// forwards no requests for an ended runner (rule S8 in docs/internals/protocol.md).
-///
-/// Some runners must stop when their host has been out of contact with the cluster for too long. Such a runner counts as ended
-/// from that moment on.
-pub type HasRunnerEnded = fn(&Dir, &str) -> bool;
+/// Whether the proxy forwards a runner's requests (rule S8 in docs/internals/protocol.md).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Life {
+    /// Its requests are forwarded.
+    Running,
+    /// Its host has been out of contact with the cluster for too long, and has frozen it. Its requests wait.
+    Frozen,
+    /// It has ended, or must stop because its host has been out of contact for too long. Its requests are refused.
+    Over,
+}
+
+/// A function that returns the [`Life`] of the named runner. [`Dir`] is the directory with the files listed above.
+pub type ReadLife = fn(&Dir, &str) -> Life;
 
 /// The parts of the proxy that admit requests and count their usage. They need no socket, and are exported so that the
 /// simulation in `chaos/sim` can run them on a simulated clock.

@@ -41,7 +41,7 @@ use crate::respond::{
 use crate::route::Endpoint;
 use crate::serve::{Gate, Proxy};
 use crate::usage::{self, Counter, Framing, RequestFields};
-use crate::{RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, upstream};
+use crate::{Life, RUNNER_ENDED_MESSAGE, boot_ms, limits, random_bytes, upstream};
 
 /// The largest request body that is relayed. It is twice the size that providers accept.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -303,10 +303,9 @@ impl Exchange {
             never = send_during_sync => never,
         };
         sync_result.map_err(io::Error::other)??;
-        if self.gate().closed_until_ms() > boot_ms() {
+        if self.gate().closed_until_ms() > boot_ms() || self.life() != Life::Running {
             return Ok(None);
         }
-        self.check_not_ended()?;
         // From here on the provider might charge for the request. An entry counts as free until it has a token counter. `run`
         // replaces this counter once it knows whether the response is a stream.
         let is_stream = false;
@@ -336,14 +335,12 @@ impl Exchange {
         let mut overloads = 0;
         let mut was_at_usage_limit = false;
         loop {
+            self.wait_until_running().await?;
             let admitted =
                 if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
             self.is_waiting_for_admission.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
-                None => {
-                    self.check_not_ended()?;
-                    (self.build_request().body(self.body.clone()).send().await?, None)
-                }
+                None => (self.build_request().body(self.body.clone()).send().await?, None),
                 Some(admitted) => match self.send(admitted).await? {
                     Some((response, entry)) => (response, Some(entry)),
                     None => continue,
@@ -382,13 +379,20 @@ impl Exchange {
         }
     }
 
-    /// Fails if the runner has ended, or has passed the deadline by which it must stop (rule S8). Admission checks this too. It
-    /// is checked again just before sending, because writing the ledger can take a long time, and because requests that are not
-    /// metered skip admission.
-    fn check_not_ended(&self) -> Result<(), Failure> {
-        match (self.proxy.has_runner_ended)(&self.proxy.dir, &self.pending.runner.name) {
-            true => Err(Failure::Final(Cause::Other, RUNNER_ENDED_MESSAGE.into())),
-            false => Ok(()),
+    /// Admission checks this too (rule S8). It is checked again just before sending, because writing the ledger can take a long time,
+    /// and because requests that are not metered skip admission.
+    fn life(&self) -> Life {
+        (self.proxy.read_life)(&self.proxy.dir, &self.pending.runner.name)
+    }
+
+    /// Waits while the runner is frozen, and fails if it is over.
+    async fn wait_until_running(&self) -> Result<(), Failure> {
+        loop {
+            match self.life() {
+                Life::Running => return Ok(()),
+                Life::Frozen => sleep(POLL_INTERVAL_MAX).await,
+                Life::Over => return Err(Failure::Final(Cause::Other, RUNNER_ENDED_MESSAGE.into())),
+            }
         }
     }
 
@@ -472,7 +476,7 @@ impl Exchange {
         let probe_at = Instant::now()
             + Timer::UsageProbe.length(PROBE_INTERVAL).min(Duration::from_millis(limit.wait_ms));
         while let Some(left) = probe_at.checked_duration_since(Instant::now()) {
-            self.check_not_ended()?;
+            self.wait_until_running().await?;
             let pending = Arc::clone(&self.pending);
             let message = limit.message.clone();
             // The wait goes on even if it cannot be shown.

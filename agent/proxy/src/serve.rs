@@ -28,7 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::admit::RunnerContext;
 use crate::network::Network;
-use crate::{Clocks, Dir, HasRunnerEnded, boot_ms, relay, watchdog};
+use crate::{Clocks, Dir, ReadLife, boot_ms, relay, watchdog};
 
 const CONNECTIONS_MAX: usize = 16_384;
 /// The limit for a connection's buffer. It is small because a buffer keeps its peak size for as long as the response streams.
@@ -45,8 +45,7 @@ const GATE_CLOSED_MS_MAX: u64 = 3_600_000;
 pub(crate) struct Proxy {
     /// The proxy's directory. It has a subdirectory for each runner, which holds that runner's route.
     pub(crate) dir: Dir,
-    /// Tells whether a runner has ended or must stop, so that its requests must be refused.
-    pub(crate) has_runner_ended: HasRunnerEnded,
+    pub(crate) read_life: ReadLife,
     runners: Mutex<BTreeMap<String, Arc<RunnerContext>>>,
     /// One HTTP client for each combination of network settings.
     clients: Mutex<BTreeMap<Network, reqwest::Client>>,
@@ -92,7 +91,7 @@ impl Proxy {
         if !runners.contains_key(name) {
             runners.insert(
                 name.into(),
-                Arc::new(RunnerContext::load(&self.dir, name, self.has_runner_ended, Clocks::SYSTEM)?),
+                Arc::new(RunnerContext::load(&self.dir, name, self.read_life, Clocks::SYSTEM)?),
             );
         }
         let runner = runners.get(name).filter(|runner| runner.route.endpoints.contains_key(provider))?;
@@ -133,15 +132,10 @@ impl Proxy {
 }
 
 /// Serves until no runner needs the proxy or `shutdown` is cancelled. It then waits for the responses in progress.
-pub(crate) async fn serve(
-    listener: TcpListener,
-    dir: Dir,
-    has_runner_ended: HasRunnerEnded,
-    shutdown: CancellationToken,
-) {
+pub(crate) async fn serve(listener: TcpListener, dir: Dir, read_life: ReadLife, shutdown: CancellationToken) {
     let proxy = Arc::new(Proxy {
         dir,
-        has_runner_ended,
+        read_life,
         runners: Mutex::default(),
         clients: Mutex::default(),
         gates: Mutex::default(),
@@ -152,7 +146,7 @@ pub(crate) async fn serve(
         tokio::select! {
             biased;
             () = shutdown.cancelled() => break,
-            _ = cleanup.tick() => match watchdog::is_needed(&proxy.dir, has_runner_ended) {
+            _ = cleanup.tick() => match watchdog::is_needed(&proxy.dir, read_life) {
                 true => proxy.drop_unused(),
                 false => shutdown.cancel(),
             },

@@ -63,7 +63,11 @@ impl Host {
         runtime.spawn(serve::serve(
             listener,
             dir.clone(),
-            |dir, name| dir.runner_dir(name).join("over").exists(),
+            |dir, name| match ["over", "frozen"].map(|file| dir.runner_dir(name).join(file).exists()) {
+                [true, _] => crate::Life::Over,
+                [_, true] => crate::Life::Frozen,
+                _ => crate::Life::Running,
+            },
             CancellationToken::new(),
         ));
         Self {
@@ -223,6 +227,21 @@ fn s8_no_request_is_forwarded_after_the_deadline_not_even_a_waiting_one() {
         assert!(read_until(&program, "has ended").ends_with("has ended"));
     }
     assert!(host.provider.accept().is_err() && totals(&host.dir, "one").is_empty());
+}
+
+#[test]
+fn s8_the_request_of_a_frozen_runner_waits_for_its_thaw() {
+    let mut host = Host::new();
+    host.grant(0, u64::MAX, false);
+    let _waiting = host.ask();
+    host.assert_request_waits();
+    let frozen = host.dir.runner_dir("one").join("frozen");
+    std::fs::write(&frozen, "").unwrap();
+    host.grant(1_000_000, u64::MAX, false);
+    std::thread::sleep(Duration::from_secs(1));
+    assert!(host.provider.accept().is_err());
+    std::fs::remove_file(frozen).unwrap();
+    host.answer(STREAM, END);
 }
 
 #[test]

@@ -21,7 +21,7 @@ use stratavore_settings::dirs::CURRENT_EXE;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Dir, HasRunnerEnded, files, serve};
+use crate::{Dir, Life, ReadLife, files, serve};
 
 /// The subcommand of `stratavore-agent` that runs the proxy.
 pub const SUBCOMMAND: &str = "proxy";
@@ -37,10 +37,10 @@ const BLOCKING_THREADS_MAX: usize = 16;
 
 /// Whether any runner that has not ended is configured to send its requests through the proxy. A runner's *route* holds its
 /// proxy settings.
-pub fn is_needed(dir: &Dir, has_runner_ended: HasRunnerEnded) -> bool {
-    dir.runners()
-        .iter()
-        .any(|name| !has_runner_ended(dir, name) && dir.route(name).is_some_and(|route| route.is_proxied()))
+pub fn is_needed(dir: &Dir, read_life: ReadLife) -> bool {
+    dir.runners().iter().any(|name| {
+        read_life(dir, name) != Life::Over && dir.route(name).is_some_and(|route| route.is_proxied())
+    })
 }
 
 /// Ensures that a proxy is running with the same executable as the calling host agent, and returns the proxy's port. Calls must
@@ -78,7 +78,7 @@ pub fn ensure_running(dir: &Dir, allow_new_port: bool) -> io::Result<u16> {
 }
 
 /// The entry point of `stratavore-agent proxy`, for both the watchdog and the server.
-pub fn main(has_runner_ended: HasRunnerEnded) -> ExitCode {
+pub fn main(read_life: ReadLife) -> ExitCode {
     if rustix::net::sockopt::socket_acceptconn(io::stdin()) != Ok(true) {
         eprintln!(
             "error: the model proxy cannot be started by hand\ncause: it needs a listening socket from the host agent\n\
@@ -91,23 +91,23 @@ pub fn main(has_runner_ended: HasRunnerEnded) -> ExitCode {
     // The working directory is the proxy's directory. A relative path stays valid even if a parent directory is renamed.
     let dir = Dir(".".into());
     if std::env::args_os().nth(2).is_some_and(|word| word == SERVE_ARGUMENT) {
-        return ExitCode::from(u8::from(run_server(dir, has_runner_ended).is_err()));
+        return ExitCode::from(u8::from(run_server(dir, read_life).is_err()));
     }
     rustix::process::setsid().ok();
-    supervise(&dir, has_runner_ended);
+    supervise(&dir, read_life);
     ExitCode::SUCCESS
 }
 
 /// The watchdog's loop. It keeps one server process running, and replaces the server when the file `program` changes. It returns
 /// when no runner needs the proxy and every server has exited.
-fn supervise(dir: &Dir, has_runner_ended: HasRunnerEnded) {
+fn supervise(dir: &Dir, read_life: ReadLife) {
     // The current server, and what the file `program` contained when that server was started.
     let mut server = None::<(Child, String)>;
     // The servers that were sent SIGTERM and have not exited yet.
     let mut stopping_servers = Vec::<Child>::new();
     let is_running = |child: &mut Child| matches!(child.try_wait(), Ok(None));
     loop {
-        let wanted_program = is_needed(dir, has_runner_ended)
+        let wanted_program = is_needed(dir, read_life)
             .then(|| files::read::<String>(&dir.0.join("program")).unwrap_or_default());
         server.take_if(|(child, _)| !is_running(child));
         if let Some((child, _)) = server.take_if(|(_, program)| Some(&*program) != wanted_program.as_ref()) {
@@ -132,7 +132,7 @@ fn supervise(dir: &Dir, has_runner_ended: HasRunnerEnded) {
 }
 
 /// Runs the server. After SIGTERM it finishes the responses in progress and exits.
-fn run_server(dir: Dir, has_runner_ended: HasRunnerEnded) -> io::Result<()> {
+fn run_server(dir: Dir, read_life: ReadLife) -> io::Result<()> {
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -146,7 +146,7 @@ fn run_server(dir: Dir, has_runner_ended: HasRunnerEnded) -> io::Result<()> {
             terminate.recv().await;
             drop(cancel_on_drop);
         });
-        serve::serve(tokio::net::TcpListener::from_std(listener)?, dir, has_runner_ended, shutdown).await;
+        serve::serve(tokio::net::TcpListener::from_std(listener)?, dir, read_life, shutdown).await;
         Ok(())
     })
 }

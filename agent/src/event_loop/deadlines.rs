@@ -31,6 +31,20 @@ pub struct QueuedDeadline {
     pub deadline: Deadline,
     /// Whether the shim must accept the deadline even if it is earlier than the current one.
     pub allow_earlier: bool,
+    /// See [`crate::supervisor::Core::may_thaw`].
+    pub may_thaw: bool,
+}
+
+impl QueuedDeadline {
+    /// The request to the shim.
+    #[must_use]
+    pub const fn to_wire(self) -> wire::SetLease {
+        wire::SetLease {
+            deadline_ns: self.deadline.to_wire(),
+            lower: self.allow_earlier,
+            may_thaw: self.may_thaw,
+        }
+    }
 }
 
 /// The deadlines to send, by runner. A runner has an entry while a delivery task (`deliver`) runs for it. The value is the next
@@ -42,17 +56,17 @@ pub struct Deadlines {
 
 impl Deadlines {
     /// Queues a deadline. Returns true if the caller must start a delivery task, because none is running for this runner.
-    pub fn enqueue(&self, key: &RunnerKey, deadline: Deadline, allow_earlier: bool) -> bool {
+    pub fn enqueue(&self, key: &RunnerKey, next: QueuedDeadline) -> bool {
         match self.queued.lock().entry(key.clone()) {
             Entry::Vacant(slot) => {
-                slot.insert(Some(QueuedDeadline { deadline, allow_earlier }));
+                slot.insert(Some(next));
                 true
             }
             Entry::Occupied(mut slot) => {
                 // The new deadline replaces any deadline that is still queued, and inherits its `allow_earlier` flag.
                 let allow_earlier =
-                    allow_earlier || slot.get().is_some_and(|replaced| replaced.allow_earlier);
-                slot.insert(Some(QueuedDeadline { deadline, allow_earlier }));
+                    next.allow_earlier || slot.get().is_some_and(|replaced| replaced.allow_earlier);
+                slot.insert(Some(QueuedDeadline { allow_earlier, ..next }));
                 false
             }
         }
@@ -75,7 +89,7 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
     while let Some(next) = context.deadlines.take_next(&key) {
         // The registry holds the connections to the running shims.
         let Some(client) = context.registry.client(&key) else { continue };
-        let answer = client.set_lease(next.deadline.to_wire(), next.allow_earlier).await;
+        let answer = client.set_lease(next.to_wire()).await;
         let reported_lease = match answer {
             Ok(lease) => Some(lease_from_wire(Some(lease))),
             // No warning is needed: another task watches this runner and reports that the shim is gone.
@@ -92,7 +106,7 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
 /// Converts the lease that a shim reported. A shim from a release without deadlines reports no lease; such a shim is treated as
 /// having the policy `keep`.
 pub(super) fn lease_from_wire(lease: Option<wire::Lease>) -> DeadlineAndPolicy {
-    let lease = lease.unwrap_or(wire::Lease { deadline_ns: 0, keep: true, hold_ms: 0 });
+    let lease = lease.unwrap_or(wire::Lease { keep: true, ..Default::default() });
     let policy = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
     DeadlineAndPolicy { deadline: Deadline::from_wire(lease.deadline_ns), policy }
 }

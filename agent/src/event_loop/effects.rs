@@ -51,7 +51,9 @@ impl EventLoop {
                     // The shim kills its runner at the deadline, unless a later deadline arrives first. `lower` allows the
                     // deadline to move to an earlier time. `enqueue` returns true if no task is delivering deadlines to this shim
                     // yet.
-                    if self.context.deadlines.enqueue(&key, deadline, lower) {
+                    let may_thaw = self.core.may_thaw(&key);
+                    let next = deadlines::QueuedDeadline { deadline, allow_earlier: lower, may_thaw };
+                    if self.context.deadlines.enqueue(&key, next) {
                         self.tasks.spawn(deadlines::deliver(context(), key));
                     }
                 }

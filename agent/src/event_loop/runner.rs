@@ -105,6 +105,9 @@ pub(super) async fn start(
     } else {
         FencePreference::Auto
     };
+    // An engine outside the runner's cgroup might run a container, so only a sandbox is frozen (rule P31).
+    let is_task = request.sandbox.as_ref().is_some_and(|sandbox| sandbox.unattended && !sandbox.is_container);
+    let freezes = is_task && !request.keep;
     // This sets up the runner's API keys and, if the runner is isolated, the Unix account whose uid it returns.
     let uid = match Box::pin(context.sessions.prepare_start(&key, &mut request)).await {
         Ok(uid) => uid,
@@ -112,7 +115,12 @@ pub(super) async fn start(
             return context.send_event(&key, RunnerEvent::ShimStartFailed { cause: error.to_string() }).await;
         }
     };
-    let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: request.keep, hold_ms: request.hold_ms };
+    let lease = wire::Lease {
+        deadline_ns: deadline.to_wire(),
+        keep: request.keep,
+        hold_ms: request.hold_ms,
+        freezes,
+    };
     let kill_grace = match request.kill_grace_ms {
         0 => KILL_GRACE,
         ms => Duration::from_millis(ms),

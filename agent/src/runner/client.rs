@@ -104,14 +104,12 @@ impl Client {
         self.lease
     }
 
-    /// Sends the shim a deadline, and returns the shim's resulting lease (rules P5, P11 in docs/internals/protocol.md). `deadline_ns` is a
-    /// time on CLOCK_BOOTTIME, or 0 for no deadline. The shim ignores a deadline that is earlier than its current one unless
-    /// `allow_earlier` is set (rule P13).
+    /// Sends the shim a deadline, and returns the shim's resulting lease (rules P5, P11 in docs/internals/protocol.md).
     ///
     /// # Errors
     /// Fails if the shim has exited, hangs, or does not support deadlines.
-    pub async fn set_lease(&self, deadline_ns: u64, allow_earlier: bool) -> Result<wire::Lease, ClientError> {
-        let frame = wire::frame(kind::SET_LEASE, &wire::SetLease { deadline_ns, lower: allow_earlier });
+    pub async fn set_lease(&self, request: wire::SetLease) -> Result<wire::Lease, ClientError> {
+        let frame = wire::frame(kind::SET_LEASE, &request);
         decode(&self.request(frame).await?.1)
     }
 

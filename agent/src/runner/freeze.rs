@@ -23,7 +23,12 @@ impl Launcher {
             return Ok(());
         };
         // A `Leaf` is the runner's own cgroup, a leaf in the tree of cgroups.
-        let used_cgroup = Leaf::open(&identity.cgroup).is_ok_and(|cgroup| cgroup.set_frozen(freeze).is_ok());
+        let leaf = Leaf::open(&identity.cgroup).ok();
+        // The shim holds the lock while the runner is frozen at its deadline. Only the shim may thaw it then (rule P31).
+        if leaf.as_ref().is_some_and(|leaf| !leaf.try_lock()) {
+            return Ok(());
+        }
+        let used_cgroup = leaf.is_some_and(|leaf| leaf.set_frozen(freeze).is_ok());
         if !used_cgroup {
             let signal = if freeze { Signal::STOP } else { Signal::CONT };
             for pid in descendants(identity.pid) {

@@ -14,8 +14,10 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::FlockOperation;
+use stratavore_proxy::Life;
 
 use crate::epoch::RunnerKey;
+use crate::shim::deadline;
 use crate::shim::exit::{self, ExitFile};
 use crate::shim::fence::descendants::{Stat, all_pids};
 use crate::shim::identity::{LOCK_FILE_NAME, PROCESS_NAME};
@@ -133,13 +135,24 @@ fn copy_log(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether the runner with this directory has ended, or is past its deadline.
-pub(crate) fn is_over(runner_dir: &Path) -> bool {
+/// Whether the runner with this directory may act. A runner that is past its deadline is over, unless its shim has frozen it.
+pub(crate) fn read_life(runner_dir: &Path) -> Life {
+    if !runner_dir.exists() || matches!(exit::read(runner_dir), Ok(Some(_))) {
+        return Life::Over;
+    }
+    // The shim can freeze or thaw the runner between two reads. In this order, neither makes the runner seem to be over.
+    let was_frozen = deadline::is_frozen(runner_dir);
+    let has_passed = deadline::has_passed(runner_dir);
+    let is_frozen = was_frozen || deadline::is_frozen(runner_dir);
     // If the host agent's data directory was replaced by a copy, the shim keeps writing to the original directory. The deadline
     // in the copy is then out of date, so it is ignored.
-    !runner_dir.exists()
-        || matches!(exit::read(runner_dir), Ok(Some(_)))
-        || (crate::shim::deadline::has_passed(runner_dir) && !shim_writes_elsewhere(runner_dir))
+    if !(has_passed || is_frozen) || shim_writes_elsewhere(runner_dir) {
+        Life::Running
+    } else if is_frozen {
+        Life::Frozen
+    } else {
+        Life::Over
+    }
 }
 
 /// Whether the runner that `dir` belongs to has a running shim whose home is not `dir`.

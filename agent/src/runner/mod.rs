@@ -24,7 +24,7 @@ pub use attach::Attachment;
 pub use client::{Client, ClientError};
 pub use dead_shim::DeadShim;
 pub(crate) use environment::{base_environment, search_path};
-pub(crate) use home::is_over;
+pub(crate) use home::read_life;
 pub use host::{FencePreference, HostCapabilities};
 pub use launch::{Launcher, StartError, StartSpec};
 pub use logs::read_logs;

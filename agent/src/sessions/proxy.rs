@@ -20,7 +20,7 @@ use stratavore_proto::model_api::ModelApi;
 use stratavore_proto::v1;
 pub use stratavore_proxy::watchdog::SUBCOMMAND;
 use stratavore_proxy::{
-    Confinement, Dir, Provider, Route, Variables, choose_pool_logins, drop_overridden_logins,
+    Confinement, Dir, Life, Provider, Route, Variables, choose_pool_logins, drop_overridden_logins,
     is_credential_variable, take_explicit_logins, watchdog,
 };
 
@@ -31,7 +31,7 @@ use crate::data_dir::membership::Membership;
 use crate::epoch::RunnerKey;
 use crate::isolation::account::Account;
 use crate::isolation::sandbox::Sandbox;
-use crate::runner::is_over;
+use crate::runner::read_life;
 use crate::shim::exit;
 
 /// The proxy's directory within the host agent's data directory.
@@ -50,17 +50,17 @@ static STARTING: Mutex<()> = Mutex::new(());
 /// The entry point of `stratavore-agent proxy`.
 #[must_use]
 pub fn main() -> ExitCode {
-    watchdog::main(must_refuse)
+    watchdog::main(life_of)
 }
 
-/// Whether the proxy must refuse the requests of a runner. A runner's *deadline*, if it has one, limits how long it may run
-/// without contact with the cluster. The proxy refuses a runner that has ended or is past its deadline (rule S8 in
-/// docs/internals/protocol.md). This function reads the files of the runner's shim, so it works while the host agent is down.
-fn must_refuse(dir: &Dir, runner: &str) -> bool {
+/// Whether the proxy may forward the requests of a runner (rule S8 in docs/internals/protocol.md). This function reads the files of the
+/// runner's shim, so it works while the host agent is down.
+fn life_of(dir: &Dir, runner: &str) -> Life {
     if runner.starts_with(EXEC_ROUTE_PREFIX) {
-        return File::open(dir.runner_dir(runner)).map_or(true, |route| route.try_lock_shared().is_ok());
+        let is_held = File::open(dir.runner_dir(runner)).is_ok_and(|route| route.try_lock_shared().is_err());
+        return if is_held { Life::Running } else { Life::Over };
     }
-    is_over(&dir.0.join("../runners").join(runner))
+    read_life(&dir.0.join("../runners").join(runner))
 }
 
 /// What the model proxy lets a sandbox do.
@@ -76,7 +76,7 @@ pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
     let _guard = STARTING.lock();
     // Runners already have the proxy's port in their environment, so a new proxy must listen on the same port.
     let may_move_port = false;
-    if watchdog::is_needed(dir, must_refuse) {
+    if watchdog::is_needed(dir, life_of) {
         watchdog::ensure_running(dir, may_move_port).map(drop)
     } else {
         Ok(())
@@ -86,7 +86,7 @@ pub(super) fn ensure_running(dir: &Dir) -> io::Result<()> {
 /// Whether a plain command or an `exec` has ended. A passed deadline is not enough, because it might still be extended.
 pub(super) fn has_command_ended(dir: &Dir, name: &str) -> bool {
     let runner = dir.0.join("../runners").join(name);
-    must_refuse(dir, name) && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
+    life_of(dir, name) == Life::Over && (!runner.exists() || matches!(exit::read(&runner), Ok(Some(_))))
 }
 
 /// Removes the routes of ended commands that have nothing to report. Returns whether any such route remains.
@@ -368,10 +368,17 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let (dir, runner) = (Dir(data.path().join(DIRECTORY)), data.path().join("runners/r"));
         [&dir.0, &runner].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
-        assert!(!must_refuse(&dir, "r") && must_refuse(&dir, "gone"));
-        for (deadline, expected) in [(u64::MAX, false), (crate::machine::clock::boottime_ns(), true)] {
-            fs::write(runner.join("deadline"), deadline.to_string()).unwrap();
-            assert_eq!(must_refuse(&dir, "r"), expected);
+        assert_eq!((life_of(&dir, "r"), life_of(&dir, "gone")), (Life::Running, Life::Over));
+        let (past, future) = (crate::machine::clock::boottime_ns(), u64::MAX);
+        for (deadline, frozen_until, expected) in [
+            (future, 0, Life::Running),
+            (past, 0, Life::Over),
+            (future, future, Life::Frozen),
+            (past, future, Life::Frozen),
+            (past, past, Life::Over),
+        ] {
+            fs::write(runner.join("deadline"), format!("{deadline}\n{frozen_until}\n")).unwrap();
+            assert_eq!(life_of(&dir, "r"), expected);
         }
     }
 }

@@ -261,6 +261,7 @@ pub fn exec_user_command() -> ExitCode {
     };
     let runner_dir = context.runner_dir.clone().unwrap_or_default();
     let files = SessionFiles::of(&context);
-    exec_socket::exec(context, &files, || !crate::runner::is_over(&runner_dir), arguments.collect())
+    let is_running = || crate::runner::read_life(&runner_dir) != stratavore_proxy::Life::Over;
+    exec_socket::exec(context, &files, is_running, arguments.collect())
         .unwrap_or_else(|error| report(what, &error))
 }

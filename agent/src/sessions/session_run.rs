@@ -211,8 +211,12 @@ impl SessionRun {
         self.has_started.load(Ordering::Relaxed)
     }
 
+    /// Whether a person has paused the runner, or its shim has frozen it at its deadline.
     pub(super) fn is_paused(&self) -> bool {
+        let runner_dir =
+            self.plan.runner.parse().map(|key| self.sessions.registry.data_dir().epoch_dir(&key));
         runner_state(&self.sessions, &self.plan) == Some(RunnerState::Paused)
+            || runner_dir.is_ok_and(|dir| crate::runner::read_life(&dir) == stratavore_proxy::Life::Frozen)
     }
 
     pub(super) fn shim(&self) -> Option<Client> {

@@ -6,14 +6,14 @@
 //!
 //! The shim begins to stop the runner early enough for a graceful exit, and sends SIGKILL one second before the deadline. At the
 //! deadline, a kernel timer kills the shim itself, even if the shim is suspended. The shim's death in turn kills every process in
-//! the runner's cgroup or PID namespace.
+//! the runner's cgroup or PID namespace. A task can be frozen instead: see `freeze`.
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use super::countdown::Countdown;
+use super::countdown::{Countdown, DeadlineChange, DueStep};
 use super::fork::KillTimer;
 use super::program::StartFailure;
 use super::wire;
@@ -25,18 +25,15 @@ pub const REASON: &str = "lease_expired";
 /// The message for a start that is refused because its deadline has passed or is less than a second away (rule P10).
 const TOO_LATE: &str = "the deadline of its lease passed before the command could start";
 
-/// The length of the deadline file, which holds one padded number.
-const FILE_BYTES: usize = 32;
-
 /// The deadline of this shim's runner.
 #[derive(Debug)]
 pub(super) struct Deadline {
     /// Computes when each step of stopping is due.
     countdown: Countdown,
     timer: KillTimer,
-    /// The file that holds the deadline. If the agent finds the shim dead, it reads this file to learn whether the deadline was
-    /// the cause. The runner's requests to AI models can go through a proxy on this host. That proxy reads the file too, and
-    /// stops forwarding the requests at the deadline (rule S8).
+    /// The file that holds the deadline, and on a second line the time until which the runner is frozen, or 0. If the agent finds the
+    /// shim dead, it reads this file to learn whether the deadline was the cause. The runner's requests to AI models can go through a
+    /// proxy on this host. That proxy reads the file too, and stops forwarding the requests at the deadline (rule S8).
     path: PathBuf,
     file: Option<File>,
 }
@@ -71,7 +68,8 @@ impl Deadline {
         }
         if let Some(file) = &self.file {
             // On a full disk the deadline is not recorded, but it is still enforced.
-            drop(file.write_all_at(format!("{deadline_ns:<31}\n").as_bytes(), 0));
+            let frozen_until_ns = self.countdown.frozen_until_ns().unwrap_or(0);
+            drop(file.write_all_at(format!("{deadline_ns:<31}\n{frozen_until_ns:<31}\n").as_bytes(), 0));
         }
     }
 
@@ -79,19 +77,30 @@ impl Deadline {
         self.countdown.lease()
     }
 
-    /// Returns `Some(false)` when a graceful stop must begin, and `Some(true)` when SIGKILL must be sent. Each of these is
-    /// returned at most once. Returns `None` if no step is due.
-    pub(super) fn take_due_step(&mut self) -> Option<bool> {
+    /// Returns the step that is due, once.
+    pub(super) fn take_due_step(&mut self) -> Option<DueStep> {
         self.countdown.take_due_step(boottime_ns())
     }
 
     /// Accepts a new deadline from the agent. A deadline before the current one is ignored unless `request.lower` is set.
-    pub(super) fn set(&mut self, request: wire::SetLease) -> io::Result<()> {
-        if self.countdown.set_deadline(request) {
+    pub(super) fn set(&mut self, request: wire::SetLease) -> io::Result<DeadlineChange> {
+        let change = self.countdown.set_deadline(request, boottime_ns());
+        if change != DeadlineChange::Ignored {
             self.set_timer()?;
             self.write_file();
         }
-        Ok(())
+        Ok(change)
+    }
+
+    /// Lets the shim outlive the deadline, because the kernel has confirmed that all processes are frozen.
+    pub(super) fn mark_frozen(&mut self) -> io::Result<()> {
+        self.countdown.mark_frozen();
+        self.write_file();
+        self.set_timer()
+    }
+
+    pub(super) const fn is_frozen(&self) -> bool {
+        self.countdown.frozen_until_ns().is_some()
     }
 
     /// Whether the time for SIGKILL has come.
@@ -125,15 +134,26 @@ pub(super) fn too_late_failure() -> StartFailure {
 
 /// Whether the shim in `dir` has recorded that its runner has a deadline.
 pub(crate) fn is_set(dir: &Path) -> bool {
-    std::fs::read_to_string(file_path(dir)).is_ok_and(|text| text.trim() != "0")
+    read_time(dir, DEADLINE_LINE).is_some()
 }
 
 /// Whether the deadline that is recorded in `dir` has passed. The answer is meaningless if the host has rebooted since the shim
 /// ran.
 pub(crate) fn has_passed(dir: &Path) -> bool {
-    let Ok(text) = std::fs::read_to_string(file_path(dir)) else { return false };
-    let text = text.get(..FILE_BYTES.min(text.len())).unwrap_or_default().trim();
-    text.parse::<u64>().is_ok_and(|deadline_ns| deadline_ns != 0 && deadline_ns <= boottime_ns())
+    read_time(dir, DEADLINE_LINE).is_some_and(|deadline_ns| deadline_ns <= boottime_ns())
+}
+
+/// Whether the shim in `dir` has frozen its runner at the deadline, and might still thaw it.
+pub(crate) fn is_frozen(dir: &Path) -> bool {
+    read_time(dir, FROZEN_LINE).is_some_and(|until_ns| boottime_ns() < until_ns)
+}
+
+const DEADLINE_LINE: usize = 0;
+const FROZEN_LINE: usize = 1;
+
+fn read_time(dir: &Path, line: usize) -> Option<u64> {
+    let text = std::fs::read_to_string(file_path(dir)).ok()?;
+    text.lines().nth(line)?.trim().parse().ok().filter(|ns| *ns != 0)
 }
 
 fn file_path(dir: &Path) -> PathBuf {
@@ -153,10 +173,12 @@ mod tests {
         let lease = wire::Lease { deadline_ns: in_an_hour, ..Default::default() };
         let mut deadline = Deadline::arm(lease, 3000, dir.path()).unwrap();
         deadline.write_file();
-        deadline.set(wire::SetLease { deadline_ns: in_an_hour + 1, lower: false }).unwrap();
+        deadline.set(wire::SetLease { deadline_ns: in_an_hour + 1, ..Default::default() }).unwrap();
         assert!(deadline.check_can_start().is_ok() && !has_passed(dir.path()));
-        let written = std::fs::read_to_string(file_path(dir.path())).unwrap();
-        assert_eq!(written.trim().parse(), Ok(in_an_hour + 1));
+        assert_eq!(read_time(dir.path(), DEADLINE_LINE), Some(in_an_hour + 1));
+        assert!(is_set(dir.path()) && !is_frozen(dir.path()));
+        deadline.mark_frozen().unwrap();
+        assert!(is_frozen(dir.path()));
         deadline.disarm();
         assert_eq!(deadline.wake_ms(), None);
         std::fs::write(file_path(dir.path()), "1").unwrap();

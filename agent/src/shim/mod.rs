@@ -22,6 +22,7 @@ mod failure;
 pub mod fence;
 mod footprint;
 mod fork;
+mod freeze;
 pub mod identity;
 mod input;
 pub(crate) mod listeners;

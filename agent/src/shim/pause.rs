@@ -67,8 +67,11 @@ impl Shim {
         }
     }
 
-    /// Undoes [`Self::suspend_processes`], children first.
+    /// Undoes [`Self::suspend_processes`], children first. A freeze at the deadline stays in force.
     pub(super) fn continue_processes(&mut self) {
+        if self.deadline.is_frozen() {
+            return;
+        }
         let mut suspended = std::mem::take(&mut self.suspended);
         if !suspended.is_empty() {
             // One might have been killed meanwhile, and its pid reused.

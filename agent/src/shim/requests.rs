@@ -269,7 +269,7 @@ impl Shim {
 
     /// Sets the *lease*: the deadline by which the runner must be stopped if its host loses contact with the cluster.
     fn set_lease(&mut self, index: usize, request: wire::SetLease) {
-        let frame = match self.deadline.set(request) {
+        let frame = match self.move_deadline(request) {
             Ok(()) => wire::frame(kind::CURRENT_LEASE, &self.deadline.lease()),
             Err(error) => return self.clients[index].refuse("no_timer", &error.to_string()),
         };

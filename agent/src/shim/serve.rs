@@ -173,10 +173,7 @@ impl Shim {
             if let Some(step) = self.stop_sequence.tick(boottime_ms()) {
                 self.run_stop_step(step);
             }
-            // The deadline has two steps: first a graceful stop, and later SIGKILL.
-            if let Some(must_kill) = self.deadline.take_due_step() {
-                self.stop(must_kill, deadline::REASON);
-            }
+            self.enforce_deadline();
             self.serve_viewers();
             self.drop_closed_clients();
             self.answer_queries();
@@ -292,6 +289,9 @@ impl Shim {
         if self.has_runner_ended {
             return;
         }
+        // A runner that is frozen at its deadline must not run again, not even to react to a signal (rule P31).
+        let (force, reason) =
+            if self.deadline.is_frozen() { (true, deadline::REASON) } else { (force, reason) };
         let step = self.stop_sequence.stop(boottime_ms(), force);
         self.state.mark_stopping(reason);
         self.notify_watchers();

@@ -185,6 +185,9 @@ pub struct Lease {
     /// How long the runner is allowed to run without contact, if `keep` is false.
     #[prost(uint64, tag = "3")]
     pub hold_ms: u64,
+    /// Whether the runner is frozen at its deadline instead of being stopped, if its fence allows that (rule P31).
+    #[prost(bool, tag = "4")]
+    pub freezes: bool,
 }
 
 /// A new deadline; answered with the resulting [`Lease`].
@@ -197,6 +200,9 @@ pub struct SetLease {
     /// P13).
     #[prost(bool, tag = "2")]
     pub lower: bool,
+    /// Whether the runner has certainly not been replaced. Without this, a new deadline ends a frozen runner (rule P31).
+    #[prost(bool, tag = "3")]
+    pub may_thaw: bool,
 }
 
 /// The fence and the resource limits for a runner's processes. If one kind of fence cannot be set up, the shim falls back to a

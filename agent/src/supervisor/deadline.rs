@@ -19,7 +19,7 @@ use std::fmt;
 use stratavore_proto::v1;
 
 use super::effect::Effect;
-use super::entry::{Phase, RunnerEntry};
+use super::entry::{DesiredState, Phase, RunnerEntry};
 use super::{Core, Effects};
 use crate::epoch::RunnerKey;
 
@@ -215,6 +215,20 @@ impl DeadlineState {
     }
 }
 
+impl Core {
+    /// Whether a new deadline may thaw this runner, should its shim have frozen it (rule P31). A grant shows that no fence covers the
+    /// runner. The rest of the proof is that the cluster still wants it here, and that no restore has lost a fence.
+    #[must_use]
+    pub fn may_thaw(&self, key: &RunnerKey) -> bool {
+        let is_wanted = |entry: &RunnerEntry| {
+            matches!(entry.desired_state, DesiredState::Run | DesiredState::Stop { force: false, .. })
+        };
+        self.runners.get(key).is_some_and(is_wanted)
+            && self.partial_desired_list.is_none()
+            && key.epoch().incarnation == self.seen.incarnation
+    }
+}
+
 /// Raises every deadline to what `grant` allows; never lowers one.
 pub(super) fn raise_all_deadlines(core: &mut Core, grant: &AcceptedGrant, out: &mut Effects) {
     for (key, entry) in &mut core.runners {
@@ -374,5 +388,45 @@ pub(super) fn on_acknowledged(core: &mut Core, key: &RunnerKey, rev: u64, out: &
 fn raise_one(core: &mut Core, key: &RunnerKey, grant: &AcceptedGrant, out: &mut Effects) {
     if let Some(entry) = core.runners.get_mut(key) {
         raise(key, entry, grant, out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::world::{identity, runner_key};
+    use super::super::{Inventory, blank_report, on_message};
+    use super::*;
+    use crate::epoch::Epoch;
+
+    #[test]
+    fn p31_only_a_complete_list_of_its_own_incarnation_that_wants_a_runner_lets_it_thaw() {
+        use v1::Want::{Gone, Run, Stop};
+        let key = runner_key(1, Epoch::new(1, 3));
+        // The list's incarnation, whether more of it follows, the order, and whether that is forced.
+        for (incarnation, more, want, force, expected) in [
+            (1, false, Some(Run), false, true),
+            (1, false, Some(Stop), false, true),
+            (1, false, Some(Stop), true, false),
+            (1, false, Some(Gone), false, false),
+            (1, false, None, false, false),
+            (1, true, None, false, false),
+            (2, false, Some(Run), false, false),
+            (2, false, None, false, false),
+        ] {
+            let reports = vec![blank_report(&key, v1::RunnerState::Running)];
+            let mut core =
+                Core::new(identity(), Inventory { seen: key.epoch(), reports, ..Inventory::default() });
+            let order = want.map(|want| v1::DesiredRunner {
+                runner: key.runner_id().into(),
+                epoch: Some(key.epoch().into()),
+                want: want.into(),
+                force,
+                ..Default::default()
+            });
+            let index = Some(Epoch::new(incarnation, 9).into());
+            let desired = v1::Desired { index, runners: Vec::from_iter(order), full: true, more };
+            on_message(&mut core, v1::node_message::Message::Desired(desired), 0, &mut Effects::new());
+            assert_eq!(core.may_thaw(&key), expected, "{incarnation} {more} {want:?} {force}");
+        }
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::time::{ClockId, clock_gettime};
-use stratavore_agent::runner::{Adoption, FencePreference, StartError};
-use stratavore_agent::shim::wire::Lease;
+use stratavore_agent::runner::{Adoption, Client, FencePreference, StartError};
+use stratavore_agent::shim::wire::{Lease, SetLease};
 use stratavore_needs as needs;
 use stratavore_proto::v1::RunnerState;
 
@@ -35,6 +35,14 @@ fn fixture_with_deadline(fence: FencePreference, deadline: Duration) -> Fixture 
     fixture
 }
 
+fn only_later(deadline_ns: u64) -> SetLease {
+    SetLease { deadline_ns, ..Default::default() }
+}
+
+fn earlier_or_later(deadline_ns: u64) -> SetLease {
+    SetLease { deadline_ns, lower: true, ..Default::default() }
+}
+
 fn fences() -> impl Iterator<Item = FencePreference> {
     let strong = [FencePreference::Cgroup, FencePreference::PidNamespace];
     strong.into_iter().filter(|fence| super::tree::is_available(*fence))
@@ -55,7 +63,7 @@ async fn p11_a_suspended_shim_and_its_tree_are_killed_at_the_deadline() {
         let shim = fixture.identity().pid;
         // Set the deadline only now, so that a slow start cannot use it up.
         let deadline = now() + TIME_TO_DEADLINE;
-        assert_eq!(client.set_lease(ns(deadline), true).await.unwrap().deadline_ns, ns(deadline));
+        assert_eq!(client.set_lease(earlier_or_later(ns(deadline))).await.unwrap().deadline_ns, ns(deadline));
         kill_process(Pid::from_raw(shim).unwrap(), Signal::STOP).unwrap();
         until("the tree is gone", || pids_with_tag(&tag).is_empty()).await;
         let late =
@@ -127,9 +135,9 @@ async fn p5_a_deadline_can_be_extended_and_still_applies_after_the_client_is_gon
     let client = fixture.start(shell("exec sleep 1000", false)).await;
     // The stop sequence begins one grace period before this, which is still after the first deadline.
     let later = ns(deadline + Duration::from_secs(5));
-    assert_eq!(client.set_lease(later, false).await.unwrap().deadline_ns, later);
+    assert_eq!(client.set_lease(only_later(later)).await.unwrap().deadline_ns, later);
     assert_eq!(
-        client.set_lease(ns(deadline), false).await.unwrap().deadline_ns,
+        client.set_lease(only_later(ns(deadline))).await.unwrap().deadline_ns,
         later,
         "an ordinary grant never shortens the deadline"
     );
@@ -148,10 +156,10 @@ async fn p13_a_bounding_grant_lowers_the_deadline_and_an_unbounded_one_removes_i
     let fixture = Fixture::new();
     let client = fixture.start(shell("exec sleep 1000", false)).await;
     let soon = ns(now() + TIME_TO_DEADLINE);
-    assert_eq!(client.set_lease(soon, false).await.unwrap().deadline_ns, 0);
-    assert_eq!(client.set_lease(soon, true).await.unwrap().deadline_ns, soon);
-    assert_eq!(client.set_lease(0, false).await.unwrap().deadline_ns, 0);
-    assert_eq!(client.set_lease(soon, true).await.unwrap().deadline_ns, soon);
+    assert_eq!(client.set_lease(only_later(soon)).await.unwrap().deadline_ns, 0);
+    assert_eq!(client.set_lease(earlier_or_later(soon)).await.unwrap().deadline_ns, soon);
+    assert_eq!(client.set_lease(only_later(0)).await.unwrap().deadline_ns, 0);
+    assert_eq!(client.set_lease(earlier_or_later(soon)).await.unwrap().deadline_ns, soon);
     assert_eq!(end(&client).await.reason, REASON);
 }
 
@@ -172,4 +180,88 @@ async fn p10_a_start_too_close_to_its_deadline_executes_nothing() {
     let client = launcher.start(&fixture.dir(), spec).await.unwrap();
     let end = end(&client).await;
     assert!(marker.exists(), "{end:?}");
+}
+
+/// Starts a task that appends to the file `ticks`, also when it gets a signal, and gives it a deadline that has almost come.
+async fn task_near_its_deadline(fence: FencePreference, prelude: &str) -> (Fixture, Client, Duration) {
+    let mut fixture = fixture_with_deadline(fence, Duration::ZERO);
+    fixture.lease.freezes = true;
+    fixture.kill_grace = TIME_TO_DEADLINE;
+    let tick = format!("echo >>{}", fixture.path().join("ticks").display());
+    let script = format!("{prelude} trap '{tick}; exit 9' INT TERM; while :; do {tick}; sleep 0.05; done");
+    let client = fixture.start(shell(&script, false)).await;
+    until("the first tick", || ticks(&fixture) > 0).await;
+    let deadline = now() + TIME_TO_DEADLINE;
+    client.set_lease(earlier_or_later(ns(deadline))).await.unwrap();
+    (fixture, client, deadline)
+}
+
+fn ticks(fixture: &Fixture) -> u64 {
+    fixture.path().join("ticks").metadata().map_or(0, |file| file.len())
+}
+
+#[tokio::test]
+async fn p31_a_frozen_task_runs_again_only_when_it_is_thawed() {
+    if !super::tree::is_available(FencePreference::Cgroup) {
+        return;
+    }
+    let (mut tasks, mut last_deadline) = (Vec::new(), now());
+    for event in ["thaw", "thaw while paused", "grant", "stop", "shutdown", "death of the shim"] {
+        let (fixture, client, deadline) = task_near_its_deadline(FencePreference::Cgroup, "").await;
+        last_deadline = deadline;
+        tasks.push((event, fixture, client));
+    }
+    tokio::time::sleep(last_deadline.saturating_sub(now())).await;
+    let before = Vec::from_iter(tasks.iter().map(|(_, fixture, _)| ticks(fixture)));
+
+    for ((event, fixture, client), before) in tasks.into_iter().zip(before) {
+        // Neither the end of a pause nor the host agent's own thaw lets it run.
+        client.set_paused(true).await.unwrap();
+        client.set_paused(event == "thaw while paused").await.unwrap();
+        fixture.launcher.set_frozen(&fixture.dir(), false).unwrap();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        assert_eq!(ticks(&fixture), before, "{event}");
+
+        let grant = only_later(ns(now() + Duration::from_hours(1)));
+        let (shim, thaw) =
+            (Pid::from_raw(fixture.identity().pid).unwrap(), SetLease { may_thaw: true, ..grant });
+        match event {
+            "thaw" => _ = client.set_lease(thaw).await.unwrap(),
+            "thaw while paused" => {
+                client.set_lease(thaw).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                assert_eq!(ticks(&fixture), before);
+                client.set_paused(false).await.unwrap();
+            }
+            "grant" => _ = client.set_lease(grant).await.unwrap(),
+            "stop" => client.stop(false, "stopped").await.unwrap(),
+            "shutdown" => kill_process(shim, Signal::TERM).unwrap(),
+            _ => kill_process(shim, Signal::KILL).unwrap(),
+        }
+        if event.starts_with("thaw") {
+            until("it runs again", || ticks(&fixture) > before).await;
+            client.stop(false, "stopped").await.unwrap();
+            assert_eq!(end(&client).await.exit.unwrap().code, Some(9), "{event}");
+            continue;
+        }
+        let cgroup = fixture.identity().cgroup;
+        until("its processes are gone", || !cgroup.exists()).await;
+        assert_eq!(ticks(&fixture), before, "{event}");
+        if event != "death of the shim" {
+            assert_eq!(end(&client).await.reason, REASON, "{event}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn p31_a_task_that_cannot_be_frozen_whole_is_stopped() {
+    for fence in fences() {
+        // With a cgroup, the task leaves it for the root of the hierarchy.
+        let escape =
+            "echo $$ >$(awk '$3 == \"cgroup2\" { print $2; exit }' /proc/mounts)/cgroup.procs || exit;";
+        let prelude = if matches!(fence, FencePreference::Cgroup) { escape } else { "" };
+        let (_fixture, client, _) = task_near_its_deadline(fence, prelude).await;
+        let exit = end(&client).await.exit.unwrap();
+        assert_eq!((exit.code, exit.reason.as_str()), (Some(9), REASON), "{fence:?}");
+    }
 }

@@ -180,7 +180,7 @@ impl World {
     fn dead_runner(&self, whom: u64) -> Option<Command> {
         let dead = |runner: &RunnerRecord| {
             let host = runner.host;
-            host.is_some_and(|host| self.is_off(host)) && self.running_epochs(runner.id).is_empty()
+            host.is_some_and(|host| self.is_off(host)) && !self.has_processes(runner.id)
         };
         let runner = drawn_runner(&self.log.mirror, whom, dead)?;
         Some(Command::DeclareRunnerDead(DeclareRunnerDead { runner: runner.to_string(), seen: self.seen() }))
@@ -243,7 +243,7 @@ impl World {
             let runner = state.runner(key.runner_id().parse().ok()?)?;
             let is_open = (runner.lost.is_some() || !runner.settled) && runner.epoch == Some(epoch);
             // What a copy of the machine has forgotten may still run on the original.
-            (is_open && self.running_epochs(runner.id).is_empty()).then_some(runner.id)
+            (is_open && !self.has_processes(runner.id)).then_some(runner.id)
         });
         for runner in lost.collect::<Vec<_>>() {
             let (runner, seen) = (runner.to_string(), self.seen());

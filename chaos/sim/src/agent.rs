@@ -6,8 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_agent::sans_io::{DeadShim, Deadlines, MissingIntents};
-use stratavore_agent::shim::wire;
+use stratavore_agent::sans_io::{DeadShim, Deadlines, MissingIntents, QueuedDeadline};
 use stratavore_agent::supervisor::{
     Core, Deadline, Effect, Effects, Identity, Inventory, LinkEvent, RunnerEvent, on_link, on_message,
     on_runner, on_tick,
@@ -280,8 +279,10 @@ impl World {
             Effect::DiscardIntent { key } => self.write(machine, Op::Discard(key)),
             Effect::Spawn { key, start, deadline } => self.spawn(machine, &key, &start, deadline),
             Effect::SetDeadline { key, deadline, lower } => {
-                let agent = self.machines[machine].agent.as_ref();
-                if agent.is_some_and(|agent| agent.deadlines.enqueue(&key, deadline, lower)) {
+                let Some(agent) = &self.machines[machine].agent else { return };
+                let may_thaw = agent.core.may_thaw(&key) || self.is(Mutant::AnyGrantThaws);
+                if agent.deadlines.enqueue(&key, QueuedDeadline { deadline, allow_earlier: lower, may_thaw })
+                {
                     self.at_agent(machine, MS, SimEvent::DeliverDeadline(key));
                 }
             }
@@ -321,16 +322,13 @@ impl World {
         let Some(agent) = &self.machines[machine].agent else { return };
         let Some(request) = agent.deadlines.take_next(key) else { return };
         let is_attached = agent.attached.contains(key);
-        let subject = &mut self.machines[machine];
-        if let Some(shim) = subject.shims.get_mut(key).filter(|shim| shim.alive && is_attached) {
+        if let Some(shim) = self.machines[machine].shims.get(key).filter(|shim| shim.alive && is_attached) {
             let answers = shim.answers();
-            let reported = answers.then(|| {
-                shim.set_lease(wire::SetLease {
-                    deadline_ns: request.deadline.to_wire(),
-                    lower: request.allow_earlier,
-                });
-                shim.held()
-            });
+            if answers {
+                self.set_lease(machine, key, request.to_wire());
+            }
+            let subject = &mut self.machines[machine];
+            let reported = answers.then(|| subject.shims[key].held());
             if let (Some(lease), Some(dir)) = (reported, subject.disk.dirs.get_mut(key)) {
                 dir.deadline_ns = lease.deadline.to_wire();
             }

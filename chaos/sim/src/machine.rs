@@ -101,7 +101,8 @@ impl Machine {
             return false;
         };
         let passed = shim.timer_ns().is_some_and(|timer_ns| timer_ns <= self.boottime_ns(now));
-        !(self.suspended > 0 && passed && shim.is_strong())
+        let is_killed_first = self.suspended > 0 && passed && shim.is_strong();
+        !is_killed_first && !shim.is_frozen_at_deadline()
     }
 }
 
@@ -318,6 +319,15 @@ impl World {
         } else if self.machines[machine].agent.is_none() {
             self.at_machine(machine, 100 * MS, SimEvent::AgentStart);
         }
+    }
+
+    /// Whether the runner has processes anywhere that run, or that a thaw might let run again.
+    pub(super) fn has_processes(&self, runner: RunnerId) -> bool {
+        let mut shims = self.machines.iter().flat_map(|machine| &machine.shims);
+        !self.running_epochs(runner).is_empty()
+            || shims.any(|(key, shim)| {
+                key.runner_id() == runner.as_str() && shim.tree_lives() && shim.is_frozen_at_deadline()
+            })
     }
 
     /// Epochs of a runner whose processes run somewhere.

@@ -31,7 +31,7 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use crate::FaultKind::{Partition, PauseRunner};
+    use crate::FaultKind::{CrashAll, Partition, PauseRunner, Restore};
     use crate::{Case, Mutant, play};
 
     #[test]
@@ -43,6 +43,20 @@ mod tests {
                 play(&case, false).broken.is_some_and(|broken| broken.rule == rule)
             };
             assert!((1..60).any(detects), "no seed detects {}", mutant.id());
+        }
+    }
+
+    #[test]
+    fn p31_bugs_in_thawing_are_detected() {
+        for (mutant, rule, only) in [
+            (Mutant::AnyGrantThaws, "I1", vec![Partition, Restore]),
+            (Mutant::ThawIsLost, "I16", vec![Partition, CrashAll]),
+        ] {
+            let detects = |seed| {
+                let case = Case { only: only.clone(), mutant: Some(mutant), ..Case::new(seed, 6) };
+                play(&case, false).broken.is_some_and(|broken| broken.rule == rule)
+            };
+            assert!((1..200).any(detects), "no seed detects {}", mutant.id());
         }
     }
 }

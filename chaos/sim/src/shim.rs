@@ -3,7 +3,9 @@
 //! `ShimState`. A mutant is a bug that the simulation injects on purpose.
 
 use stratavore_agent::epoch::RunnerKey;
-use stratavore_agent::sans_io::{Countdown, Outcome, ProcessExit, ShimState, StopAction, StopSequence};
+use stratavore_agent::sans_io::{
+    Countdown, DeadlineChange, DueStep, Outcome, ProcessExit, ShimState, StopAction, StopSequence,
+};
 use stratavore_agent::shim::wire;
 use stratavore_agent::supervisor::{Deadline, DisconnectPolicy, RunnerEvent};
 use stratavore_proto::v1;
@@ -61,6 +63,11 @@ impl Shim {
         self.tree.frozen_at.is_some()
     }
 
+    /// Whether the shim has frozen the tree at its deadline (rule P31), as opposed to a person's pause.
+    pub(super) const fn is_frozen_at_deadline(&self) -> bool {
+        self.is_frozen() && self.countdown.frozen_until_ns().is_some()
+    }
+
     pub(super) const fn is_strong(&self) -> bool {
         self.strong
     }
@@ -97,11 +104,6 @@ impl Shim {
         self.tree.ends_at = Some(0);
         self.tree.alive = self.tree.alive && self.tree.stuck;
     }
-
-    /// Sets a new deadline, as if it had arrived on the shim's socket.
-    pub(super) fn set_lease(&mut self, to: wire::SetLease) {
-        self.countdown.set_deadline(to);
-    }
 }
 
 impl World {
@@ -118,7 +120,14 @@ impl World {
         deadline: Deadline,
     ) {
         let deadline = if self.is(Mutant::LateStart) { Deadline::NEVER } else { deadline };
-        let lease = wire::Lease { deadline_ns: deadline.to_wire(), keep: start.keep, hold_ms: start.hold_ms };
+        // Every second `stop` runner stands for a task.
+        let freezes = !start.keep && key.epoch().index.is_multiple_of(2);
+        let lease = wire::Lease {
+            deadline_ns: deadline.to_wire(),
+            keep: start.keep,
+            hold_ms: start.hold_ms,
+            freezes,
+        };
         let grace_ms = if start.kill_grace_ms == 0 { 3000 } else { start.kill_grace_ms };
         let boot_id = self.machines[machine].boot_id(machine);
         let state = ShimState::starting(key.runner_id().to_owned(), Some(key.epoch().into()), boot_id);
@@ -248,12 +257,19 @@ impl World {
     }
 
     fn run_shim(&mut self, machine: usize, key: &RunnerKey, now_ns: u64) {
+        let now = self.now;
         let Some(shim) = self.shim(machine, key) else { return };
         if !shim.tree.alive {
             return self.finish_shim(machine, key, Vec::new());
         }
-        if let Some(force) = shim.countdown.take_due_step(now_ns) {
-            self.stop_shim(machine, key, force, LEASE_EXPIRED);
+        match shim.countdown.take_due_step(now_ns) {
+            Some(DueStep::Freeze) if shim.strong && !shim.tree.stuck && !shim.state.is_stop_requested() => {
+                shim.tree.frozen_at.get_or_insert(now);
+                shim.countdown.mark_frozen();
+                self.note(|| format!("{key} is frozen at its deadline"));
+            }
+            Some(step) => self.stop_shim(machine, key, step == DueStep::Kill, LEASE_EXPIRED),
+            None => {}
         }
         let Some(shim) = self.shim(machine, key).filter(|shim| shim.stage == Stage::Running) else { return };
         if let Some(step) = shim.stop_sequence.tick(now_ns / MS) {
@@ -261,7 +277,27 @@ impl World {
         }
     }
 
+    /// Sets a new deadline, as if it had arrived on the shim's socket.
+    pub(super) fn set_lease(&mut self, machine: usize, key: &RunnerKey, to: wire::SetLease) {
+        let (now, now_ns) = (self.now, self.machines[machine].boottime_ns(self.now));
+        let is_thaw_lost = self.is(Mutant::ThawIsLost);
+        let Some(shim) = self.shim(machine, key) else { return };
+        match shim.countdown.set_deadline(to, now_ns) {
+            DeadlineChange::Ignored | DeadlineChange::Moved => {}
+            DeadlineChange::Doomed => self.stop_shim(machine, key, true, LEASE_EXPIRED),
+            DeadlineChange::Thawed => {
+                if !shim.state.is_paused() && !is_thaw_lost {
+                    shim.tree.thaw(now);
+                }
+                self.note(|| format!("{key} is thawed"));
+                self.check_thaw(machine, key);
+            }
+        }
+    }
+
     pub(super) fn stop_shim(&mut self, machine: usize, key: &RunnerKey, force: bool, reason: &str) {
+        let is_frozen = self.shim(machine, key).is_some_and(|shim| shim.is_frozen_at_deadline());
+        let (force, reason) = if is_frozen { (true, LEASE_EXPIRED) } else { (force, reason) };
         let now_ns = self.machines[machine].boottime_ns(self.now);
         let (now, expired) = (self.now, reason == LEASE_EXPIRED);
         let subject = &mut self.machines[machine];
@@ -294,8 +330,8 @@ impl World {
             return;
         }
         if paused {
-            shim.tree.frozen_at = Some(now);
-        } else {
+            shim.tree.frozen_at.get_or_insert(now);
+        } else if !shim.is_frozen_at_deadline() {
             shim.tree.thaw(now);
         }
         if lifts_deadline {
@@ -310,8 +346,10 @@ impl World {
     fn apply_stop_action(&mut self, machine: usize, key: &RunnerKey, step: StopAction) {
         let (now, obeys_interrupt) = (self.now, self.random.chance(500));
         let Some(shim) = self.shim(machine, key) else { return };
+        if !shim.is_frozen_at_deadline() {
+            shim.tree.thaw(now);
+        }
         let tree = &mut shim.tree;
-        tree.thaw(now);
         let soon = now + 40 * MS;
         match step {
             StopAction::Interrupt if obeys_interrupt => {
@@ -419,7 +457,8 @@ impl World {
         let lease = shim.countdown.lease();
         let lower = lease.deadline_ns == 0 && !lease.keep;
         if lease.deadline_ns != 0 || lower {
-            shim.set_lease(wire::SetLease { deadline_ns: now_ns + lease.hold_ms * MS, lower });
+            let deadline_ns = now_ns + lease.hold_ms * MS;
+            self.set_lease(machine, key, wire::SetLease { deadline_ns, lower, may_thaw: true });
         }
     }
 

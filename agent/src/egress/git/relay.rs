@@ -199,8 +199,8 @@ impl Egress {
 
     /// Fails unless the session's epoch is alive (rule S8). The shim's files say so even while the shim is frozen.
     pub(super) fn check_may_push(&self) -> Result<(), Refusal> {
-        let is_alive = self.settings.runner_dir.as_deref().is_some_and(|dir| !crate::runner::is_over(dir));
-        is_alive.then_some(()).ok_or(Refusal::SessionOver)
+        let life = self.settings.runner_dir.as_deref().map(crate::runner::read_life);
+        (life == Some(stratavore_proxy::Life::Running)).then_some(()).ok_or(Refusal::SessionOver)
     }
 
     /// A body that breaks off at the session's end. A server keeps nothing of such a request.

@@ -70,11 +70,39 @@ impl Leaf {
         freeze.write_all(if frozen { b"1" } else { b"0" })
     }
 
+    /// Whether the kernel confirms that every process in the leaf and below is frozen.
+    #[must_use]
+    pub fn is_frozen(&self) -> bool {
+        let events = std::fs::read_to_string(self.path.join("cgroup.events")).unwrap_or_default();
+        events.lines().any(|line| line == "frozen 1")
+    }
+
+    /// Claims the right to thaw the leaf, until [`Leaf::unlock`] or the end of this value. Returns false if another process has it.
+    #[must_use]
+    pub fn try_lock(&self) -> bool {
+        self.dir.try_lock().is_ok()
+    }
+
+    /// Undoes [`Leaf::try_lock`].
+    pub fn unlock(&self) {
+        drop(self.dir.unlock());
+    }
+
     /// The ids of the processes that are in the leaf now.
     #[must_use]
     pub fn process_ids(&self) -> Vec<i32> {
-        let Ok(text) = std::fs::read_to_string(self.path.join("cgroup.procs")) else { return Vec::new() };
-        text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
+        read_process_ids(&self.path)
+    }
+
+    /// The ids of the processes in the leaf and in the cgroups that the runner has created below it.
+    #[must_use]
+    pub fn process_ids_of_subtree(&self) -> Vec<i32> {
+        let (mut found, mut unvisited) = (Vec::new(), vec![self.path.clone()]);
+        while let Some(cgroup) = unvisited.pop() {
+            found.extend(read_process_ids(&cgroup));
+            unvisited.extend(child_cgroups(&cgroup));
+        }
+        found
     }
 
     /// Removes the leaf and any cgroups that the runner created below it. A cgroup that still has processes stays.
@@ -83,15 +111,24 @@ impl Leaf {
     }
 }
 
+fn read_process_ids(cgroup: &Path) -> Vec<i32> {
+    let Ok(text) = std::fs::read_to_string(cgroup.join("cgroup.procs")) else { return Vec::new() };
+    text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 0).collect()
+}
+
+fn child_cgroups(cgroup: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = std::fs::read_dir(cgroup) else { return Vec::new() };
+    let directories = entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    directories.map(|entry| entry.path()).collect()
+}
+
 fn remove_tree(path: &Path) {
     // Most runners create no child cgroups.
     if std::fs::remove_dir(path).is_ok() {
         return;
     }
-    if let Ok(entries) = std::fs::read_dir(path) {
-        for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())) {
-            remove_tree(&entry.path());
-        }
+    for child in child_cgroups(path) {
+        remove_tree(&child);
     }
     drop(std::fs::remove_dir(path));
 }

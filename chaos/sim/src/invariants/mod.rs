@@ -283,6 +283,13 @@ impl World {
         self.report_first(found);
     }
 
+    /// A runner that is thawed must be as current as one that starts (rule P31).
+    pub(super) fn check_thaw(&mut self, machine: usize, key: &RunnerKey) {
+        let mut found = Found::new();
+        i01_fenced_is_dead::check_start(self, machine, key, &mut found);
+        self.report_first(found);
+    }
+
     /// Runs the checks for an entry that the leader appends.
     pub(super) fn check_written(&mut self, entry: &Entry) {
         let mut found = Found::new();

@@ -73,6 +73,8 @@ mutants! {
     TrimByTheHour = "trim-by-the-hour";
     PauseLiftsDeadline = "pause-lifts-deadline";
     UnpauseIsLost = "unpause-is-lost";
+    AnyGrantThaws = "any-grant-thaws";
+    ThawIsLost = "thaw-is-lost";
     ProxyWithoutDeadline = "proxy-without-deadline";
     NoEstimate = "no-estimate";
     ReportsAddUp = "reports-add-up";

@@ -12,7 +12,7 @@ use stratavore_model::spending::session_scopes;
 use stratavore_model::{Command, Epoch, Exit, HostId, RunnerId, RunnerRecord, RunnerState};
 use stratavore_proto::v1::{self, UsageAnswer, UsageItem, UsageReports};
 use stratavore_proxy::sans_io::{AdmitDecision, Counter, LedgerEntry, PendingRequest, RunnerContext, Tokens};
-use stratavore_proxy::{Clocks, Dir, Reporter, Route};
+use stratavore_proxy::{Clocks, Dir, Life, Reporter, Route};
 use uuid::Uuid;
 
 use super::judge::Spender;
@@ -241,7 +241,7 @@ impl World {
             RunnerContext::load(
                 &self.hosts[at].dir,
                 &start.spender.name,
-                |_, _| CURRENT_CLOCKS.get().2,
+                |_, _| if CURRENT_CLOCKS.get().2 { Life::Over } else { Life::Running },
                 CLOCKS,
             )
             .map(Arc::new)

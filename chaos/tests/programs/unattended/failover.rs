@@ -1,4 +1,4 @@
-//! A dead host costs a task one minute and at most one step, and a short hold interrupts no task needlessly (rules P9 and S13 to S16).
+//! A dead host costs a task one minute and at most one step, and a short hold interrupts no task needlessly (rules P9, P31 and S13 to S16).
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -223,10 +223,26 @@ fn s14_a_task_outlasts_short_outages_and_continues_on_its_own_files_after_a_long
     let after = runner(&farm, "task");
     assert_eq!((&after["state"], &after["epoch"]), (&before["state"], &before["epoch"]), "{after}");
 
+    // A shim that is suspended cannot freeze its task, so the deadline ends both.
+    let shims = farm.shims();
+    let script = "run: echo once >>begun; touch waiting; until test -e go; do sleep 1; done";
+    farm.cli(&["run", "-d", "--name", "frozen", script]).ok();
+    await_file(&farm, "frozen", "waiting");
+    let frozen = runner(&farm, "frozen");
     (0..3).for_each(|node| farm.kill_node_at(node));
+    for shim in shims.iter().filter(|shim| shims.iter().any(|guardian| guardian.pid == shim.parent)) {
+        processes::signal(shim.pid, Signal::STOP);
+    }
     sleep(Duration::from_secs(50));
     (0..3).for_each(|node| farm.spawn_node(node));
     farm.await_voters(3);
+    farm.cli_until_ok(&words("exec frozen -- touch go"));
+    let session = farm.await_session("frozen", "ended", |session| !session["result"].is_null());
+    assert_eq!(session["result"]["outcome"], "succeeded", "{session}");
+    assert!(!session["result"].to_string().contains("cut short"), "{session}");
+    assert_eq!(runner(&farm, "frozen")["epoch"], frozen["epoch"]);
+    assert_eq!(farm.beside("frozen", "cat begun"), "once\n");
+
     let session = farm
         .await_session("task", "ended", |session| session["closed"] == true && !session["result"].is_null());
     assert!(

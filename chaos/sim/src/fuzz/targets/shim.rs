@@ -76,7 +76,7 @@ fn examples() -> Vec<Vec<u8>> {
     };
     let record =
         wire::EpochStatus { observation: Some(observation), boot_id: "boot".into(), ..Default::default() };
-    let lease = wire::Lease { deadline_ns: 77, keep: true, hold_ms: 120_000 };
+    let lease = wire::Lease { deadline_ns: 77, keep: true, hold_ms: 120_000, freezes: true };
     let order = wire::Order {
         runner: "0123456789".into(),
         command: vec!["sh".into(), "-c".into(), "true".into()],
@@ -91,7 +91,7 @@ fn examples() -> Vec<Vec<u8>> {
         wire::frame(kind::HELLO, &wire::Hello { protocol_min: 1, protocol_max: 1 }),
         wire::frame(kind::ATTACH, &attach),
         wire::raw_frame(kind::INPUT, b"ls\r"),
-        wire::frame(kind::SET_LEASE, &wire::SetLease { deadline_ns: 99, lower: true }),
+        wire::frame(kind::SET_LEASE, &wire::SetLease { deadline_ns: 99, lower: true, may_thaw: true }),
         wire::frame(kind::STOP, &wire::Stop { force: false, reason: "killed".into() }),
         wire::frame(
             kind::SEND_INPUT,
