@@ -19,6 +19,7 @@ pub mod parking; // Sessions that must give up their host for a while.
 pub mod plan;
 pub mod preview;
 pub mod report;
+pub(crate) mod restored;
 pub mod result;
 pub mod run;
 mod spec_layout;

@@ -1,5 +1,5 @@
 //! Exposes the encoders and decoders for stored data and for messages between nodes, so that the fuzz targets in `chaos/sim` can
-//! call them without running a node.
+//! call them without running a node. A node also encodes the rows that it puts into a journal with them.
 
 use prost::Message;
 use stratavore_proto::raft as pb;

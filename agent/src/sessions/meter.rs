@@ -15,9 +15,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use prost::Message;
 use stratavore_adapter::Summary;
+use stratavore_journal::Record;
+use stratavore_journal::restoring::{Encoded, LastReports};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{Usage, UsageAnswer, UsageReports};
+use stratavore_proto::v1::{SessionSummary, Usage, UsageAnswer, UsageReports};
 use stratavore_proxy::{Dir, Reporter};
 use stratavore_settings::timer::Timer;
 use tokio::sync::{Notify, oneshot};
@@ -90,6 +92,18 @@ impl Meter {
                 self.wake.notify_one();
             }
         })
+    }
+
+    /// The record with the last reports of a run whose program has ended. This function blocks.
+    pub(super) fn last_reports(&self, runner: &str, summary: &SessionSummary) -> Record {
+        let usage = Reporter::new(&self.dir, runner).and_then(|mut reporter| {
+            let report = reporter.build_report(true);
+            report.inspect_err(|error| warn!(runner, %error, "a session's usage cannot be read")).ok()
+        });
+        Record::LastReports(Box::new(LastReports {
+            summary: Encoded::new(&summary.encode_to_vec()),
+            usage: usage.map(|report| Encoded::new(&report.encode_to_vec())),
+        }))
     }
 
     /// If the proxy is holding back a request of this runner, returns the status to show for the session: an activity, an

@@ -328,7 +328,8 @@ impl SessionRun {
         let records = journal.records_for(entry);
         if is_end && !records.is_empty() {
             let stop = self.core.lock().describe_stop();
-            journal.queue([Record::Stop(stop.into())]);
+            let reports = self.sessions.meter.last_reports(&self.plan.runner, &self.summary());
+            journal.queue([reports, Record::Stop(stop.into())]);
         }
         journal.append(records)
     }

@@ -203,6 +203,11 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
         Some(("backup", problem)) => {
             Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
         }
+        Some(("restore", problem)) => Check::warn(
+            "restore",
+            problem,
+            "read each one's warnings with `stratavore sessions show NAME`, then run `stratavore sessions accept NAME --warnings`",
+        ),
         Some(("notifications", problem)) => Check::warn(
             "notify",
             problem,

@@ -4,14 +4,20 @@
 //! A session has no row if it was imported, if it has not been used for a long time, or if the cluster was restored from a backup
 //! that is older than the session.
 
+mod definition;
+
 use std::sync::Arc;
 
+pub use self::definition::RunDefinition;
 use super::host_connect::ORPHANED;
 use crate::apply::reply::{Rejected, Reply};
 use crate::apply::tx::Tx;
 use crate::command::{BacklogRefusal, CommandHandler, CommandResult, CreateProject, Senders, Success};
 use crate::event::EventKind;
 use crate::event::audit::Arguments;
+use crate::id::{Epoch, ProjectName};
+use crate::identity::Actor;
+use crate::identity::secret::HIDDEN;
 use crate::limits::check_spec;
 use crate::migration::OldRule;
 use crate::runner::lifecycle::admit_waiting;
@@ -27,6 +33,8 @@ use crate::state::State;
 pub struct AdoptSession {
     /// The session as a node has read it from the session store.
     pub session: SessionRecord,
+    /// Set if `session` has the whole definition with which its newest run began (rule S17).
+    pub definition: Option<Box<RunDefinition>>,
 }
 
 impl CommandHandler for AdoptSession {
@@ -44,9 +52,9 @@ impl CommandHandler for AdoptSession {
         check_spec(tx.state(), &self.session.spec)?;
         let from_store =
             SessionRecord { summary: self.session.summary.truncated(tx.state()), ..self.session.clone() };
-        // A `SessionRecord` holds only the resume point of its newest epoch.
-        let newest_epoch = |session: &SessionRecord| session.resume_point.map(|point| point.epoch);
         let is_old = tx.state().has_old_rule(OldRule::FirstRecoveries);
+        let end = self.end_to_record(tx.state());
+        self.end_replaced_owner(tx);
         let row = tx.state().session(from_store.id).cloned();
         let mut session = match &row {
             None => SessionRecord { active_at: tx.now(), ..from_store.clone() },
@@ -70,8 +78,10 @@ impl CommandHandler for AdoptSession {
             }
             Some(_) => return Ok(Success::done(Reply::Done)),
         };
+        self.take_definition(tx, &mut session, row.as_ref());
         if !is_old && let Some(orphan) = Self::orphan_of(tx.state(), &from_store).cloned() {
             connect(tx, &mut session, &from_store, orphan)?;
+            self.complete_living_run(tx, &session);
         }
         if from_store.spec.is_guarded() {
             Arc::make_mut(&mut session.spec).session.iter_mut().for_each(|own| own.guarded = true);
@@ -88,12 +98,52 @@ impl CommandHandler for AdoptSession {
         if !session.spec.is_helper() {
             session.task.note_report(&session.summary);
         }
+        self.name_losses(tx.state(), &mut session, row.as_ref());
         if row.as_ref() != Some(&session) {
             tx.emit_session_event(EventKind::SessionAdopted, &session);
             tx.put(session.into());
         }
+        if let Some(exit) = end {
+            self.record_end(tx, exit)?;
+        }
         Ok(Success::done(Reply::Done))
     }
+}
+
+/// A `SessionRecord` holds only the resume point of its newest epoch.
+fn newest_epoch(session: &SessionRecord) -> Option<Epoch> {
+    session.resume_point.map(|point| point.epoch)
+}
+
+/// Who has launched its newest run.
+fn launcher(session: &SessionRecord) -> &Actor {
+    session.resumed_by.as_ref().unwrap_or(&session.created_by)
+}
+
+/// A journal has no keys, so they are taken from the variables that the cluster still has.
+fn fill_in_keys(env: &mut [(String, String)], known: &[(String, String)]) {
+    for (name, value) in env.iter_mut().filter(|(_, value)| value == HIDDEN) {
+        known.iter().filter(|(other, _)| other == name).for_each(|(_, known)| value.clone_from(known));
+    }
+}
+
+/// Creates the session's project if the backup is older than that.
+fn ensure_project(tx: &mut Tx<'_>, name: &ProjectName, path: &str) -> Result<(), Rejected> {
+    if tx.state().project(name).is_some() {
+        return Ok(());
+    }
+    let (command, agent, time_zone) = Default::default();
+    let create = CreateProject {
+        name: name.clone(),
+        path: path.into(),
+        command,
+        max_runners: 0,
+        agent,
+        max_memory_bytes: 0,
+        time_zone,
+        repository: None,
+    };
+    create.apply(tx).map(drop)
 }
 
 impl AdoptSession {
@@ -152,33 +202,16 @@ fn connect(
         return Ok(());
     }
     let project = session.project.clone();
-    if tx.state().project(&project).is_none() {
-        let (name, path) = (project.clone(), from_store.spec.workdir.clone());
-        let (command, agent, time_zone) = Default::default();
-        CreateProject {
-            name,
-            path,
-            command,
-            max_runners: 0,
-            agent,
-            max_memory_bytes: 0,
-            time_zone,
-            repository: None,
-        }
-        .apply(tx)?;
-    }
+    ensure_project(tx, &project, &from_store.spec.workdir)?;
     // A resume takes over the rest of the spec, so an older row still has it.
     let mut spec = (*session.spec).clone();
     let RunnerSpec { command, mut env, tty, isolation, image, unattended, .. } = (*from_store.spec).clone();
-    if *session.resumed_by.as_ref().unwrap_or(&session.created_by) == from_store.created_by {
-        // A journal has no keys.
-        for (name, value) in env.iter_mut().filter(|(_, value)| value == crate::identity::secret::HIDDEN) {
-            spec.env.iter().filter(|(known, _)| known == name).for_each(|(_, known)| value.clone_from(known));
-        }
+    let person = launcher(from_store);
+    if launcher(session) == person {
+        fill_in_keys(&mut env, &spec.env);
     } else {
         spec.session.iter_mut().for_each(|own| own.home.clear());
-        session.resumed_by =
-            Some(from_store.created_by.clone()).filter(|person| *person != session.created_by);
+        session.resumed_by = Some(person.clone()).filter(|person| *person != session.created_by);
     }
     if let Some(own) = spec.session.as_mut().filter(|_| spec.command != command) {
         own.mode = None;
@@ -198,7 +231,7 @@ fn connect(
         project,
         pinned: orphan.pinned.filter(|_| !spec.host.is_empty()),
         spec: Arc::new(spec),
-        created_by: from_store.created_by.clone(),
+        created_by: person.clone(),
         reason: String::new(),
         on_disconnect: if orphan.spec.hold_ms > 0 { OnDisconnect::Stop } else { OnDisconnect::Keep },
         ..orphan

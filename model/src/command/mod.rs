@@ -419,6 +419,7 @@ commands! {
     record_command_line::RecordCommandLine,
 }
 
+pub use adopt_session::RunDefinition;
 pub use advance_order::OrderStep;
 pub use advance_pull::{PullLaunch, PullMessage};
 pub use assign::{PLACEMENTS_MAX, Placement};

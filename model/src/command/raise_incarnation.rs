@@ -56,6 +56,7 @@ impl CommandHandler for RaiseIncarnation {
         revoke_unused_tokens(tx);
         requeue_starting_runners(tx);
         end_host_epochs(tx);
+        crate::session::restored::warn_unfinished(tx);
         Ok(Success::done(Reply::Done))
     }
 }

@@ -181,3 +181,22 @@ pub(crate) fn attach_later(tx: &mut Tx<'_>, mut session: SessionRecord, pull: St
     tx.put(session.into());
     id
 }
+
+/// Creates again the pull that a session's launch had asked for, if a restore has lost it before it had anything on the forge. The
+/// others come back from their memos, which know more than a spec does.
+pub(crate) fn restore(tx: &mut Tx<'_>, session: &SessionRecord) {
+    let Some(publishing) = session.spec.publishing() else { return };
+    let is_on_forge = publishing.woken || session.spec.is_guarded() || !publishing.pushed.is_empty();
+    let state = tx.state();
+    if is_on_forge
+        || state.contribution(&publishing.pull).is_some()
+        || state.forge(&session.project).is_none()
+    {
+        return;
+    }
+    let mut pull = ContributionRecord::new(publishing.pull.clone(), session.project.clone());
+    pull.status.branch.clone_from(&publishing.branch);
+    pull.status.base.clone_from(&publishing.base);
+    pull.sessions.push(session.id);
+    pull.store(tx);
+}

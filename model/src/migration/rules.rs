@@ -143,6 +143,8 @@ pub(crate) enum OldRule {
     DoubtsAreNotRanked,
     /// A notification that its service refuses is never set aside.
     RefusalsBlockChannels,
+    /// After a restore, a session has only what the first record of its journal says, and no warning.
+    RestoresForgetTasks,
 }
 
 impl OldRule {
@@ -215,6 +217,7 @@ impl OldRule {
             | Self::FixedRepositoryBudgets
             | Self::ChecksNeedModel
             | Self::RefusalsBlockChannels
+            | Self::RestoresForgetTasks
             | Self::LateCallsAreNotNamed
             | Self::DoubtsAreNotRanked => 11,
         };

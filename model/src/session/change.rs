@@ -87,8 +87,11 @@ impl super::task::TaskRecord {
             return;
         };
         self.late_warnings.retain(|known| known.id != warning.id);
-        if self.late_warnings.len() >= LATE_WARNINGS_MAX {
-            self.late_warnings.remove(0);
+        let is_late = |known: &Warning| known.id.starts_with(LATE_PREFIX);
+        if self.late_warnings.iter().filter(|known| is_late(known)).count() >= LATE_WARNINGS_MAX
+            && let Some(oldest) = self.late_warnings.iter().position(is_late)
+        {
+            self.late_warnings.remove(oldest);
         }
         self.late_warnings.push(warning.clone());
     }
@@ -218,7 +221,7 @@ impl SessionRecord {
         }
     }
 
-    /// Those of its host, those about late calls, and those of a check run on its newest files.
+    /// Those of its host, those about late calls and restores, and those of a check run on its newest files.
     fn reported_warnings(&self) -> Vec<&Warning> {
         let mut all = Vec::from_iter(self.summary.change.iter().flat_map(|change| &change.warnings));
         all.extend(&self.task.late_warnings);

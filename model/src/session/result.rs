@@ -282,7 +282,9 @@ fn decide(state: &State, session: &SessionRecord, runner: Option<&RunnerRecord>)
     } else if session.summary.closed && session.is_planning() {
         Some(session.outcome_of_planning())
     } else if session.summary.closed {
-        failure_of_work(session).or_else(|| failure_of_storing(session))
+        failure_of_work(session)
+            .or_else(|| failure_of_storing(session))
+            .or_else(|| session.failure_of_lost_settings(runner))
     } else if session.is_left_unstored(state) {
         Some((Outcome::Unstored, "its host was removed before it had stored the end of the work".into()))
     } else {

@@ -33,7 +33,8 @@ pub struct TaskRecord {
     pub kept_acceptance: Option<Box<KeptAcceptance>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept_stop: Option<Box<KeptStop>>,
-    /// They name the tool calls that a cut-off host made after the end of the conversation, the newest last.
+    /// They name the tool calls that a cut-off host made after the end of the conversation, and what a restore may have lost. The
+    /// newest is last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub late_warnings: Vec<super::change::Warning>,
     /// The ids of the warnings that a person has dismissed.

@@ -3,12 +3,12 @@
 use uuid::Uuid;
 
 use super::{
-    AMOUNT_MAX, Action, Budget, Period, Spending, Unit, Window, blocking_budget, budgets, find_meter,
+    AMOUNT_MAX, Action, Budget, Cost, Period, Spending, Unit, Window, blocking_budget, budgets, find_meter,
     format_dollars, meters,
 };
 use crate::apply::tx::Tx;
 use crate::migration::OldRule;
-use crate::{EventKind, RunnerRecord, State};
+use crate::{Epoch, EventKind, RunnerRecord, State};
 
 /// Without a limit, the owner is notified at this cost, and whenever the cost has doubled.
 const FIRST_THRESHOLD: u64 = 10_000_000;
@@ -64,6 +64,29 @@ pub(crate) fn replace(tx: &mut Tx<'_>, session: Uuid, amount: u64) {
         }
         Some(_) => {}
     }
+}
+
+/// Gives a session back one of its budgets, as it was when the run `epoch` began, and charges it with what has been reported since.
+pub(crate) fn restore(tx: &mut Tx<'_>, session: Uuid, epoch: Epoch, earlier: &Budget) {
+    let state = tx.state();
+    let later_meters = meters(state, Some(&session.to_string())).filter(|meter| meter.epoch >= epoch);
+    let mut spent = earlier.spent;
+    for reading in later_meters.flat_map(|meter| &meter.readings) {
+        let micro_usd = if reading.item.subscription { 0 } else { reading.usage.micro_usd };
+        spent =
+            spent.saturating_add(earlier.unit.measure(Cost { tokens: reading.usage.tokens(), micro_usd }));
+    }
+    let budget = match budgets(state, Some(&earlier.scope)).find(|known| known.key() == earlier.key()) {
+        Some(known) => Budget {
+            amount: earlier.amount,
+            action: earlier.action,
+            increment: earlier.increment,
+            spent: known.spent.max(spent),
+            ..known.clone()
+        },
+        None => Budget { opened: tx.epoch(), spent, granted: 0, wanted: 0, ..earlier.clone() },
+    };
+    store(tx, budget);
 }
 
 fn store(tx: &mut Tx<'_>, budget: Budget) {

@@ -79,6 +79,7 @@ pub(super) fn life(lab: &mut Lab) {
     let id = uuid::Uuid::max();
     lab.apply_as_admin(Command::AdoptSession(Box::new(AdoptSession {
         session: SessionRecord { id, runner: None, ..row },
+        definition: None,
     })))
     .unwrap();
     lab.apply_as_admin(Command::DeleteSession(DeleteSession { session: id })).unwrap();

@@ -121,6 +121,11 @@ impl Api {
         response.alarms.extend(self.raft.read(|state| {
             crate::notify::alarms::visible_to(state, caller.actor(), self.current_time(state))
         }));
+        response.alarms.extend(self.raft.read(|state| {
+            crate::sessions::restored::alarm(state, |session| {
+                caller.is_allowed(state, Some(&session.project))
+            })
+        }));
         response.digest = data_encoding::HEXLOWER.encode(&digest);
         response.info = Some(v1::ReadInfo { applied_index: digest_index, ..info });
         response.whoami = caller.actor().to_string();

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use stratavore_journal::{Remote, names, remote};
-use stratavore_model::command::{AdoptSession, DeleteSession, MoveSession};
+use stratavore_model::command::{DeleteSession, MoveSession};
 use stratavore_model::session::{SessionState, not_found, resolve};
 use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
@@ -234,24 +234,20 @@ impl Api {
         request: AdoptSessionRequest,
     ) -> Result<AdoptSessionResponse, ApiError> {
         let id = parse_session_id(&request.session_id)?;
-        let mut session =
-            self.sessions.rebuild_row_from_store(id).await?.ok_or_else(|| not_found(&request.session_id))?;
+        let mut adoption = Box::pin(self.sessions.adoption_by_person(id))
+            .await?
+            .ok_or_else(|| not_found(&request.session_id))?;
         // An imported session has the placeholder `System` as its creator. The user who adopts it becomes the creator.
-        if session.created_by == Actor::System {
-            session.created_by = caller.actor().clone();
+        if adoption.session.created_by == Actor::System {
+            adoption.session.created_by = caller.actor().clone();
         }
         let respond = |state: &State, _: &_| {
             Some(AdoptSessionResponse {
                 session: Some(session_for(caller.actor(), state.session(id)?, state)),
             })
         };
-        self.propose_and_respond(
-            &caller,
-            &request.request_id,
-            Ok(Command::AdoptSession(Box::new(AdoptSession { session }))),
-            respond,
-        )
-        .await
+        self.propose_and_respond(&caller, &request.request_id, Ok(Command::AdoptSession(adoption)), respond)
+            .await
     }
 
     pub(crate) async fn move_session(

@@ -11,7 +11,7 @@ use stratavore_contributions::{Act, Contribution, Facts, Orders, Question, Run, 
 use stratavore_forge::{Account, SigningKey};
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::{
-    AdoptSession, AdvancePull, AnswerQuestion, PullLaunch, RecordPoll, ResetBudget, SetBudget,
+    AdvancePull, AnswerQuestion, PullLaunch, RecordPoll, ResetBudget, SetBudget,
 };
 use stratavore_model::forge::{ContributionRecord, Publishing};
 use stratavore_model::inbox::{ALLOW, OPTIONS, QuestionContent};
@@ -287,11 +287,9 @@ impl Cluster for ProjectCluster {
     }
 
     async fn find_session(&self, contribution: &Contribution) -> Result<()> {
-        let found = Box::pin(self.sessions.rebuild_row_from_store(contribution.session.unwrap_or_default()))
-            .await
-            .map_err(transient)?;
-        let session = found.ok_or_else(|| transient("the store does not have the session"))?;
-        self.propose(Command::AdoptSession(Box::new(AdoptSession { session }))).await
+        let id = contribution.session.unwrap_or_default();
+        let is_found = Box::pin(self.sessions.adopt_for_pull(id)).await.map_err(transient)?;
+        if is_found { Ok(()) } else { Err(transient("the store does not have all of the session")) }
     }
 
     async fn commit_tree(&self, contribution: &Contribution, merges_base: bool) -> Result<Option<String>> {

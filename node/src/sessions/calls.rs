@@ -138,11 +138,11 @@ impl Sessions {
         match call.call {
             Some(Call::Open(open)) => {
                 // `impatient` lets the run start even if the previous host has not uploaded the end of its journal.
-                let record;
-                (record, answer.unconfirmed_hosts) = Box::pin(self.open_run(session_run, open.impatient))
+                let opened = Box::pin(self.open_run(session_run, open.impatient))
                     .await
                     .map_err(|error| self.wait_if_store_is_full(session_run, error))?;
-                answer.value = Some(Value::FirstRecord(record));
+                (answer.definition, answer.unconfirmed_hosts) = (opened.definition, opened.unconfirmed_hosts);
+                answer.value = Some(Value::FirstRecord(opened.first_record));
             }
             // The host lacks the project's directory, and asks for a copy from another host.
             Some(Call::Borrow(_)) => {

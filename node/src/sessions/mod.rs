@@ -7,6 +7,7 @@
 pub(crate) mod calls;
 pub(crate) mod check_runs;
 mod copy;
+mod definition;
 mod diffs;
 mod displaced;
 mod forge_calls;
@@ -27,7 +28,7 @@ pub(crate) mod questions;
 pub(crate) mod repositories;
 mod repository_file;
 mod resend;
-mod restored;
+pub(crate) mod restored;
 mod share;
 pub(crate) mod store_only;
 mod stored_index;

@@ -24,16 +24,24 @@ use crate::persons;
 /// How long the previous host has to store the end of its journal (rule S2).
 const UPLOAD_TIME_MS: u64 = 120_000;
 
+/// What a host needs to begin a run's journal.
+pub(super) struct OpenedRun {
+    pub(super) first_record: Bytes,
+    /// The second record. It can differ between calls, so only the host writes it.
+    pub(super) definition: Bytes,
+    /// The names of the hosts that might hold a part of the conversation that a recovery has lost.
+    pub(super) unconfirmed_hosts: Vec<String>,
+}
+
 impl Sessions {
-    /// Commits the run's resume point and starts the run's journal. Returns the journal's first record, and the names of the hosts that
-    /// might hold a part of the conversation that a recovery has lost. Repeating the call is harmless.
+    /// Commits the run's resume point and starts the run's journal. Repeating the call is harmless.
     ///
     /// With `skip_missing_data`, the run starts even if the previous host has not uploaded the end of its journal.
     pub(super) async fn open_run(
         &self,
         session_run: SessionRun,
         skip_missing_data: bool,
-    ) -> Result<(Bytes, Vec<String>), ApiError> {
+    ) -> Result<OpenedRun, ApiError> {
         let (session, _) = self.current_run(session_run)?;
         let unconfirmed = Box::pin(self.ask_hosts_to_resend(&session, session_run)).await;
         if session.resume_point.is_none_or(|resume_point| resume_point.epoch != session_run.epoch) {
@@ -56,11 +64,16 @@ impl Sessions {
         let resume_point =
             session.resume_point.ok_or_else(|| ApiError::Internal("the resume point was lost".into()))?;
         let mut first_record = Vec::new();
-        Record::Begin(Box::new(build_begin_record(&session, resume_point, &launched_by)))
-            .write(&mut first_record);
+        let begin = Box::new(build_begin_record(&session, resume_point, &launched_by));
+        let definition = self.raft.read(|state| super::definition::record(state, &session, &begin));
+        Record::Begin(begin).write(&mut first_record);
         let journal_key = names::journal(&session.id.to_string(), session_run.journal_number());
         remote::put(self, &journal_key, &first_record).await?;
-        Ok((first_record.into(), unconfirmed.into_iter().map(|host| host.name).collect()))
+        Ok(OpenedRun {
+            first_record: first_record.into(),
+            definition: definition.into(),
+            unconfirmed_hosts: unconfirmed.into_iter().map(|host| host.name).collect(),
+        })
     }
 
     /// Has the host of a task try again while the store is full, because nobody is there to read a refusal.

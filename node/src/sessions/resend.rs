@@ -123,6 +123,23 @@ impl Sessions {
         lost.into_iter().chain(later).reduce(|first, second| format!("{first}; {second}"))
     }
 
+    /// Whether every host has listed its runners since the recovery, and every connected one had sent what it has of the session before
+    /// this call. The others are asked now.
+    pub(super) async fn has_all_runs(&self, session: Uuid) -> bool {
+        let (mut hosts, is_list_missing) = self
+            .raft
+            .read(|state| (session_hosts(state), state.hosts_without_runner_list().next().is_some()));
+        if is_list_missing {
+            return false;
+        }
+        hosts.retain(|host| {
+            host.state == HostState::Ready && !self.resent.0.lock().contains(&(session, host.id))
+        });
+        let has_all = hosts.is_empty();
+        self.ask_to_resend(hosts, session).await;
+        has_all
+    }
+
     async fn ask_to_resend(&self, hosts: Vec<HostRecord>, session: Uuid) -> Vec<UnconfirmedHost> {
         let ask = |host: HostRecord| async move {
             let is_ready = host.state == HostState::Ready;

@@ -14,12 +14,13 @@ use stratavore_journal::trees::Trees;
 use stratavore_model::command::AdoptSession;
 use stratavore_model::session::SessionState;
 use stratavore_model::{Actor, Command, Epoch, SessionRecord, State};
-use stratavore_proto::v1::HostCall;
 use stratavore_proto::v1::host_call::Call;
+use stratavore_proto::v1::{self, HostCall};
 use uuid::Uuid;
 
 use super::Sessions;
 use super::calls::SessionRun;
+use super::definition::UNKNOWN_SETTINGS;
 use super::displaced::is_superseded;
 use crate::convert::id;
 use crate::error::ApiError;
@@ -29,10 +30,29 @@ const JOURNAL_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A host that has not used the store for a run for this long has sent all that it has.
 const QUIET: Duration = Duration::from_secs(3);
+/// How many sessions the alarm names.
+const NAMED_MAX: usize = 50;
 
-/// A journal does not name the person's settings. No object has this name, so the next start says that they are missing, and `resume`
-/// sends them.
-const UNKNOWN_SETTINGS: &str = "home.unknown";
+/// Why a node reads a run's journal.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    /// A call of the host waits for the row. The host may still be sending the journal.
+    Call,
+    /// The host has sent all that it has.
+    Quiet { is_reported: bool },
+    /// A pull request needs the row.
+    Pull,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    NoJournal,
+    /// A host may have a later run.
+    Postponed,
+    Read,
+    /// The run's end was taken from the journal, so its host has nothing more to report.
+    Ended,
+}
 
 /// The newest earlier run of each session that a host has mentioned to this node.
 #[derive(Default)]
@@ -115,7 +135,7 @@ fn is_unknown(state: &State, run: SessionRun) -> bool {
 fn may_be_behind(state: &State, run: SessionRun) -> bool {
     let is_open =
         |row: &SessionRecord| !row.deleted && newest_epoch(row) == Some(run.epoch) && !row.summary.closed;
-    is_unknown(state, run) || state.session(run.session).is_some_and(is_open)
+    is_unknown(state, run) || state.session(run.session).is_none_or(is_open)
 }
 
 impl Sessions {
@@ -135,6 +155,16 @@ impl Sessions {
             }
             Some(Call::Question(_)) => (vec![(run, None)], true),
             Some(Call::Store(_)) => (vec![(run, None)], false),
+            // Without its budgets, a run would be allowed to spend without limit.
+            Some(Call::Usage(usage)) => {
+                let runs = usage.reports.iter().filter(|report| !report.closed).filter_map(|report| {
+                    let (session, epoch) =
+                        (report.session.parse().ok()?, id::epoch_from_proto(report.epoch?));
+                    let run = SessionRun { session, epoch, ..run };
+                    self.raft.read(|state| is_unknown(state, run)).then_some((run, None))
+                });
+                (runs.collect(), false)
+            }
             _ => return,
         };
         runs.retain(|(run, _)| {
@@ -145,14 +175,17 @@ impl Sessions {
             .into_iter()
             .map(|(run, activity)| self.earlier_runs.mention(run, activity, is_report))
             .collect();
-        mentions.retain(|mention| is_report && !mention.has_timed_out);
+        let waits = !matches!(call.call, Some(Call::Store(_)));
+        mentions.retain(|mention| waits && !mention.has_timed_out);
         join_all(mentions.into_iter().map(|mention| self.await_known(mention.run))).await;
     }
 
     async fn await_known(&self, run: SessionRun) {
         let adopt = async {
             while self.raft.read(|state| is_unknown(state, run)) {
-                if Box::pin(self.adopt_from_journal(run, false)).await.unwrap_or(false) {
+                let adopted =
+                    Box::pin(self.adopt_from_journal(run.session, Some(run.epoch), Occasion::Call)).await;
+                if adopted.is_ok_and(|progress| progress != Progress::NoJournal) {
                     return;
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -183,50 +216,163 @@ impl Sessions {
         // A host that returns first sends what it saw before, although a turn might have begun since.
         let activity = activity.filter(|_| activity_since.elapsed() >= QUIET);
         let stopped = self.stop_if_displaced(run, activity).await;
-        let (may_be_behind, is_unknown, has_owner) = self.raft.read(|state| {
-            let has_owner = state.session(run.session).is_some_and(|row| row.owning_runner(state).is_some());
-            (may_be_behind(state, run), is_unknown(state, run), has_owner)
+        let (may_be_behind, is_unknown, has_row, has_owner) = self.raft.read(|state| {
+            let row = state.session(run.session);
+            let has_owner = row.is_some_and(|row| row.owning_runner(state).is_some());
+            (may_be_behind(state, run), is_unknown(state, run), row.is_some(), has_owner)
         });
         let is_same = |mention: &Mention| (mention.run.epoch, mention.at) == (run.epoch, at);
-        if !may_be_behind {
+        let stays_found = !has_row && !is_unknown && read_with_owner.is_some();
+        if !may_be_behind || stays_found {
             stopped?;
             self.earlier_runs.lock().retain(|session, mention| *session != run.session || !is_same(mention));
-        } else if at.elapsed() >= QUIET && read_with_owner != Some(has_owner) && (is_unknown || !is_reported)
+        } else if at.elapsed() >= QUIET
+            && read_with_owner != Some(has_owner)
+            && (is_unknown || !has_row || !is_reported)
         {
-            self.adopt_from_journal(run, !is_reported).await?;
-            if let Some(mention) =
-                self.earlier_runs.lock().get_mut(&run.session).filter(|mention| is_same(mention))
+            let progress = self
+                .adopt_from_journal(run.session, Some(run.epoch), Occasion::Quiet { is_reported })
+                .await?;
+            if let Some(mention) = self
+                .earlier_runs
+                .lock()
+                .get_mut(&run.session)
+                .filter(|mention| mention.run.epoch == run.epoch)
             {
-                mention.read_with_owner = Some(has_owner);
+                mention.is_reported &= progress != Progress::Ended;
+                if progress == Progress::Postponed {
+                    mention.at = Instant::now();
+                } else if is_same(mention) {
+                    mention.read_with_owner = Some(has_owner);
+                }
             }
         }
         Ok(())
     }
 
-    /// Proposes the row that the session's newest journal describes. Returns false if the store lacks the run's journal so far.
-    async fn adopt_from_journal(&self, run: SessionRun, may_close: bool) -> Result<bool, ApiError> {
-        let stored = self.read_stored_session(run.session).await?;
-        let Some(stored) = stored.filter(|stored| newest_epoch(&stored.row) >= Some(run.epoch)) else {
-            return Ok(false);
-        };
-        let mut session = stored.row;
-        Arc::make_mut(&mut session.spec)
-            .session
-            .iter_mut()
-            .for_each(|spec| spec.home = UNKNOWN_SETTINGS.into());
-        // A host takes its last checkpoint after it has ended the journal, and a waiting owner would start without that checkpoint.
-        let (has_row, has_owner) = self.raft.read(|state| {
-            let row = state.session(run.session);
-            (row.is_some(), row.is_some_and(|row| row.owning_runner(state).is_some()))
-        });
-        let (scope, project) = (run.session.to_string(), session.project.to_string());
-        session.summary.closed &= may_close
-            && (stored.has_checkpoint_after_end || !has_owner)
-            && Trees { scope: &scope, project: &project }.has(self, &stored.packs).await?;
-        // Without its runner, a session that is newer than the backup stays `found`.
-        if has_row || self.raft.read(|state| AdoptSession::orphan_of(state, &session).is_some()) {
-            self.propose(Actor::System, Command::AdoptSession(Box::new(AdoptSession { session }))).await?;
-        }
-        Ok(true)
+    /// Gives the session of a pull request its row back. Returns false if that is not possible yet.
+    pub(crate) async fn adopt_for_pull(&self, session: Uuid) -> Result<bool, ApiError> {
+        let progress = Box::pin(self.adopt_from_journal(session, None, Occasion::Pull)).await?;
+        Ok(matches!(progress, Progress::Read | Progress::Ended))
     }
+
+    /// The command with which a person adopts a found session.
+    pub(crate) async fn adoption_by_person(
+        &self,
+        session: Uuid,
+    ) -> Result<Option<Box<AdoptSession>>, ApiError> {
+        let Some(stored) = Box::pin(self.read_stored_session(session)).await? else { return Ok(None) };
+        let adoption = Box::new(stored.adoption);
+        Box::pin(self.charge_lost_usage(&adoption, stored.usage)).await?;
+        Ok(Some(adoption))
+    }
+
+    /// Proposes the row that the session's newest journal describes, unless that is older than the run `epoch`.
+    async fn adopt_from_journal(
+        &self,
+        id: Uuid,
+        epoch: Option<Epoch>,
+        occasion: Occasion,
+    ) -> Result<Progress, ApiError> {
+        let stored = Box::pin(self.read_stored_session(id)).await?.map(Box::new);
+        let Some(mut stored) = stored.filter(|stored| newest_epoch(&stored.adoption.session) >= epoch) else {
+            return Ok(Progress::NoJournal);
+        };
+        let (has_row, has_owner, has_orphan, lacks_end, is_lost_task) = self.raft.read(|state| {
+            let (row, adoption) = (state.session(id), &stored.adoption);
+            (
+                row.is_some(),
+                row.is_some_and(|row| row.owning_runner(state).is_some()),
+                AdoptSession::orphan_of(state, &adoption.session).is_some(),
+                adoption.lacks_end(state),
+                adoption.is_task() && adoption.may_have_been_lost(state),
+            )
+        });
+        let end = stored.adoption.definition.as_ref().and_then(|definition| definition.end.as_ref());
+        let (takes_end, has_exited) =
+            (lacks_end && end.is_some(), end.is_some_and(|exit| exit.reason == "exited"));
+        // A run that was stopped may have been followed by another, whose end then decides.
+        if lacks_end && (occasion == Occasion::Call || !(has_exited || Box::pin(self.has_all_runs(id)).await))
+        {
+            return Ok(Progress::Postponed);
+        }
+        // Without its runner, any other session that is newer than the backup stays `found`.
+        let is_ended_task =
+            is_lost_task && stored.adoption.session.summary.closed && occasion != Occasion::Call;
+        if !(has_row || has_orphan || is_ended_task || occasion == Occasion::Pull) {
+            return Ok(Progress::Read);
+        }
+        let AdoptSession { session, definition } = &mut stored.adoption;
+        if let Some(definition) = definition {
+            definition.may_continue = true;
+            definition.is_unpublished = occasion == Occasion::Quiet { is_reported: true };
+            // The host may still be sending the files that belong to the end.
+            definition.end.take_if(|_| occasion == Occasion::Call);
+        } else if occasion != Occasion::Pull {
+            Arc::make_mut(&mut session.spec)
+                .session
+                .iter_mut()
+                .for_each(|spec| spec.home = UNKNOWN_SETTINGS.into());
+        }
+        // A host takes its last checkpoint after it has ended the journal, and a waiting owner would start without that checkpoint.
+        let (scope, project) = (id.to_string(), session.project.to_string());
+        let may_close =
+            takes_end || !(has_row || has_orphan) || occasion == Occasion::Quiet { is_reported: false };
+        session.summary.closed &= may_close
+            && (stored.has_last_checkpoint || !(has_owner || takes_end))
+            && Trees { scope: &scope, project: &project }.has(self, &stored.packs).await?;
+        Box::pin(self.charge_lost_usage(&stored.adoption, stored.usage.take())).await?;
+        self.propose(Actor::System, Command::AdoptSession(Box::new(stored.adoption))).await?;
+        Ok(if takes_end { Progress::Ended } else { Progress::Read })
+    }
+
+    /// Repeats the run's last usage report, which the lost cluster may have acknowledged. No total is charged twice (rule S9).
+    async fn charge_lost_usage(
+        &self,
+        adoption: &AdoptSession,
+        usage: Option<v1::UsageReport>,
+    ) -> Result<(), ApiError> {
+        let session = &adoption.session;
+        let is_lost = self.raft.read(|state| adoption.may_have_been_lost(state));
+        let Some((mut usage, point)) = usage.zip(session.resume_point).filter(|_| is_lost) else {
+            return Ok(());
+        };
+        let age_ms = id::now().since(session.active_at);
+        usage.totals.iter_mut().for_each(|total| total.age_ms = total.age_ms.saturating_add(age_ms));
+        let person = match session.resumed_by.as_ref().unwrap_or(&session.created_by) {
+            Actor::User(name) => name.to_string(),
+            other => other.to_string(),
+        };
+        let report = v1::UsageReport {
+            session: session.id.to_string(),
+            epoch: Some(id::epoch_to_proto(point.epoch)),
+            project: session.project.to_string(),
+            ask: None,
+            limits: Vec::new(),
+            closed: true,
+            // It counts only while the session has no row.
+            payer: Some(v1::Payer { person, runner: String::new() }),
+            ..usage
+        };
+        self.charge_usage(point.host, v1::UsageReports { reports: vec![report], ..Default::default() })
+            .await?;
+        Ok(())
+    }
+}
+
+/// The alarm that names the sessions of which a restore may have lost something, as far as `may_see` allows.
+pub(crate) fn alarm(state: &State, may_see: impl Fn(&SessionRecord) -> bool) -> Option<String> {
+    if state.incarnation() <= 1 {
+        return None;
+    }
+    let concerned = state.sessions().filter(|row| row.needs_look_after_restore(state) && may_see(row));
+    let mut names = Vec::from_iter(concerned.map(|row| row.name.to_string()));
+    names.sort();
+    if names.len() > NAMED_MAX {
+        let more = names.split_off(NAMED_MAX).len();
+        names.push(format!("and {more} more"));
+    }
+    (!names.is_empty()).then(|| {
+        format!("restore: messages, stops, comments or settings may be lost for {}", names.join(", "))
+    })
 }

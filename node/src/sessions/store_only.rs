@@ -7,36 +7,108 @@
 
 use std::sync::Arc;
 
+use prost::Message;
 use stratavore_journal::change::Event;
 use stratavore_journal::conversation::{self, Records};
-use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Totals, names};
+use stratavore_journal::restoring::LastReports;
+use stratavore_journal::{Begin, CheckpointRecord, Pack, Point, Record, Stop, Totals, names};
+use stratavore_model::command::{AdoptSession, RunDefinition};
 use stratavore_model::session::plan::Plan;
 use stratavore_model::session::{JournalPosition, ResumePoint, Summary, Workspace};
-use stratavore_model::{Actor, Isolation, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec};
+use stratavore_model::spending::Budget;
+use stratavore_model::{
+    Actor, Exit, Isolation, Millis, OnDisconnect, RunnerSpec, SessionRecord, SessionSpec,
+};
+use stratavore_proto::v1;
 use stratavore_store::Error;
 use uuid::Uuid;
 
 use super::Sessions;
+use super::definition::Signer;
 use crate::convert::id;
 use crate::error::ApiError;
 
 /// How many bytes at the end of a journal are searched for the latest `Totals` record. That record holds the session's title,
 /// token counts and other statistics, and is written each time the coding agent has finished working on a message.
 const TAIL_BYTES: u64 = 256 * 1024;
+const REASON_BYTES_MAX: usize = 200;
 
 /// What the newest journal of a session says.
 pub(super) struct StoredSession {
-    pub(super) row: SessionRecord,
+    pub(super) adoption: AdoptSession,
     /// The packs of the last checkpoint, if that is near the journal's end.
     pub(super) packs: Vec<Pack>,
-    pub(super) has_checkpoint_after_end: bool,
+    /// No further checkpoint is to come.
+    pub(super) has_last_checkpoint: bool,
+    /// All that the run has spent, if it has ended.
+    pub(super) usage: Option<v1::UsageReport>,
+}
+
+/// The newest records of their kinds near a journal's end.
+#[derive(Default)]
+struct Tail {
+    totals: Totals,
+    change: Option<Box<stratavore_journal::change::Summary>>,
+    checkpoint: Option<CheckpointRecord>,
+    reports: Option<LastReports>,
+    stop_reason: String,
+    exit_code: Option<i32>,
+    has_end: bool,
+    has_last_checkpoint: bool,
+}
+
+impl Tail {
+    fn see(&mut self, record: Record) {
+        match record {
+            Record::Change(event) => {
+                if let Event::Summary(summary) = *event {
+                    self.change = Some(summary);
+                }
+            }
+            Record::Totals(totals) => self.totals = totals,
+            Record::LastReports(reports) => self.reports = Some(*reports),
+            Record::Stop(stop) => self.stop_reason = stop.reason,
+            Record::Ending(ending) => self.exit_code = ending.code,
+            Record::End { .. } => self.has_end = true,
+            Record::Checkpoint(record) => {
+                (self.checkpoint, self.has_last_checkpoint) = (Some(*record), self.has_end)
+            }
+            Record::FilesStored(_) => self.has_last_checkpoint = self.has_end,
+            _ => {}
+        }
+    }
+
+    fn exit(&self) -> Option<Exit> {
+        let reason = match self.stop_reason.as_str() {
+            // Nothing restarts after a reason that the cluster does not know.
+            "" => "unknown",
+            Stop::DRAIN => "restarted",
+            reason => &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)],
+        };
+        self.has_end.then(|| Exit { code: self.exit_code, reason: reason.into(), ..Exit::default() })
+    }
+
+    /// Adds what only the host's last summary says.
+    fn complete(&self, summary: &mut Summary) -> Option<()> {
+        let bytes = self.reports.as_ref()?.summary.bytes()?;
+        let Summary { activity, detail, model, withheld, task, missing, checks, report, steps, .. } =
+            crate::convert::session::summary_of(v1::SessionSummary::decode(&bytes[..]).ok()?);
+        let known = std::mem::take(summary);
+        *summary =
+            Summary { activity, detail, model, withheld, task, missing, checks, report, steps, ..known };
+        Some(())
+    }
+
+    fn usage(&self) -> Option<v1::UsageReport> {
+        v1::UsageReport::decode(&self.reports.as_ref()?.usage.as_ref()?.bytes()?[..]).ok()
+    }
 }
 
 impl Sessions {
     /// Rebuilds a session's row from its newest journal. Returns `None` if the session has no journal, if the session was
     /// deleted, or if the journal cannot be parsed.
     pub(crate) async fn rebuild_row_from_store(&self, id: Uuid) -> Result<Option<SessionRecord>, ApiError> {
-        Ok(self.read_stored_session(id).await?.map(|stored| stored.row))
+        Ok(self.read_stored_session(id).await?.map(|stored| stored.adoption.session))
     }
 
     pub(super) async fn read_stored_session(&self, id: Uuid) -> Result<Option<StoredSession>, ApiError> {
@@ -60,39 +132,58 @@ impl Sessions {
             // journal, so its claims about the person, the host and the runner are not trusted.
             (begin_record.person, begin_record.runner, begin_record.host) = Default::default();
         }
+        let defined = Box::pin(self.read_defined_row(id, journal_end, &begin_record)).await?;
         // Read only the last `TAIL_BYTES` of this one journal.
-        let mut tail = Records::from_parts(&scope, vec![journal_end])
+        let mut records = Records::from_parts(&scope, vec![journal_end])
             .skipping(journal_end.offset.saturating_sub(TAIL_BYTES));
-        let (mut totals, mut closed) = (Totals::default(), false);
-        let (mut last_checkpoint, mut has_checkpoint_after_end) = (None, false);
-        let mut change = None;
-        while let Some(record) = tail.next(self).await? {
-            match record {
-                Record::Change(event) => {
-                    if let Event::Summary(summary) = *event {
-                        change = Some(summary);
-                    }
-                }
-                Record::Totals(newer) => totals = newer,
-                Record::End { .. } => closed = true,
-                Record::Checkpoint(record) => {
-                    (last_checkpoint, has_checkpoint_after_end) = (Some(*record), closed)
-                }
-                _ => {}
-            }
+        let mut tail = Box::<Tail>::default();
+        while let Some(record) = records.next(self).await? {
+            tail.see(record);
         }
-        let Some(mut row) = build_row(id, journal_end.epoch, begin_record, totals, closed) else {
+        let Some(mut row) = build_row(id, journal_end.epoch, begin_record, tail.totals.clone(), tail.has_end)
+        else {
             return Ok(None);
         };
+        let (mut definition, mut usage) = (None, None);
+        if let Some(defined) = defined {
+            let (defined, budgets) = *defined;
+            // Without the host's summary, an exit code does not tell whether the task has succeeded.
+            let has_summary = tail.complete(&mut row.summary).is_some();
+            let end = tail.exit().filter(|_| has_summary);
+            let has_succeeded =
+                end.as_ref().is_some_and(|exit| exit.reason == "exited" && exit.code == Some(0));
+            row = SessionRecord { summary: row.summary, active_at: row.active_at, has_succeeded, ..defined };
+            definition = Some(Box::new(RunDefinition { budgets, end, ..RunDefinition::default() }));
+            usage = tail.usage();
+        }
+        let Tail { change, checkpoint, has_last_checkpoint, .. } = *tail;
         // An uploaded journal could claim any result.
         let is_trusted = journal_end.epoch > 0;
-        let newest_tree = last_checkpoint.as_ref().map(|record| &record.checkpoint.tree);
+        let newest_tree = checkpoint.as_ref().map(|record| &record.checkpoint.tree);
         row.summary.change = change
             .filter(|summary| is_trusted && newest_tree.is_none_or(|tree| *tree == summary.tree))
             .map(|summary| crate::convert::change::from_proto(summary.into_proto()).into());
         let packs =
-            last_checkpoint.map(|record| describe_checkpoint(&mut row.summary, record)).unwrap_or_default();
-        Ok(Some(StoredSession { row, packs, has_checkpoint_after_end }))
+            checkpoint.map(|record| describe_checkpoint(&mut row.summary, record)).unwrap_or_default();
+        let adoption = AdoptSession { session: row, definition };
+        Ok(Some(StoredSession { adoption, packs, has_last_checkpoint, usage }))
+    }
+
+    /// The row and the budgets with which the run of the journal that ends at `end` began, if that has a valid definition.
+    async fn read_defined_row(
+        &self,
+        id: Uuid,
+        end: Point,
+        begin: &Begin,
+    ) -> Result<Option<Box<(SessionRecord, Vec<Budget>)>>, ApiError> {
+        if end.epoch == 0 || !self.raft.read(AdoptSession::takes_definitions) {
+            return Ok(None);
+        }
+        let Some(definition) = conversation::read_definition(self, &id.to_string(), end).await? else {
+            return Ok(None);
+        };
+        let epoch = id::epoch_from_proto(names::unpack_epoch(end.epoch));
+        Ok(self.raft.read(Signer::of).open(&definition, begin, id, epoch).map(Box::new))
     }
 }
 
@@ -108,7 +199,7 @@ fn describe_checkpoint(summary: &mut Summary, record: CheckpointRecord) -> Vec<P
 
 /// Builds the row of a session. `closed` is true if the journal has an `End` record, which marks the end of the run. Returns
 /// `None` if the name of the session or of its project is invalid.
-fn build_row(
+pub(super) fn build_row(
     id: Uuid,
     epoch: u64,
     begin_record: Begin,

@@ -173,8 +173,11 @@ impl Sessions {
                 rebuilt_row.filter(|row| self.raft.read(|state| self.is_expired(row, state)))
             {
                 // `DeleteSession` needs a row, so `AdoptSession` first puts the row back into the state.
-                self.propose(Actor::System, Command::AdoptSession(Box::new(AdoptSession { session })))
-                    .await?;
+                self.propose(
+                    Actor::System,
+                    Command::AdoptSession(Box::new(AdoptSession { session, definition: None })),
+                )
+                .await?;
                 self.propose(Actor::System, Command::DeleteSession(DeleteSession { session: id })).await?;
             }
         }

@@ -134,7 +134,7 @@ commands! {
     RecordQuietTasks { host, runners }
     DeleteSession { session }
     DropSessions { deleted, long_unused: rested }
-    AdoptSession { session };
+    AdoptSession { session, definition };
 
     // These commands have another name in protobuf, which follows `as`.
     StopWaitingForHost as ForgoList { host, waited_ms }

@@ -40,6 +40,7 @@ impl Stored for Spending {
 }
 
 message!(spending::Usage as Usage { requests, input, output, cache_read, cache_write, micro_usd });
+message!(stratavore_model::command::RunDefinition as RunDefinition { budgets, end, may_continue, is_unpublished });
 message!(spending::Cost as Cost { tokens, micro_usd });
 message!(spending::Item as UsageItem { model, account, subscription, estimated, unpriced, extrapolated });
 message!(spending::Reading as Reading { ledger, item, usage });

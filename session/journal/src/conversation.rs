@@ -10,6 +10,7 @@ use bytes::BytesMut;
 use crate::names;
 use crate::record::{Begin, CheckpointReason, CheckpointRecord, Point, Record};
 use crate::remote::{self, Remote, RemoteError};
+use crate::restoring::Definition;
 
 /// How much of a journal to fetch at first when only its first record is needed. Most first records are shorter.
 const FIRST_READ_BYTES: u64 = 2048;
@@ -34,6 +35,24 @@ pub async fn read_begin_record<R: Remote>(remote: &R, scope: &str, end: Point) -
         }
     }
     Err(RemoteError(format!("a journal of {scope} has no beginning")).into())
+}
+
+/// Reads the second record of the journal that ends at `end`, if that is a definition.
+pub async fn read_definition<R: Remote>(
+    remote: &R,
+    scope: &str,
+    end: Point,
+) -> Result<Option<Definition>, R::Error> {
+    for offset in [end.offset.min(8 * FIRST_READ_BYTES), end.offset] {
+        let mut records = Records::from_parts(scope, vec![Point { offset, ..end }]);
+        records.next(remote).await?;
+        match records.next(remote).await? {
+            Some(Record::Definition(definition)) => return Ok(Some(*definition)),
+            Some(_) => break,
+            None => {}
+        }
+    }
+    Ok(None)
 }
 
 /// The parts of the conversation that ends at `end`, the oldest first.

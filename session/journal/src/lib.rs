@@ -15,6 +15,7 @@ pub mod progress;
 pub mod publishing;
 mod record;
 pub mod remote;
+pub mod restoring;
 pub mod test_list;
 mod transfer;
 pub mod trees;

@@ -22,6 +22,8 @@ pub struct Point {
 #[serde(rename_all = "snake_case")]
 pub enum Record {
     Begin(Box<Begin>),
+    /// Follows `Begin`, unless the run's node or host was of release 0.6.0 or earlier.
+    Definition(Box<crate::restoring::Definition>),
     /// A line of one of the program's transcripts; `end` is the length of the host's file after it.
     Line {
         file: String,
@@ -46,6 +48,8 @@ pub enum Record {
         cut: bool,
         by_itself: bool,
     },
+    /// Comes before `Stop`.
+    LastReports(Box<crate::restoring::LastReports>),
     /// Comes before `Ending`.
     Stop(Box<Stop>),
     /// Comes before `End`, and says more about it. `FilesStored` follows if nothing goes wrong.

@@ -269,7 +269,11 @@ impl History {
                 Event::Merged(_) => self.unpublished_title = None,
                 _ => {}
             },
-            Record::Said { .. } | Record::Traffic(_) | Record::Preview(_) => {}
+            Record::Said { .. }
+            | Record::Traffic(_)
+            | Record::Preview(_)
+            | Record::Definition(_)
+            | Record::LastReports(_) => {}
         }
     }
 

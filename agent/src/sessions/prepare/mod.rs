@@ -148,7 +148,7 @@ impl Preparation<'_> {
     /// transcript files from them. Returns this run's journal.
     async fn fetch_conversation(&mut self) -> Result<Journal, Error> {
         let started_at = Instant::now();
-        let first_record = loop {
+        let (first_record, definition) = loop {
             // `OpenStay` asks for the first record of this run's journal. The call fails with `Transient` while the previous host
             // is still uploading, unless `impatient` is set.
             match self
@@ -160,7 +160,8 @@ impl Preparation<'_> {
                 answer => {
                     let mut answer = answer?;
                     self.unconfirmed_hosts = std::mem::take(&mut answer.unconfirmed_hosts);
-                    break answer.into_first_record();
+                    let definition = std::mem::take(&mut answer.definition);
+                    break (answer.into_first_record(), definition);
                 }
             }
             // The delay grows with the time already spent waiting.
@@ -182,7 +183,7 @@ impl Preparation<'_> {
         }
         let journal_path = self.session_dir.journal_path(self.plan.epoch);
         if !journal_path.metadata().is_ok_and(|meta| meta.len() >= first_record.len() as u64) {
-            tokio::fs::write(journal_path, first_record).await?;
+            tokio::fs::write(journal_path, [&first_record[..], &definition[..]].concat()).await?;
         }
         // `person` is the user whose session this is.
         self.plan.recipe.person.clone_from(&begin.person);

@@ -121,6 +121,26 @@ fn g1_a_restored_cluster_reads_its_markers_and_goes_on_with_the_same_conversatio
     assert!(farm.line("budget").stdout.contains("session:"), "it has a budget again");
 }
 
+#[test]
+fn s17_a_task_that_is_newer_than_the_backup_opens_its_one_pull_request() {
+    let mut farm = super::farm(Kind::GitHub);
+    farm.line("cluster snapshot ../backup");
+    farm.stub.teach("Continue. The session", "run: echo rhubarb >plants");
+    farm.cli(&["run", "--project", "web", "-d", "--name", "newer", "--pr", "run: sleep 600"]).ok();
+    eventually_true("its call", TIMEOUT, || {
+        farm.processes().iter().any(|process| process.arguments == ["sleep", "600"])
+    });
+    farm.farm.kill_node();
+    farm.farm.kill_agent(0);
+    std::fs::remove_dir_all(farm.node_data()).unwrap();
+    farm.farm.try_restore(&farm.path("backup"), &[]).ok();
+    farm.farm.start_node();
+    farm.farm.boot(0);
+    let pull = farm.await_ready("newer");
+    assert_eq!(farm.repo.file(&pull.branch, "plants").unwrap(), "rhubarb\n");
+    assert_eq!((pull.branch.as_str(), farm.repo.pulls().len()), ("stratavore/newer", 1));
+}
+
 fn g3_reviews_replies_images_and_signed_rewrites_happen_once_without_their_answers(kind: Kind) {
     let farm = super::farm(kind);
     let repo = &farm.repo;

@@ -55,7 +55,11 @@ fn restore_with_orphan_that_stops_after(lab: &mut Lab, stops_after_ms: u64) -> (
 }
 
 fn adopt(lab: &mut Lab, session: &SessionRecord) -> SessionRecord {
-    lab.apply_as_system(Command::AdoptSession(Box::new(AdoptSession { session: session.clone() }))).unwrap();
+    lab.apply_as_system(Command::AdoptSession(Box::new(AdoptSession {
+        session: session.clone(),
+        definition: None,
+    })))
+    .unwrap();
     lab.state.session(session.id).unwrap().clone()
 }
 
@@ -147,4 +151,64 @@ fn a_key_that_the_journal_hides_is_kept_from_the_row_of_the_same_person() {
         adopt(&mut lab, &from_store);
         assert_eq!(lab.state.runner(runner).unwrap().spec.env[0].1, expected);
     }
+}
+
+/// Restores the cluster. Returns the adoption of a task whose runner no host lists, and that has ended for `reason`.
+fn restore_with_ended_task(lab: &mut Lab, reason: &str) -> AdoptSession {
+    let (_, mut session) = restore_with_orphan(lab);
+    session.runner = Some(lab.fresh_runner_id());
+    (session.active_at, session.summary.closed) = (lab.state.now(), true);
+    session.task.kind = crate::session::task::Kind::Task;
+    Arc::make_mut(&mut session.spec).on_disconnect = OnDisconnect::Stop;
+    let code = (reason == "exited").then_some(0);
+    let end = Some(crate::Exit { reason: reason.into(), code, ..crate::Exit::default() });
+    let definition = RunDefinition { end, may_continue: true, ..RunDefinition::default() };
+    AdoptSession { session, definition: Some(Box::new(definition)) }
+}
+
+#[test]
+fn s17_only_an_interrupted_task_is_queued_again_and_only_once() {
+    type Edit = fn(&mut AdoptSession);
+    let hide_key: Edit = |it| Arc::make_mut(&mut it.session.spec).env = vec![("KEY".into(), HIDDEN.into())];
+    let of_stranger: Edit = |it| it.session.created_by = Actor::User("stranger".parse().unwrap());
+    let by_person: Edit = |it| it.definition.as_mut().unwrap().may_continue = false;
+    let cases: [(&str, Edit, bool, &str); 11] = [
+        ("lease_expired", |_| {}, true, ""),
+        ("host_rebooted", |_| {}, true, ""),
+        ("restarted", |_| {}, true, ""),
+        ("parked", |_| {}, true, ""),
+        ("exited", |_| {}, false, ""),
+        ("killed", |_| {}, false, ""),
+        ("max_runtime", |_| {}, false, ""),
+        ("unknown", |_| {}, false, ""),
+        ("lease_expired", hide_key, false, "values of KEY"),
+        ("lease_expired", of_stranger, false, "may not start tasks"),
+        ("lease_expired", by_person, false, ""),
+    ];
+    for (reason, edit, continues, warning) in cases {
+        let mut lab = Lab::new();
+        let mut adoption = restore_with_ended_task(&mut lab, reason);
+        edit(&mut adoption);
+        for _ in 0..2 {
+            lab.apply_as_system(Command::AdoptSession(Box::new(adoption.clone()))).unwrap();
+        }
+        let session = lab.state.session(adoption.session.id).unwrap();
+        let owner = session.owning_runner(&lab.state);
+        assert_eq!(owner.is_some(), continues, "{reason}");
+        assert_eq!(lab.events_of(EventKind::RunnerRestarted), usize::from(continues), "{reason}");
+        assert!(owner.is_none_or(|owner| lab.state.might_run_on_unreported_host(owner)));
+        assert!(session.needs_look_after_restore(&lab.state));
+        assert!(format!("{:?}", session.open_warnings(&lab.state)).contains(warning), "{reason}");
+    }
+}
+
+#[test]
+fn a_definition_has_no_effect_before_version_11() {
+    let mut lab = lab_at_cluster_version(10);
+    let mut adoption = restore_with_ended_task(&mut lab, "lease_expired");
+    adoption.session.task = crate::TaskRecord::default();
+    let id = adoption.session.id;
+    lab.apply_as_system(Command::AdoptSession(Box::new(adoption))).unwrap();
+    let session = lab.state.session(id).unwrap();
+    assert!(session.owning_runner(&lab.state).is_none() && session.task.late_warnings.is_empty());
 }

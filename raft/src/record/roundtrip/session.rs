@@ -342,7 +342,15 @@ fn every_session_command_round_trips() {
         Command::RecordMemoryPressure(RecordMemoryPressure { host: host_id(), memory_pressure: true }),
         Command::DeleteSession(DeleteSession { session: SESSION_ID }),
         Command::DropSessions(DropSessions { deleted: vec![SESSION_ID], long_unused: vec![Uuid::max()] }),
-        Command::AdoptSession(Box::new(AdoptSession { session: session_record() })),
+        Command::AdoptSession(Box::new(AdoptSession { session: session_record(), definition: None })),
+        Command::AdoptSession(Box::new(AdoptSession {
+            session: session_record(),
+            definition: Some(Box::new(model::command::RunDefinition {
+                end: Some(super::sample_exit()),
+                may_continue: true,
+                ..Default::default()
+            })),
+        })),
     ] {
         let entry = entry_for_command(command);
         assert_eq!(decode_entry(encode_entry(&entry)).unwrap(), entry);

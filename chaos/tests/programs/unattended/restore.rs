@@ -1,0 +1,203 @@
+//! All nodes are lost, and the backup is older than the tasks (rule S17 in docs/internals/protocol.md).
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+
+use super::limits::expensive;
+use super::{Night, TASK, plan, words};
+
+/// What becomes of the runners while there is no node.
+#[derive(Clone, Copy, PartialEq)]
+enum Runners {
+    Survive,
+    End,
+}
+
+fn start() -> Night {
+    Night::start(SessionFarm::start(plan().quick_restore(), 0), 1, &[])
+}
+
+fn back_up(night: &Night) {
+    night.farm.cli(&words("cluster snapshot ../backup")).ok();
+}
+
+fn restore(night: &mut Night, runners: Runners, meanwhile: impl FnOnce(&Night)) {
+    night.farm.kill_node();
+    std::fs::remove_dir_all(night.farm.node_data()).unwrap();
+    if runners == Runners::End {
+        night.farm.kill_agent(0);
+    }
+    meanwhile(night);
+    night.farm.try_restore(&night.farm.path("backup"), &[]).ok();
+    night.farm.start_node();
+    if runners == Runners::End {
+        night.farm.boot(0);
+    }
+}
+
+/// Teaches the model a task that waits at the gate `name`, and then reports its one step to the server.
+fn gated_task(night: &Night, name: &str) -> String {
+    let (task, gate, server) = (format!("Wait for {name}."), night.server.gate(name), &night.server.address);
+    let script =
+        format!("run: {gate} ;; run: touch made; curl -sf {server}/{name}-step ;; say: It is written.");
+    night.farm.stub.teach_task(&task, &script);
+    task
+}
+
+fn steps(night: &Night, name: &str) -> usize {
+    night.server.requests.lock().iter().filter(|path| **path == format!("{name}-step")).count()
+}
+
+fn warnings(night: &Night, name: &str) -> String {
+    night.farm.session(name)["change"]["warnings"].to_string()
+}
+
+fn await_row(night: &Night, name: &str) {
+    eventually_true(name, TIMEOUT, || {
+        let shown = night.farm.cli(&["sessions", "show", name, "-o", "json"]);
+        shown.code == Some(0) && shown.stdout.contains("restored-orders")
+    });
+}
+
+/// The names in `doctor`'s line about the restore.
+fn named_by_doctor(night: &Night) -> Vec<String> {
+    let checks = night.farm.cli(&words("doctor -o json")).stdout;
+    let Some((_, rest)) = checks.split_once("may be lost for ") else { return Vec::new() };
+    rest.split('"').next().unwrap().split(", ").map(String::from).collect()
+}
+
+/// Where a task is when the nodes are lost.
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Working,
+    Killed,
+    Finished,
+    /// It was working at the time of the backup.
+    FinishedSinceBackup,
+    /// It had finished at the time of the backup.
+    FollowUp,
+}
+
+fn tasks_stay_whole(runners: Runners) {
+    let cases = [
+        ("plain", "--max-runtime 1h", Stage::Working, "succeeded"),
+        ("strict", "--check false", Stage::Working, "checks_failed"),
+        ("killed", "", Stage::Killed, "stopped"),
+        ("green", "", Stage::Finished, "succeeded"),
+        ("red", "--check false", Stage::Finished, "checks_failed"),
+        ("older", "", Stage::FinishedSinceBackup, "succeeded"),
+        ("followed", "", Stage::FollowUp, "succeeded"),
+    ];
+    let mut night = start();
+    for name in ["untouched", "followed"] {
+        night.run(name, "", TASK);
+        night.result(name, "succeeded");
+    }
+    night.run("older", "", &gated_task(&night, "older"));
+    night.server.await_request("older");
+    back_up(&night);
+    for (name, flags, stage, outcome) in cases {
+        match stage {
+            Stage::FinishedSinceBackup => {}
+            Stage::FollowUp => {
+                drop(night.farm.cli(&["run", "-d", "--continue", name, &gated_task(&night, name)]).ok())
+            }
+            _ => night.run(name, flags, &gated_task(&night, name)),
+        }
+        night.server.await_request(name);
+        match stage {
+            Stage::Working | Stage::FollowUp => continue,
+            Stage::Killed => drop(night.farm.cli(&["kill", name]).ok()),
+            Stage::Finished | Stage::FinishedSinceBackup => night.server.set(name, 200),
+        }
+        night.result(name, outcome);
+    }
+    let steps_before = cases.map(|(name, ..)| steps(&night, name));
+
+    restore(&mut night, runners, |_| {});
+    for (name, ..) in cases {
+        await_row(&night, name);
+    }
+    for (name, ..) in cases {
+        night.server.set(name, 200);
+    }
+    for ((name, flags, stage, outcome), before) in cases.into_iter().zip(steps_before) {
+        let result = night.result(name, outcome);
+        assert!(!result["remarks"].to_string().contains("no checks have run"), "{name}: {result}");
+        assert!(warnings(&night, name).contains("a stop"), "{name}");
+        let steps = steps(&night, name);
+        match stage {
+            // Each round of failed checks plays the script again.
+            Stage::Working if flags.contains("--check") => assert!(steps > 0, "{name}"),
+            Stage::Working | Stage::FollowUp => assert_eq!(steps, 1, "{name}"),
+            _ => assert_eq!(steps, before, "{name}"),
+        }
+    }
+    assert_eq!(night.result("green", "succeeded")["answer"], "It is written.");
+    assert!(!warnings(&night, "untouched").contains("restored"));
+    let mut names = cases.map(|(name, ..)| name);
+    names.sort_unstable();
+    assert_eq!(named_by_doctor(&night), names);
+    night.farm.cli(&words("sessions accept followed --warnings")).ok();
+    assert_eq!(named_by_doctor(&night), names[1..]);
+
+    night.farm.cli(&["run", "--continue", "red", TASK]).exits(10);
+}
+
+#[test]
+fn s17_tasks_that_outlive_the_nodes_keep_their_checks_and_results() {
+    tasks_stay_whole(Runners::Survive);
+}
+
+#[test]
+fn s17_tasks_that_the_outage_has_stopped_continue_once_with_their_checks() {
+    tasks_stay_whole(Runners::End);
+}
+
+#[test]
+fn s17_a_task_does_not_spend_its_cost_limit_again() {
+    for runners in [Runners::Survive, Runners::End] {
+        let mut night = start();
+        back_up(&night);
+        night.farm.stub.teach_task("Spend.", &expensive(&night, 5));
+        night.run("a", "--max-cost 5", "Spend.");
+        night.farm.await_question("a", "limit of $5.00");
+        let requests = night.farm.stub.requests().len();
+        restore(&mut night, runners, |_| {});
+        await_row(&night, "a");
+        night.farm.await_question("a", "limit of $5.00");
+        assert_eq!(night.farm.stub.requests().len(), requests);
+    }
+}
+
+#[test]
+fn s17_a_task_without_a_valid_definition_neither_continues_nor_passes_as_checked() {
+    // The first is what a journal of an earlier release looks like.
+    let edits = [
+        ("earlier", r#"2s/"definition"/"of_no_kind"/"#),
+        ("altered", r#"2s/"signature":"..../"signature":"AAAA/"#),
+    ];
+    let mut night = start();
+    back_up(&night);
+    let ids = edits.map(|(name, _)| {
+        night.run(name, "--check false", &gated_task(&night, name));
+        night.server.await_request(name);
+        stratavore_chaos::farm::text(&night.farm.session(name), "id")
+    });
+    restore(&mut night, Runners::End, |night| {
+        for ((_, edit), id) in edits.iter().zip(&ids) {
+            night.farm.laptop(&format!("find ../disk-0 -path '*{id}*.journal' -exec sed -i '{edit}' {{}} +"));
+        }
+    });
+    for (name, _) in edits {
+        await_row(&night, name);
+        assert!(warnings(&night, name).contains("lost_settings"), "{name}");
+        night.server.set(name, 200);
+        night.result(name, "failed");
+        assert_eq!(steps(&night, name), 0);
+        let ran = night.farm.cli(&["run", "--continue", name, TASK]);
+        let reason = night.result(name, "failed")["reason"].to_string();
+        assert!(ran.code != Some(0) && reason.contains("are unknown"), "{reason}\n{ran}");
+    }
+    assert_eq!(named_by_doctor(&night), ["altered", "earlier"]);
+}
