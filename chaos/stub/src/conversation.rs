@@ -28,6 +28,15 @@ fn is_notification(text: &str) -> bool {
     text.contains("<task-notification>\n<task-id>")
 }
 
+/// The shell commands that have a result without an error, in a request of the Messages API.
+pub(crate) fn finished_commands(body: &Value) -> Vec<&str> {
+    let blocks = || list(&body["messages"]).iter().flat_map(|message| list(&message["content"]));
+    let results = blocks().filter(|block| block["type"] == "tool_result" && block["is_error"] != true);
+    let ids = Vec::from_iter(results.map(|result| &result["tool_use_id"]));
+    let calls = blocks().filter(|block| ids.contains(&&block["id"]));
+    calls.filter_map(|call| call["input"]["command"].as_str()).collect()
+}
+
 impl<'a> Conversation<'a> {
     pub(crate) fn of(body: &'a Value) -> Self {
         let mut found = Conversation { message: body["input"].as_str().unwrap_or(""), ..Self::default() };

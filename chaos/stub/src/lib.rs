@@ -60,8 +60,22 @@ struct Shared {
     fault: Mutex<Option<Fault>>,
     rules: Mutex<strict::Rules>,
     lessons: Mutex<Vec<(String, String)>>,
-    tasks: Mutex<Vec<(String, String)>>,
+    tasks: Mutex<Vec<Task>>,
     is_registry_down: AtomicBool,
+}
+
+#[derive(Debug, Clone)]
+struct Task {
+    words: String,
+    script: String,
+    resumption: Resumption,
+}
+
+/// Where a task's script goes on after a new message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Resumption {
+    AtStart,
+    AfterLastResult,
 }
 
 /// The directory with `claude`, `codex`, `gemini` and `opencode`, as chaos/tools/agents.sh installs them.
@@ -166,7 +180,18 @@ impl Stub {
     /// Like [`Self::teach`], but every later message plays the script again, as a model returns to its task when it is told to
     /// continue. The script must be safe to repeat.
     pub fn teach_task(&self, words: &str, script: &str) {
-        self.shared.tasks.lock().unwrap_or_else(PoisonError::into_inner).push((words.into(), script.into()));
+        self.add_task(words, script, Resumption::AtStart);
+    }
+
+    /// Like [`Self::teach_task`], but the script goes on after the last command that has succeeded in the conversation. So a step
+    /// is repeated only if its result is missing. The commands must differ, and the API must be the Messages API.
+    pub fn teach_steps(&self, words: &str, script: &str) {
+        self.add_task(words, script, Resumption::AfterLastResult);
+    }
+
+    fn add_task(&self, words: &str, script: &str, resumption: Resumption) {
+        let task = Task { words: words.into(), script: script.into(), resumption };
+        self.shared.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(task);
     }
 
     /// The path `/package` stands in for a registry. It answers 503 while the registry is down.
@@ -237,11 +262,15 @@ impl Shared {
             .messages
             .iter()
             .rev()
-            .find_map(|message| tasks.iter().rfind(|(words, _)| message.contains(words)));
-        if let Some((_, script)) =
-            lessons.iter().rfind(|(words, _)| conversation.message.contains(words)).or(task)
-        {
+            .find_map(|message| tasks.iter().rfind(|task| message.contains(&task.words)));
+        if let Some((_, script)) = lessons.iter().rfind(|(words, _)| conversation.message.contains(words)) {
             conversation.message = script;
+        } else if let Some(task) = task {
+            conversation.message = &task.script;
+            if task.resumption == Resumption::AfterLastResult {
+                conversation.calls =
+                    script::calls_through(&task.script, &conversation::finished_commands(body));
+            }
         }
         let mut answer = script::answer(&conversation);
         let fault = self.next_fault(&request).or_else(|| Some(self.limit(&request, answer.limit?)));

@@ -61,6 +61,13 @@ pub(crate) fn answer(conversation: &Conversation) -> Answer {
     Answer { text: lines.join("\n"), ..answer }
 }
 
+/// How many of the script's calls there are up to the last one that is among `commands`.
+pub(crate) fn calls_through(script: &str, commands: &[&str]) -> usize {
+    let mut calls = steps(script);
+    calls.retain(|(verb, _)| CALLS.contains(verb));
+    calls.iter().rposition(|(_, text)| commands.contains(text)).map_or(0, |last| last + 1)
+}
+
 fn steps(script: &str) -> Vec<(&str, &str)> {
     script
         .split(" ;; ")

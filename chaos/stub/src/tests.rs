@@ -103,3 +103,28 @@ fn a_streamed_response_has_its_text_in_a_delta() {
     );
     assert_answer(&answer, 200, r#""delta":"Hello""#);
 }
+
+#[test]
+fn taught_steps_go_on_after_the_last_one_that_has_succeeded() {
+    let stub = Stub::start().unwrap();
+    stub.teach_steps("Count.", "run: one ;; run: two ;; run: three ;; say: Counted");
+    for (results, next) in [
+        (&[][..], r#""command":"one""#),
+        (&[("one", false)], r#""command":"two""#),
+        (&[("one", false), ("two", true)], r#""command":"two""#),
+        (&[("two", false)], r#""command":"three""#),
+        (&[("one", true), ("three", false)], "Counted"),
+    ] {
+        let mut messages = vec![json!({"role": "user", "content": "Count."})];
+        for (command, is_error) in results {
+            let call =
+                json!({"type": "tool_use", "id": command, "name": "Bash", "input": {"command": command}});
+            let result = json!({"type": "tool_result", "tool_use_id": command, "is_error": is_error});
+            messages.push(json!({"role": "assistant", "content": [call]}));
+            messages
+                .push(json!({"role": "user", "content": [result, {"type": "text", "text": "Continue."}]}));
+        }
+        let body = json!({"messages": messages, "tools": [{"name": "Bash"}]});
+        assert_answer(&post(&stub, "/v1/messages", "x-api-key: k", &body), 200, next);
+    }
+}

@@ -13,6 +13,8 @@ use crate::transcript::{NO_MODEL, Transcript};
 /// One that the shipped price list knows.
 const DEFAULT_MODEL: &str = "claude-sonnet-4-6";
 const RETRIES: u32 = 10;
+/// In Claude Code's words, from which the adapter learns that a call was cut short.
+const INTERRUPTED_CALL: &str = "[Request interrupted by user for tool use]";
 
 pub(crate) struct Agent {
     options: Options,
@@ -85,7 +87,7 @@ impl Agent {
             }
             for call in blocks.iter().filter(|block| block["type"] == "tool_use") {
                 let outcome = self.use_tool(call);
-                let stopped = Err("The person stopped this call.".to_owned());
+                let stopped = Err(INTERRUPTED_CALL.to_owned());
                 let result = outcome.as_ref().unwrap_or(&stopped);
                 let (Ok(text) | Err(text)) = result;
                 self.record_for_model(
@@ -124,7 +126,7 @@ impl Agent {
     fn use_tool(&mut self, call: &Value) -> Result<Outcome, Interrupted> {
         let (name, input) = (call["name"].as_str().unwrap_or(""), &call["input"]);
         if name != tools::QUESTION {
-            crate::hooks::run_before(&self.options, call);
+            crate::hooks::run_before(&mut self.link, &self.options, call)?;
         }
         let rule = json!({"toolName": name, "ruleContent": input["command"]});
         if name != tools::QUESTION && (self.options.allows(name) || self.rules.contains(&rule)) {

@@ -236,6 +236,11 @@ impl Host {
         self.reader.summary()
     }
 
+    pub(crate) fn unfinished_calls(&mut self) -> Vec<String> {
+        self.summary();
+        self.reader.steps().unfinished().map(|(_, description)| description.clone()).collect()
+    }
+
     pub(crate) fn activity(&mut self) -> Activity {
         self.summary();
         self.reader.activity(&self.start.kind.status(&self.start.dir))

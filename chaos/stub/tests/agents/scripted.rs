@@ -46,6 +46,26 @@ fn the_adapter_concludes_the_same_from_the_scripted_agent_as_from_claude_code() 
 }
 
 #[test]
+fn both_programs_wait_for_a_hook_and_leave_out_its_call_if_they_are_interrupted() {
+    let hook =
+        r#"{"type": "command", "command": "touch held; until [ -e go ]; do sleep 0.1; done; rm go held"}"#;
+    let settings = format!(r#"{{"hooks": {{"PreToolUse": [{{"matcher": "Bash", "hooks": [{hook}]}}]}}}}"#);
+    let command = ["claude", "--permission-mode", "manual", "--allowedTools=Bash", "--settings", &settings];
+    for is_scripted in [true, false] {
+        let mut host = install(Host::new(Mode::Chat, &command), is_scripted);
+        let has = |host: &Host, name: &str| host.start.tree.join(name).exists();
+        host.run().idle_after(0).keys("run: touch a ;; run: touch b\n");
+        host.until("the first hook", |host| has(host, "held"));
+        assert!(!has(&host, "a"), "scripted: {is_scripted}");
+        fs::write(host.start.tree.join("go"), "").unwrap();
+        host.until("the second hook", |host| has(host, "a") && has(host, "held"));
+        host.keys(&ChatCommand::Cancel.encode()).idle_after(1);
+        assert!(!has(&host, "b"), "scripted: {is_scripted}");
+        assert_eq!(host.unfinished_calls(), ["Bash: touch b"], "scripted: {is_scripted}");
+    }
+}
+
+#[test]
 fn both_programs_resume_behind_a_gap_in_the_transcript() {
     for is_scripted in [true, false] {
         let mut host = install(Host::new(Mode::Chat, &["claude"]), is_scripted);
