@@ -15,6 +15,9 @@ const FIRST_MEMBER: u8 = 10;
 /// characters.
 const TAG_CHARS: usize = 8;
 
+/// A hardware address that no member has.
+const NOBODY: &str = "02:00:00:00:00:01";
+
 /// A bridge and its members' namespaces, which are removed on drop.
 #[derive(Debug)]
 pub struct Network {
@@ -74,7 +77,7 @@ impl Network {
         let number = FIRST_MEMBER + u8::try_from(self.members.len()).expect("fewer than 240 members");
         self.members.insert(name.to_owned(), number);
         let (namespace, outer, inner) =
-            (self.namespace(name), self.link_name(name), format!("i{}{number}", self.tag));
+            (self.namespace(name), self.link_name(name), self.inner_link_name(name));
         ip(&["netns", "add", &namespace]);
         ip(&["link", "add", &outer, "type", "veth", "peer", "name", &inner]);
         ip(&["link", "set", &inner, "netns", &namespace]);
@@ -179,6 +182,38 @@ impl Network {
         self.route("del", other, one);
     }
 
+    /// Loses the packets from one member to another, without an error for the sender. The other direction still works.
+    ///
+    /// # Panics
+    /// When one of them is not on this network.
+    pub fn lose(&self, from: &str, to: &str) {
+        let (namespace, link) = (self.namespace(from), self.inner_link_name(from));
+        let address = self.address(self.number(to)).to_string();
+        ip(&[
+            "-n",
+            &namespace,
+            "neighbour",
+            "replace",
+            &address,
+            "lladdr",
+            NOBODY,
+            "nud",
+            "permanent",
+            "dev",
+            &link,
+        ]);
+    }
+
+    /// Undoes [`Self::lose`].
+    ///
+    /// # Panics
+    /// When one of them is not on this network.
+    pub fn deliver_again(&self, from: &str, to: &str) {
+        let (namespace, link) = (self.namespace(from), self.inner_link_name(from));
+        let address = self.address(self.number(to)).to_string();
+        ip(&["-n", &namespace, "neighbour", "flush", "to", &address, "nud", "permanent", "dev", &link]);
+    }
+
     fn route(&self, what: &str, from: &str, to: &str) {
         let blocked = self.address(self.number(to)).to_string();
         ip(&["-n", &self.namespace(from), "route", what, "blackhole", &blocked]);
@@ -207,6 +242,10 @@ impl Network {
 
     fn link_name(&self, name: &str) -> String {
         format!("o{}{}", self.tag, self.number(name))
+    }
+
+    fn inner_link_name(&self, name: &str) -> String {
+        format!("i{}{}", self.tag, self.number(name))
     }
 }
 

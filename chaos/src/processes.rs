@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,6 +16,12 @@ use crate::eventually::{SOON, eventually_true};
 /// Killing is repeated, because a round can miss a process that is just being forked.
 const KILL_ROUNDS: u32 = 100;
 const KILL_PAUSE: Duration = Duration::from_millis(10);
+/// Where machines mount the cgroups of version 2.
+const CGROUP_ROOTS: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
+/// The bits of SIGKILL and SIGSTOP in a mask of signals.
+const HALTING_SIGNALS: u64 = (1 << 8) | (1 << 18);
+/// The kernel's `PF_EXITING` and `PF_SIGNALED`.
+const DYING_FLAGS: u64 = 0x4 | 0x400;
 
 /// One live process (zombies do not count).
 #[derive(Clone, Debug)]
@@ -145,6 +152,44 @@ fn with_descendants(everything: &[Seen], mut family: BTreeSet<i32>) -> BTreeSet<
 #[must_use]
 pub fn is_alive(pid: i32) -> bool {
     Seen::read(pid).is_some()
+}
+
+/// Whether a process can execute its own code. One that is stopped, frozen with its cgroup, being killed or gone cannot.
+#[must_use]
+pub fn can_run(pid: i32) -> bool {
+    // The files are read in the order in which a frozen process dies, so that it never seems to run in between.
+    let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    let is_frozen = read("cgroup").lines().filter_map(|line| line.strip_prefix("0::")).any(is_cgroup_frozen);
+    let is_halted = read("status").lines().any(|line| match line.split_once(":\t") {
+        Some(("State", state)) => state.starts_with(['T', 't']),
+        Some(("SigPnd" | "ShdPnd", mask)) => {
+            u64::from_str_radix(mask, 16).is_ok_and(|mask| mask & HALTING_SIGNALS != 0)
+        }
+        _ => false,
+    });
+    let flags =
+        read("stat").rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(6)?.parse::<u64>().ok());
+    !is_frozen && !is_halted && flags.is_some_and(|flags| flags & DYING_FLAGS == 0)
+}
+
+fn is_cgroup_frozen(path: &str) -> bool {
+    Path::new(path).ancestors().any(|group| {
+        let state = |root: &&str| fs::read_to_string(format!("{root}{}/cgroup.freeze", group.display())).ok();
+        CGROUP_ROOTS.iter().filter_map(state).any(|state| state.trim() == "1")
+    })
+}
+
+/// The processes that have this file open, under whatever path.
+#[must_use]
+pub fn with_open_file(path: &Path) -> Vec<i32> {
+    let identity = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let Some(wanted) = identity(path) else { return Vec::new() };
+    let has_it = |pid: &i32| {
+        let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        files.any(|file| identity(&file.path()) == Some(wanted))
+    };
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(has_it).collect()
 }
 
 /// Sends a signal; a process that is already gone is not an error.

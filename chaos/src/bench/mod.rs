@@ -105,7 +105,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 55] = [
+pub const ALL: [Benchmark; 56] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -144,6 +144,7 @@ pub const ALL: [Benchmark; 55] = [
     Benchmark { name: "host-death", run: |_| steps::pause() },
     Benchmark { name: "power-cuts", run: |_| steps::power_cuts() },
     Benchmark { name: "steps", run: |_| steps::overhead() },
+    Benchmark { name: "step-gate", run: |_| steps::gate() },
     Benchmark { name: "steps-large-tree", run: |_| steps::large_tree() },
     Benchmark { name: "long-turn", run: |_| steps::long_turn() },
     Benchmark { name: "crowd", run: |_| crowd::ten_thousand() },

@@ -53,8 +53,13 @@ fn prepared(mut farm: SessionFarm, hosts: usize, files: usize, checkpoints: Chec
     farm
 }
 
+/// Nothing could replace an only host, so a task waits for the store only if there are several.
 fn scripted_farm(hosts: usize, files: usize, checkpoints: Checkpoints) -> SessionFarm {
-    prepared(SessionFarm::start(Plan::default().nodes(3), 0), hosts, files, checkpoints)
+    let farm = prepared(SessionFarm::start(Plan::default().nodes(3), 0), hosts, files, checkpoints);
+    if hosts > 1 {
+        farm.await_deadlines();
+    }
+    farm
 }
 
 fn start_task(farm: &SessionFarm, step: &str, count: usize, response_s: f64) {
@@ -166,7 +171,7 @@ fn play(farm: &SessionFarm, step: &str, count: usize, response_s: f64) -> Cost {
     let processor_before = processor_seconds(farm);
     // Polling a long conversation would cost more than the task.
     while counts_seen(farm).1 + 3 < count {
-        sleep(Duration::from_secs(1));
+        sleep(Duration::from_secs_f64(response_s.clamp(0.1, 1.0)));
     }
     await_results(farm, count + 1, TIMEOUT);
     Cost {
@@ -177,8 +182,8 @@ fn play(farm: &SessionFarm, step: &str, count: usize, response_s: f64) -> Cost {
 }
 
 /// Plays a task with step checkpoints and with `baseline`, at the same time on two clusters.
-fn compare(files: usize, count: usize, baseline: Checkpoints) -> [Cost; 2] {
-    let farms = [Checkpoints::Steps, baseline].map(|checkpoints| scripted_farm(1, files, checkpoints));
+fn compare(hosts: usize, files: usize, count: usize, baseline: Checkpoints) -> [Cost; 2] {
+    let farms = [Checkpoints::Steps, baseline].map(|checkpoints| scripted_farm(hosts, files, checkpoints));
     scope(|scope| {
         let threads = farms.each_ref().map(|farm| scope.spawn(move || play(farm, STEP, count, RESPONSE_S)));
         threads.map(|thread| thread.join().expect("a task"))
@@ -187,7 +192,7 @@ fn compare(files: usize, count: usize, baseline: Checkpoints) -> [Cost; 2] {
 
 #[must_use]
 pub fn overhead() -> Vec<Figure> {
-    let [steps, timer] = compare(FILES, 200, Checkpoints::Timer);
+    let [steps, timer] = compare(2, FILES, 200, Checkpoints::Timer);
     vec![
         Figure::new("steps_200_time", steps.seconds / timer.seconds, "ratio", "< 1.02"),
         Figure::new("steps_200_log_entries", steps.log_entries, "entries", "none more than with the timer"),
@@ -195,10 +200,26 @@ pub fn overhead() -> Vec<Figure> {
     ]
 }
 
+/// How long a step waits for the store, if the model is too quick to hide that. The tasks run one after the other, since they keep a core busy.
+#[must_use]
+pub fn gate() -> Vec<Figure> {
+    const COUNT: usize = 200;
+    let wait_ms = |response_s: f64| {
+        let [gated, free] = [2, 1].map(|hosts| {
+            play(&scripted_farm(hosts, FILES, Checkpoints::Steps), STEP, COUNT, response_s).seconds
+        });
+        (gated - free) * 1000.0 / COUNT as f64
+    };
+    vec![
+        Figure::new("step_wait_instant_model", wait_ms(0.0), "ms", "< 50 ms"),
+        Figure::new("step_wait_quick_model", wait_ms(0.5), "ms", "< 10 ms"),
+    ]
+}
+
 #[must_use]
 pub fn large_tree() -> Vec<Figure> {
     let [steps, never] =
-        compare(80_000, 45, Checkpoints::Never).map(|cost| cost.processor_seconds / cost.seconds);
+        compare(1, 80_000, 45, Checkpoints::Never).map(|cost| cost.processor_seconds / cost.seconds);
     vec![
         Figure::new("steps_80000_files_checkpoint_load", steps - never, "cores", "< 0.2"),
         Figure::new("steps_80000_files_other_load", never, "cores", ""),

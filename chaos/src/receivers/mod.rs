@@ -1,10 +1,11 @@
-//! Fake notification services on loopback. They record what they receive, and fail on request.
+//! Fake services on loopback. They record what they receive, and fail on request.
 
 mod embedder;
 mod mail;
 mod ntfy;
 mod oauth;
 mod server;
+mod steps;
 mod telegram;
 mod tls;
 mod webhook;
@@ -18,6 +19,7 @@ pub use self::mail::{Mail, MailServer};
 pub use self::ntfy::Ntfy;
 pub use self::oauth::OAuthProvider;
 pub use self::server::Request;
+pub use self::steps::StepServer;
 pub use self::telegram::Telegram;
 pub use self::tls::TlsProxy;
 pub use self::webhook::{Behaviour, Webhook};
@@ -26,7 +28,7 @@ use crate::ran::{Ran, run};
 
 /// State that a server's threads share with the test.
 #[derive(Debug, Default)]
-struct Shared<T>(Arc<Mutex<T>>);
+pub struct Shared<T>(Arc<Mutex<T>>);
 
 impl<T> Clone for Shared<T> {
     fn clone(&self) -> Self {
@@ -35,7 +37,7 @@ impl<T> Clone for Shared<T> {
 }
 
 impl<T> Shared<T> {
-    fn lock(&self) -> MutexGuard<'_, T> {
+    pub fn lock(&self) -> MutexGuard<'_, T> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

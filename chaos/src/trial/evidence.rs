@@ -1,10 +1,12 @@
 //! What a trial has seen from outside. Times count from the trial's start.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
 
 use super::conversation::Entry;
 use super::judge::{Excuse, Promise};
+use super::measures::Measure;
 use super::schedule::Kind;
 
 /// A session can stay on a host this long after it was last seen there.
@@ -13,6 +15,7 @@ const LOOK_DELAY: Duration = Duration::from_secs(20);
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
     pub(super) sessions: Vec<Story>,
+    pub(super) tasks: Vec<Task>,
     pub(super) faults: Vec<Played>,
     /// When all nodes were destroyed.
     pub(super) disaster: Option<Duration>,
@@ -111,5 +114,115 @@ impl Story {
             }
         }
         arrivals
+    }
+}
+
+/// All about a task whose steps report to the receiver.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Task {
+    pub(super) name: String,
+    pub(super) step_count: u32,
+    /// The measurement that it belongs to.
+    pub(super) measure: Option<Measure>,
+    /// In the order in which they began.
+    pub(super) executions: Vec<Execution>,
+    /// That of its result, or its state if it had none at the last look.
+    pub(super) outcome: String,
+    /// The remarks and warnings of its result.
+    pub(super) remarks: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    /// Counted from 1.
+    Step(u32),
+    Check,
+}
+
+impl fmt::Display for Part {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Step(number) => write!(formatter, "step-{number}"),
+            Self::Check => formatter.write_str("check"),
+        }
+    }
+}
+
+/// One start of the command of a step or a check.
+#[derive(Clone, Debug)]
+pub(super) struct Execution {
+    pub(super) part: Part,
+    /// Drawn by the command, so that a report that is sent again counts once.
+    pub(super) id: String,
+    pub(super) host: String,
+    pub(super) began: Duration,
+    pub(super) ended: Option<Duration>,
+}
+
+impl Task {
+    /// How the command of a part begins. A result quotes that when it names the call.
+    pub(super) fn label(&self, part: Part) -> String {
+        format!("S={}/{part};", self.name)
+    }
+
+    pub(super) fn names(&self, part: Part) -> bool {
+        self.remarks.contains(&self.label(part))
+    }
+
+    pub(super) fn steps(&self) -> impl Iterator<Item = &Execution> {
+        self.executions.iter().filter(|execution| execution.part != Part::Check)
+    }
+
+    /// Each execution of a step that is not its first, after the one before it.
+    pub(super) fn repeats(&self) -> Vec<(&Execution, &Execution)> {
+        let steps = Vec::from_iter(self.steps());
+        let with_earlier = |at: usize| {
+            let earlier = steps[..at].iter().rfind(|earlier| earlier.part == steps[at].part)?;
+            Some((*earlier, steps[at]))
+        };
+        (0..steps.len()).filter_map(with_earlier).collect()
+    }
+
+    pub(super) fn has_moved(&self) -> bool {
+        self.executions.windows(2).any(|pair| pair[0].host != pair[1].host)
+    }
+
+    pub(super) fn restarted_checks(&self) -> usize {
+        (self.executions.len() - self.steps().count()).saturating_sub(1)
+    }
+
+    /// Whether the fault began while the task was at work where it struck.
+    pub(super) fn was_met_by(&self, fault: &Played) -> bool {
+        self.executions.iter().rfind(|execution| execution.began <= fault.began).is_some_and(|last| {
+            let is_over = last.part == Part::Check && last.ended.is_some_and(|ended| ended < fault.began);
+            !is_over && fault.reaches(&last.host)
+        })
+    }
+
+    /// The time from a fault of its host until it began something elsewhere, or after that fault.
+    pub(super) fn pause_after(&self, fault: &Played) -> Option<Duration> {
+        let mut later = self.executions.iter().filter(|execution| execution.began > fault.began);
+        let next = later.find(|execution| execution.host != fault.host || execution.began > fault.ended)?;
+        Some(next.began.saturating_sub(fault.began))
+    }
+}
+
+impl Played {
+    /// Whether it can interrupt a task on this host.
+    pub(super) fn reaches(&self, host: &str) -> bool {
+        self.kind.reaches_every_host() || (self.kind.harms_a_host() && self.host == host)
+    }
+}
+
+impl Evidence {
+    pub(super) fn tasks_of(&self, measure: Measure) -> impl Iterator<Item = &Task> {
+        self.tasks.iter().filter(move |task| task.measure == Some(measure))
+    }
+
+    /// Each fault that met a task of this measurement, with that task.
+    pub(super) fn meetings(&self, measure: Measure) -> Vec<(&Task, &Played)> {
+        let pairs =
+            self.tasks_of(measure).flat_map(|task| self.faults.iter().map(move |fault| (task, fault)));
+        pairs.filter(|(task, fault)| task.was_met_by(fault)).collect()
     }
 }

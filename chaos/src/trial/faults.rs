@@ -10,6 +10,7 @@ use super::machines::Machines;
 use super::person::Person;
 use super::schedule::{Fault, Kind, Random, SLOTS};
 use super::world::{TICK, World};
+use crate::network::Network;
 use crate::processes;
 
 const CLOCK_STEP_S: i64 = 3600;
@@ -27,21 +28,23 @@ struct Scene<'a> {
     people: &'a [Person],
     slot: usize,
     random: Random,
+    /// When the harm began.
+    began: Duration,
     ends: Instant,
 }
 
 pub(super) fn play(world: &World, people: &[Person], fault: &Fault) {
     let (kind, slot, began) = (fault.kind, fault.slot, world.now());
-    let node = world.machines().nodes[slot].name.clone();
+    let node = world.machines().nodes[slot % SLOTS].name.clone();
     let host = world.host_name(slot);
     let title = format!("FAULT {} in slot {slot} ({node}, {host})", kind.name());
     world.note(&format!("{title} begins"));
     let mut scene =
-        Scene { world, people, slot, random: Random(fault.seed), ends: Instant::now() + fault.lasts };
+        Scene { world, people, slot, random: Random(fault.seed), began, ends: Instant::now() + fault.lasts };
     // A repair that fails has been recorded.
     scene.play(kind, &node, &host).unwrap_or_default();
     world.note(&format!("{title} ends"));
-    world.evidence().faults.push(Played { kind, host, began, ended: world.now() });
+    world.evidence().faults.push(Played { kind, host, began: scene.began, ended: world.now() });
 }
 
 fn signal(pids: &[i32], signal: Signal) {
@@ -60,13 +63,8 @@ impl<'a> Scene<'a> {
             ),
             Kind::FreezeNode => self.freeze(|all| Vec::from_iter(all.node_pid(slot))),
             Kind::CutNode => self.during(|all| all.network().cut(node), |all| all.network().heal(node)),
-            Kind::PartNodes => {
-                let other = world.machines().nodes[(slot + 1) % SLOTS].name.clone();
-                self.during(
-                    |all| all.network().part(node, &other),
-                    |all| all.network().join_again(node, &other),
-                );
-            }
+            Kind::PartNodes => self.part_from_next(node),
+            Kind::CutAllNodes => self.for_each_node(Network::cut, Network::heal),
             Kind::FillNode => {
                 self.during(|all| all.nodes[slot].disk.shrink(0), |all| all.nodes[slot].disk.grow_back())
             }
@@ -82,9 +80,7 @@ impl<'a> Scene<'a> {
             }
             Kind::KillAgent => self.during(|all| signal(&agent(all, slot), Signal::KILL), |_| ()),
             Kind::FreezeAgent => self.freeze(|all| agent(all, slot)),
-            Kind::FreezeHost => {
-                self.freeze(|all| all.host_processes(slot).iter().map(|one| one.pid).collect())
-            }
+            Kind::FreezeHost => self.freeze(|all| running_processes(all, slot)),
             Kind::PowerOffHost => {
                 self.busy_a_chat(Some(slot));
                 self.during(|all| all.power_off_host(slot), |all| all.boot_host(slot));
@@ -93,6 +89,8 @@ impl<'a> Scene<'a> {
                 self.busy_a_chat(Some(slot));
                 self.during(|all| all.network().cut(host), |all| all.network().heal(host));
             }
+            Kind::MuteHost => self.break_one_way(host, |host, node| (host, node)),
+            Kind::DeafenHost => self.break_one_way(host, |host, node| (node, host)),
             Kind::FillHost => self.fill_host(),
             Kind::StepHostClock => {
                 self.during(
@@ -125,6 +123,35 @@ impl<'a> Scene<'a> {
             Kind::Restore => self.lose_all_nodes()?,
         }
         Some(())
+    }
+
+    fn part_from_next(&self, node: &str) {
+        let other = self.world.machines().nodes[(self.slot + 1) % SLOTS].name.clone();
+        self.during(|all| all.network().part(node, &other), |all| all.network().join_again(node, &other));
+    }
+
+    fn for_each_node(&self, harm: impl Fn(&Network, &str), undo: impl Fn(&Network, &str)) {
+        // A node may be replaced meanwhile.
+        let nodes = Vec::from_iter(self.world.machines().nodes.iter().map(|node| node.name.clone()));
+        self.during(
+            |all| nodes.iter().for_each(|node| harm(all.network(), node)),
+            |all| nodes.iter().for_each(|node| undo(all.network(), node)),
+        );
+    }
+
+    /// `direction` makes a sender and a receiver of the host and a node.
+    fn break_one_way(&mut self, host: &str, direction: for<'n> fn(&'n str, &'n str) -> (&'n str, &'n str)) {
+        self.busy_a_chat(Some(self.slot));
+        self.for_each_node(
+            |network, node| {
+                let (from, to) = direction(host, node);
+                network.lose(from, to);
+            },
+            |network, node| {
+                let (from, to) = direction(host, node);
+                network.deliver_again(from, to);
+            },
+        );
     }
 
     fn break_provider(&mut self) {
@@ -167,6 +194,7 @@ impl<'a> Scene<'a> {
         person.say_much(self.world);
         sleep(Duration::from_millis(self.random.below(1500) as u64));
         self.ends += began.elapsed();
+        self.began = self.world.now();
         Some(person)
     }
 
@@ -254,6 +282,11 @@ impl<'a> Scene<'a> {
         self.world.await_conversations();
         Some(())
     }
+}
+
+/// What the host has frozen itself is left out, so that the end of a fault does not thaw it.
+fn running_processes(machines: &Machines, slot: usize) -> Vec<i32> {
+    machines.host_processes(slot).iter().map(|one| one.pid).filter(|pid| processes::can_run(*pid)).collect()
 }
 
 fn agent(machines: &Machines, slot: usize) -> Vec<i32> {

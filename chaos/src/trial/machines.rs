@@ -8,6 +8,7 @@ use stratavore_stub::Stub;
 use stratavore_test_forge::TestForge;
 
 use super::schedule::SLOTS;
+use super::steps::Receiver;
 use super::witness::Witness;
 use crate::binaries::Binaries;
 use crate::eventually::{SOON, eventually_true};
@@ -24,6 +25,25 @@ const LEASE: Lease = Lease { ttl_ms: 6_000, renew_ms: 1_000, kill_grace_ms: 3_00
 const HOLD: &str = "20s";
 const DISK_MIB: u32 = 1024;
 const MACHINE: &str = include_str!("../../machine.sh");
+
+/// What the cluster is set up for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// Short leases and holds, and a forge.
+    Faults,
+    /// The default leases and holds.
+    Measures { hosts: usize },
+}
+
+impl Layout {
+    /// Without those of the pool.
+    pub(super) fn hosts(self) -> usize {
+        match self {
+            Self::Faults => SLOTS,
+            Self::Measures { hosts } => hosts,
+        }
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Machine {
@@ -44,32 +64,46 @@ pub(super) struct Machines {
     pub(super) hosts: Vec<Machine>,
     pub(super) witness: Witness,
     pub(super) stub: Stub,
-    pub(super) forge: TestForge,
+    pub(super) forge: Option<TestForge>,
+    pub(super) layout: Layout,
+    receiver: Receiver,
     /// For what lies outside the farm's directory, and so is the same on every host.
     directory: PathBuf,
 }
 
 impl Machines {
     /// Starts a cluster of one node. Its hosts will run the witness in the place of Claude Code.
-    pub(super) fn start(programs: &Binaries, witness: Witness, stub: Stub, directory: &Path) -> Self {
+    pub(super) fn start(
+        programs: &Binaries,
+        witness: Witness,
+        stub: Stub,
+        receiver: Receiver,
+        layout: Layout,
+        directory: &Path,
+    ) -> Self {
         let archive = directory.join("archive");
         fs::create_dir_all(&archive).expect("make the archive's directory");
-        let mut settings = format!("sessions: {{hold: {HOLD}, archive: 'file://{}'}}\n", archive.display());
+        let mut plan = Plan::default().agents(0).networked().programs(programs);
+        let mut settings = format!("sessions:\n  archive: 'file://{}'\n", archive.display());
+        if layout == Layout::Faults {
+            plan = plan.lease(LEASE);
+            settings += &format!("  hold: {HOLD}\n");
+        }
         if cfg!(debug_assertions) {
             // Heartbeats are most of what an idle node costs without optimisation.
             settings.push_str("raft: {heartbeat_ms: 300}\n");
         }
         let first = Machine::new(directory, "n0".into(), 0);
-        let plan =
-            Plan::default().agents(0).networked().lease(LEASE).programs(programs).configured(&settings);
-        let farm = plan.node_data(&first.disk.path().join("data")).start();
+        let farm = plan.configured(&settings).node_data(&first.disk.path().join("data")).start();
         let mut machines = Self {
             farm,
             nodes: vec![first],
             hosts: Vec::new(),
             witness,
             stub,
-            forge: TestForge::start(stratavore_test_forge::Kind::Gitea),
+            forge: (layout == Layout::Faults).then(|| TestForge::start(stratavore_test_forge::Kind::Gitea)),
+            layout,
+            receiver,
             directory: directory.into(),
         };
         // It was started without its own clock.
@@ -103,7 +137,8 @@ impl Machines {
 
     /// A machine that is cut off from the cluster still reaches the forge.
     fn reach_forge(&self, machine: &str) {
-        let address = self.forge.url().replace("http://", "");
+        let Some(forge) = &self.forge else { return };
+        let address = forge.url().replace("http://", "");
         super::pull_requests::forward(
             self.network()
                 .within(machine, || std::net::TcpListener::bind(&address))
@@ -207,6 +242,7 @@ impl Machines {
         network.join(&machine.name);
         // A host that is cut off from the cluster still reaches its provider.
         network.within(&machine.name, || self.stub.listen_here()).expect("serve in a host's network");
+        network.within(&machine.name, || self.receiver.listen_here(&machine.name));
         let data = machine.disk.path().join(&machine.name);
         self.farm.agents.push(Agent { name: machine.name.clone(), data, process: None });
         self.reach_forge(&machine.name);
@@ -234,9 +270,11 @@ impl Machines {
         command.args(["-c", MACHINE, "machine"]).arg(disk.path()).arg(self.farm.root());
         command.arg(self.farm.binaries().agent()).args(["run", "--data-dir"]).arg(self.farm.path(name));
         // The pool's machines have no coding agent, so the people's sessions stay where the faults are.
-        let programs = if slot < SLOTS { self.witness.directory.as_path() } else { disk.path() };
+        let programs =
+            if slot < self.layout.hosts() { self.witness.directory.as_path() } else { disk.path() };
         command.env("PATH", format!("{}:/usr/local/bin:/usr/bin:/bin", programs.display()));
         command.env("STRATAVORE_AGENT__SANDBOX_PATHS", self.witness.sandbox_paths());
+        command.env("STRATAVORE_AGENT__EGRESS_PRIVATE", &self.receiver.server.address);
         command.env("STRATAVORE_AGENT__PROGRAMS", "git").envs(clock.environment());
         let log = self.farm.path(&format!("logs/{name}.log"));
         self.farm.agents[*at].process = Some(Spawned::start(name, &mut command, &log));

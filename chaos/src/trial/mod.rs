@@ -1,13 +1,14 @@
 //! `make chaos`: scripted sessions on the real programs under seeded faults, judged from outside. See docs/internals/chaos.md.
 //!
-//! `schedule` plans the faults and `faults` plays them on the `machines`, while each `person` sends messages. What they see
-//! becomes `evidence`, which the `judge` reads and the `page` sums up.
+//! `schedule` plans the faults and `faults` plays them on the `machines`, while each `person` sends messages and tasks
+//! report their `steps`. What they see becomes `evidence`, which the `judge` reads and the `page` sums up. `measures` has other plans.
 
 mod conversation;
 mod evidence;
 mod faults;
 mod judge;
 mod machines;
+mod measures;
 mod one_by_one;
 mod operator;
 mod page;
@@ -15,6 +16,7 @@ mod person;
 mod pool;
 mod pull_requests;
 mod schedule;
+mod steps;
 mod witness;
 mod workflows;
 mod world;
@@ -31,8 +33,10 @@ use clap::{Args, ValueEnum};
 
 use crate::binaries::Binaries;
 use crate::ran::run;
+use machines::Layout;
+use measures::Measure;
 use person::{PROJECT, Person};
-use schedule::{Fault, Kind, REST, Random, SLOTS};
+use schedule::{Fault, Kind, REST, Random};
 use world::{TICK, World};
 
 /// The seconds that a person waits between messages.
@@ -40,12 +44,15 @@ const PAUSE: RangeInclusive<u64> = 5..=35;
 /// The exit code when the trial could not be held. A broken promise gives 1.
 const NOT_HELD: u8 = 2;
 
-/// The project's one commit. Its `setup` makes a start on a new host long enough to be interrupted. In a sandbox it installs a
-/// directory that gets its name last, so that only Stratavore can leave it incomplete.
+/// The project's one commit, with the argument as its settings.
 const REPOSITORY: &str = r#"git config --global user.name Tester; git config --global user.email tester@example.invalid
-git init -qb main; echo 'workspace:
+git init -qb main; printf %s "$0" >.stratavore.yaml; git add .; git commit -qm first"#;
+
+/// This `setup` makes a start on a new host long enough to be interrupted. In a sandbox it installs a
+/// directory that gets its name last, so that only Stratavore can leave it incomplete.
+const SETUP: &str = r#"workspace:
   setup: sleep 3; test -z "$REGISTRY" || curl -fsS "$REGISTRY/package" || exit; test -z "$REGISTRY" || touch .git/downloaded; test -z "$IS_SANDBOX" || test -e ~/installed || { cd $(mktemp -dp ~ || echo /none) && seq 300 | split -l 1 && mv $PWD ~/installed; }
-' >.stratavore.yaml; git add .; git commit -qm first"#;
+"#;
 
 /// The first process of the trial's namespaces. It stays, to reap the orphans of killed hosts.
 const ENCLOSURE: &str =
@@ -74,6 +81,13 @@ pub struct Options {
     /// Play each fault by itself on a quiet cluster, and measure the recovery from it.
     #[arg(long)]
     one_by_one: bool,
+    /// Instead of overlapping faults, take these measurements with the default leases and holds.
+    #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["minutes", "sessions", "only", "one_by_one", "plant_loss"])]
+    measure: Vec<Measure>,
+    /// How many partitions are measured.
+    #[arg(long, value_name = "N", default_value_t = 50, requires = "measure", value_parser = clap::value_parser!(u8).range(1..))]
+    partitions: u8,
     /// Delete a file of one session without any fault, to see the trial fail.
     #[arg(long)]
     plant_loss: bool,
@@ -113,11 +127,10 @@ fn enclosed() -> Result<ExitCode, Refusal> {
     let refusal = |cause: String| {
         (
             cause,
-            "run it as root or where users may make namespaces, with util-linux, iproute2, git, bwrap and a C compiler",
+            "run it as root or where users may make namespaces, with util-linux, iproute2, git, curl, bwrap and a C compiler",
         )
     };
-    let tools =
-        "for tool in nsenter flock git bwrap cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
+    let tools = "for tool in nsenter flock git curl bwrap cc; do command -v $tool || { echo no $tool >&2; exit 1; }; done";
     let probe =
         unshare().args(["sh", "-c", tools]).output().map_err(|error| refusal(format!("setpriv: {error}")))?;
     if !probe.status.success() {
@@ -145,17 +158,22 @@ fn hold(options: &Options) -> Result<ExitCode, Refusal> {
     let directory =
         directory.map_err(|error| (error.to_string(), "set TMPDIR to a directory with room"))?.keep();
     let logs = directory.display();
-    eprintln!("Trial with seed {} for {} min. Follow it in {logs}/trial.log", options.seed, options.minutes);
+    eprintln!("Trial with seed {}. Follow it in {logs}/trial.log", options.seed);
 
-    let people: Vec<Person> = (0..options.sessions.into()).map(Person::new).collect();
+    let (layout, people): (_, Vec<Person>) = if options.measure.is_empty() {
+        (Layout::Faults, (0..options.sessions.into()).map(Person::new).collect())
+    } else {
+        (Layout::Measures { hosts: measures::hosts(options) }, Vec::new())
+    };
     let stories = people.iter().map(Person::empty_story).collect();
     let stopped = || {
         (format!("it stopped early; the logs are in {logs}"), "read the message above, and trial.log there")
     };
-    let world =
-        catch_unwind(|| World::create(&programs, &agent, stories, &directory)).map_err(|_| stopped())?;
+    let world = catch_unwind(|| World::create(&programs, &agent, stories, layout, &directory))
+        .map_err(|_| stopped())?;
     let was_held = guarded(&world, || watched(&world, || play(&world, &people, options))).flatten().is_some();
     world.hear_requests();
+    world.hear_steps();
     world.machines().shut_down(&directory);
     panics(&directory.join("logs")).into_iter().for_each(|panic| world.mishap(panic));
     let evidence = world.evidence().clone();
@@ -190,6 +208,7 @@ fn watched(world: &World, work: impl FnOnce() -> Option<()>) -> Option<()> {
     };
     let look_at_model_and_nodes = || {
         world.hear_requests();
+        world.hear_steps();
         let ended = world.machines().revive_nodes();
         ended.iter().for_each(|what| world.note(what));
         world.evidence().exits.extend(ended.into_iter().map(|what| (world.now(), what)));
@@ -206,15 +225,22 @@ fn watched(world: &World, work: impl FnOnce() -> Option<()>) -> Option<()> {
 
 /// Returns nothing if the cluster could not be set up.
 fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
-    let kinds = if options.only.is_empty() { Kind::value_variants() } else { &options.only };
-    let length = Duration::from_secs(60 * options.minutes);
-    let faults = schedule::plan(options.seed, length, kinds);
+    let layout = world.machines().layout;
     world.grow()?;
-    (0..SLOTS).try_for_each(|slot| world.add_host(slot))?;
+    (0..layout.hosts()).try_for_each(|slot| world.add_host(slot))?;
     world.await_hosts()?;
     world.check_sandboxes()?;
     let mut laptop = world.machines().farm.command(Path::new("sh"));
-    run(laptop.args(["-ec", REPOSITORY])).ok();
+    run(laptop.args(["-ec", REPOSITORY, if layout == Layout::Faults { SETUP } else { "" }])).ok();
+    world.add_step_project();
+    if layout != Layout::Faults {
+        // No fault outlasts the patience of a wait.
+        world.calm.store(true, Ordering::Relaxed);
+        return measures::play(world, options);
+    }
+    let kinds = if options.only.is_empty() { Kind::value_variants() } else { &options.only };
+    let length = Duration::from_secs(60 * options.minutes);
+    let faults = schedule::plan(options.seed, length, kinds);
     world.cli(&["new", PROJECT, "--path", ".", "--max-runners", "200"]).ok();
     world.cli(&["new", workflows::PROJECT, "--path", ".", "--max-runners", "200"]).ok();
     world.add_pool();
@@ -239,6 +265,7 @@ fn play(world: &World, people: &[Person], options: &Options) -> Option<()> {
             let random = Random(seeds.next());
             scope.spawn(move || guarded(world, || talk(world, person, random)));
         }
+        scope.spawn(|| guarded(world, || steps::run_until_calm(world)));
         scope.spawn(|| guarded(world, || workflows::run_until_calm(world)));
         scope.spawn(|| guarded(world, || pull_requests::run_until_calm(world, &repo)));
         guarded(world, || play_faults(world, people, &faults, length));

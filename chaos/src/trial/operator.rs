@@ -99,19 +99,33 @@ impl World {
         self.machines().hosts[slot].name.clone()
     }
 
+    /// By slot, without those of the pool.
+    pub(super) fn host_names(&self) -> Vec<String> {
+        let machines = self.machines();
+        machines.hosts.iter().take(machines.layout.hosts()).map(|host| host.name.clone()).collect()
+    }
+
     pub(super) fn await_hosts(&self) -> Option<()> {
         self.insist("connecting all hosts", || {
             let hosts = self.list(&["hosts"]);
             let is_ready = |name: String| {
                 hosts.iter().any(|host: &Value| host["name"] == *name && host["state"] == "ready")
             };
-            (0..SLOTS).all(|slot| is_ready(self.host_name(slot))).then_some(())
+            self.host_names().into_iter().all(is_ready).then_some(())
+        })
+    }
+
+    /// The first host of a cluster sets no deadlines until it has heard of a second.
+    pub(super) fn await_deadlines(&self) -> Option<()> {
+        self.insist("giving all hosts deadlines", || {
+            let hosts = self.list(&["hosts"]);
+            (!hosts.is_empty() && hosts.iter().all(|host| host["lease"] == "bounded")).then_some(())
         })
     }
 
     /// A session that goes on calling itself unsaved would hold up the next drain of its host.
     pub(super) fn await_stored(&self) {
-        let hosts = Vec::from_iter((0..SLOTS).map(|slot| self.host_name(slot)));
+        let hosts = self.host_names();
         let is_unsaved = |row: &Value| {
             hosts.iter().any(|host| row["host"] == **host)
                 && row["problem"].as_str().is_some_and(|text| text.starts_with("not stored"))

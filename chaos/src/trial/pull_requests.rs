@@ -33,7 +33,7 @@ pub(super) fn forward(listener: TcpListener) {
 }
 
 pub(super) fn connect(world: &World) -> Repo {
-    let forge: TestForge = world.machines().forge.clone();
+    let forge: TestForge = world.machines().forge.clone().expect("a trial with a forge");
     let repo = forge.create_repo(PROJECT, &[("README", "A trial.\n")]);
     world.cli(&["new", PROJECT, "--repo", &repo.git_url()]).ok();
     let machines = world.machines();

@@ -15,6 +15,10 @@ const GAP: RangeInclusive<u64> = 2..=7;
 pub(super) const REST: Duration = Duration::from_secs(3);
 /// The seconds between the backup and the loss of all nodes.
 const BACKUP_AGE: u64 = 25;
+/// The seconds that a partition lasts.
+pub(super) const PARTITION: RangeInclusive<u64> = 20..=120;
+/// No fault takes more than a fifth of a trial, or these seconds if that is more.
+const LONGEST_IN_SHORT_TRIAL: u64 = 40;
 
 /// SplitMix64.
 #[derive(Clone, Debug)]
@@ -45,6 +49,7 @@ pub(super) enum Kind {
     FreezeNode,
     CutNode,
     PartNodes,
+    CutAllNodes,
     FillNode,
     FillStore,
     StepNodeClock,
@@ -54,6 +59,8 @@ pub(super) enum Kind {
     FreezeHost,
     PowerOffHost,
     CutHost,
+    MuteHost,
+    DeafenHost,
     FillHost,
     StepHostClock,
     ReplaceHost,
@@ -93,7 +100,38 @@ impl Kind {
     /// Whether a host may lose, through this fault, what it has not stored yet.
     pub(super) fn harms_a_host(self) -> bool {
         use Kind::*;
-        matches!(self, KillAgent | FreezeAgent | FreezeHost | PowerOffHost | CutHost | FillHost | ReplaceHost)
+        matches!(
+            self,
+            KillAgent
+                | FreezeAgent
+                | FreezeHost
+                | PowerOffHost
+                | CutHost
+                | MuteHost
+                | DeafenHost
+                | FillHost
+                | ReplaceHost
+        )
+    }
+
+    /// Whether it can stop a task, or keep its steps from being stored, on any host.
+    pub(super) fn reaches_every_host(self) -> bool {
+        use Kind::*;
+        matches!(
+            self,
+            KillNode
+                | KillAllNodes
+                | FreezeNode
+                | CutNode
+                | PartNodes
+                | CutAllNodes
+                | FillNode
+                | FillStore
+                | ReplaceNode
+                | Drain
+                | DrainAtStart
+                | Restore
+        )
     }
 
     /// How long it lasts, in seconds. Some outlast the hold of sessions, and some do not.
@@ -109,7 +147,9 @@ impl Kind {
             FillStore | FillHost | StepNodeClock | StepHostClock => 15..=20,
             KillAllNodes => 3..=25,
             ProviderOutage | RegistryOutage => 8..=25,
-            FreezeAgent | PowerOffHost | CutHost | ReplaceHost => 5..=40,
+            PowerOffHost | ReplaceHost => 5..=40,
+            FreezeAgent | CutHost => 5..=*PARTITION.end(),
+            CutAllNodes | MuteHost | DeafenHost => PARTITION,
         }
     }
 }
@@ -131,13 +171,14 @@ impl Fault {
         let (node, host) = (Claim::Node(self.slot), Claim::Host(self.slot));
         match self.kind {
             KillNode | FreezeNode | CutNode => vec![node],
-            KillAllNodes => (0..SLOTS).map(Claim::Node).collect(),
+            KillAllNodes | CutAllNodes => (0..SLOTS).map(Claim::Node).collect(),
             PartNodes => vec![node, Claim::Node((self.slot + 1) % SLOTS)],
             FillNode => vec![node, Claim::NodeDisks],
             FillStore => vec![Claim::NodeDisks],
             StepNodeClock => vec![Claim::NodeClocks],
             ReplaceNode => vec![node, Claim::NodeDisks, Claim::Members],
-            KillAgent | FreezeAgent | FreezeHost | PowerOffHost | CutHost | StepHostClock => vec![host],
+            KillAgent | FreezeAgent | FreezeHost | PowerOffHost | CutHost | MuteHost | DeafenHost
+            | StepHostClock => vec![host],
             FillHost => vec![Claim::HostDisk(self.slot)],
             ReplaceHost => vec![host, Claim::HostDisk(self.slot), Claim::Members],
             Move => vec![],
@@ -165,6 +206,7 @@ impl Fault {
 /// once in all.
 pub(super) fn plan(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Fault> {
     let mut random = Random(seed);
+    let longest = (length.as_secs() / 5).max(LONGEST_IN_SHORT_TRIAL);
     let cards: Vec<Kind> = kinds.iter().copied().filter(|kind| *kind != Kind::Restore).collect();
     let mut backup_at = kinds.contains(&Kind::Restore).then(|| length * (25 + random.below(25) as u32) / 100);
     let (mut faults, mut deck, mut now, mut restore_at) =
@@ -187,7 +229,8 @@ pub(super) fn plan(seed: u64, length: Duration, kinds: &[Kind]) -> Vec<Fault> {
         } else {
             deck.swap_remove(allowed[random.below(allowed.len())])
         };
-        let (lasts, slot) = (random.seconds(kind.length()), random.below(SLOTS));
+        let (least, most) = kind.length().into_inner();
+        let (lasts, slot) = (random.seconds(least..=most.min(longest)), random.below(SLOTS));
         let mut fault = Fault { kind, at: now, lasts, slot, seed: random.next() };
         while !fault.fits_beside(&Vec::from_iter(faults.iter().filter(|other| other.rested_at() > fault.at)))
         {
@@ -230,6 +273,16 @@ mod tests {
             let parts: Vec<_> = kinds.split(|kind| matches!(kind, Kind::Backup | Kind::Restore)).collect();
             assert_eq!((parts.len(), kinds[parts[0].len()]), (3, Kind::Backup), "{kinds:?}");
             assert!(!parts[1].contains(&Kind::ReplaceNode) && !parts[1].contains(&Kind::ReplaceHost));
+        }
+    }
+
+    #[test]
+    fn only_a_long_trial_has_long_partitions() {
+        for (minutes, expected) in [(2, 30..=40), (10, 100..=120)] {
+            let plans =
+                (0..20).flat_map(|seed| plan(seed, Duration::from_secs(60 * minutes), &[Kind::MuteHost]));
+            let longest = plans.map(|fault| fault.lasts.as_secs()).max().unwrap();
+            assert!(expected.contains(&longest), "{longest} s in {minutes} min");
         }
     }
 

@@ -13,7 +13,8 @@ use stratavore_stub::{Request, Stub};
 
 use super::conversation;
 use super::evidence::{Evidence, Heard, Story};
-use super::machines::Machines;
+use super::machines::{Layout, Machines};
+use super::steps::Receiver;
 use super::witness::Witness;
 use crate::binaries::Binaries;
 use crate::ran::{Ran, run};
@@ -50,6 +51,7 @@ pub(super) struct World {
     looked_at: Mutex<Duration>,
     /// The stub's log, and the part of a line that has been read.
     requests: Mutex<(BufReader<File>, Vec<u8>)>,
+    pub(super) receiver: Receiver,
     log: File,
     began: SystemTime,
     /// Set when a thread has panicked, so that the others give up.
@@ -63,7 +65,13 @@ pub(super) struct World {
 }
 
 impl World {
-    pub(super) fn create(programs: &Binaries, agent: &Path, sessions: Vec<Story>, directory: &Path) -> Self {
+    pub(super) fn create(
+        programs: &Binaries,
+        agent: &Path,
+        sessions: Vec<Story>,
+        layout: Layout,
+        directory: &Path,
+    ) -> Self {
         let create = |name| {
             File::options().append(true).create(true).open(directory.join(name)).expect("create a log")
         };
@@ -71,13 +79,24 @@ impl World {
         let requests = File::open(directory.join("requests.jsonl")).expect("open the stub's log");
         let names = Vec::from_iter(sessions.iter().map(|story| story.name.as_str()));
         let witness = Witness::install(&directory.join("machines/bin"), agent, &names);
+        let began = SystemTime::now();
+        let receiver = Receiver::start(began);
         Self {
-            began: SystemTime::now(),
-            machines: Machines::start(programs, witness, stub, &directory.join("machines")).into(),
+            began,
+            machines: Machines::start(
+                programs,
+                witness,
+                stub,
+                receiver.clone(),
+                layout,
+                &directory.join("machines"),
+            )
+            .into(),
             evidence: Evidence { sessions, ..Evidence::default() }.into(),
             rows: Mutex::default(),
             looked_at: Mutex::default(),
             requests: (BufReader::new(requests), Vec::new()).into(),
+            receiver,
             log: create("trial.log"),
             abandoned: false.into(),
             calm: false.into(),

@@ -9,8 +9,8 @@ use stratavore_chaos::processes;
 use stratavore_chaos::spawned::Spawned;
 use stratavore_needs as needs;
 
-/// In two minutes this seed plays nineteen kinds of faults.
-const SEED: &str = "392";
+/// In two minutes this seed plays fifteen kinds of faults.
+const SEED: &str = "32477";
 
 #[test]
 fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
@@ -24,10 +24,12 @@ fn sessions_lose_nothing_without_a_word_in_two_minutes_of_overlapping_faults() {
     assert!(output.status.success(), "{page}{complaints}");
     assert!(page.contains("\n2 of the sessions worked in sandboxes."), "{page}");
     assert!(
-        !["\n0 workflows", " 0 pull requests", " 0 machines"].iter().any(|none| page.contains(none)),
+        !["\n0 workflows", " 0 pull requests", " 0 machines", " 0 steps"]
+            .iter()
+            .any(|none| page.contains(none)),
         "{page}"
     );
-    for fault in ["fill-store", "fill-host", "cut-host", "replace-node", "replace-host", "drain", "restore"] {
+    for fault in "fill-store fill-host cut-host mute-host cut-all-nodes freeze-agent replace-node replace-host drain restore".split(' ') {
         assert!(page.contains(&format!("\n{fault} ")), "no {fault} was played: {page}");
     }
 }

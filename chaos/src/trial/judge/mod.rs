@@ -1,5 +1,6 @@
 //! Asks of the evidence what a person would ask. It is pure, and knows nothing of how the product works.
 
+mod steps;
 #[cfg(test)]
 mod tests;
 
@@ -8,7 +9,9 @@ use std::time::Duration;
 
 use super::conversation::Entry;
 use super::evidence::{Evidence, Heard, Sent, Story};
+use super::measures::Measure;
 use super::schedule::Kind;
+pub(super) use steps::Moment;
 
 /// A fault may show its effect this long after it was undone.
 const AFTERMATH: Duration = Duration::from_secs(10);
@@ -28,6 +31,10 @@ pub(super) enum Promise {
     Workflows,
     Pools,
     PullRequests,
+    StepsOnce,
+    NamesSteps,
+    TasksEnd,
+    Target(Measure),
     Stands,
 }
 
@@ -42,16 +49,21 @@ pub(super) enum Excuse {
     AskedAgain,
     LostCommand,
     LostThreeHosts,
+    UnnamedStep,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Verdict {
     pub(super) broken: Vec<(Promise, String)>,
     pub(super) excused: Vec<Excuse>,
+    /// The repeated steps that a fault explains.
+    pub(super) repeats: Vec<Moment>,
 }
 
 pub(super) fn judge(evidence: &Evidence) -> Verdict {
-    let mut verdict = Verdict { broken: evidence.breaches.clone(), excused: evidence.excused.clone() };
+    let mut verdict =
+        Verdict { broken: evidence.breaches.clone(), excused: evidence.excused.clone(), repeats: Vec::new() };
+    steps::judge(evidence, &mut verdict);
     for story in &evidence.sessions {
         let mut case = Case { evidence, story, arrivals: story.arrivals(), verdict: &mut verdict };
         case.runs();
@@ -112,7 +124,7 @@ impl<'a> Case<'a> {
     /// Did two programs run at once? Was a turn repeated although no host was harmed?
     fn runs(&mut self) {
         if self.story.ran_beside_itself {
-            self.breaks(Promise::RunsOnce, "two of its programs were alive at the same time");
+            self.breaks(Promise::RunsOnce, "two of its programs ran at the same time");
         }
         let mut calls: Vec<_> = self.calls().into_values().collect();
         calls.sort();
