@@ -7,19 +7,15 @@ mod full_disks;
 mod hosts;
 mod limits;
 mod provider;
+mod restore;
 mod setup;
 
-use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde_json::Value;
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Lease, Plan};
-use stratavore_chaos::receivers::Webhook;
+use stratavore_chaos::receivers::{StepServer, Webhook};
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_settings::timer::Timer;
 
@@ -35,55 +31,9 @@ fn plan() -> Plan {
         .timer(Timer::FirstRetry, Duration::from_secs(1))
 }
 
-/// A web server that sandboxes can reach. It answers 200 unless a path has been given another status.
-#[derive(Clone)]
-struct Server {
-    address: String,
-    statuses: Arc<Mutex<BTreeMap<String, u16>>>,
-    requests: Arc<Mutex<Vec<String>>>,
-}
-
-impl Server {
-    fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.2:0").unwrap();
-        let server = Self {
-            address: listener.local_addr().unwrap().to_string(),
-            statuses: Arc::default(),
-            requests: Arc::default(),
-        };
-        let shared = server.clone();
-        std::thread::spawn(move || {
-            for mut stream in listener.incoming().flatten() {
-                let head = String::from_iter(
-                    BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty()),
-                );
-                let path = head.split(' ').nth(1).unwrap_or_default().trim_start_matches('/');
-                let status = shared.statuses.lock().get(path).copied().unwrap_or(200);
-                shared.requests.lock().push(path.into());
-                write!(stream, "HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").ok();
-            }
-        });
-        server
-    }
-
-    fn set(&self, path: &str, status: u16) {
-        self.statuses.lock().insert(path.into(), status);
-    }
-
-    /// A command that waits until the path is set to 200.
-    fn gate(&self, path: &str) -> String {
-        self.set(path, 404);
-        format!("until curl -sf {}/{path}; do sleep 0.5; done", self.address)
-    }
-
-    fn await_request(&self, path: &str) {
-        eventually_true(path, TIMEOUT, || self.requests.lock().iter().any(|seen| seen == path));
-    }
-}
-
 struct Night {
     farm: SessionFarm,
-    server: Server,
+    server: StepServer,
     webhook: Webhook,
 }
 
@@ -91,7 +41,7 @@ impl Night {
     /// `farm` has no hosts yet. `settings` are variables for them.
     fn start(mut farm: SessionFarm, hosts: usize, settings: &[(&str, &str)]) -> Self {
         stratavore_needs::require_programs(&["bwrap", "curl"]);
-        let server = Server::start();
+        let server = StepServer::start();
         let own = [
             ("STRATAVORE_AGENT__EGRESS_PRIVATE", server.address.as_str()),
             ("STRATAVORE_AGENT__BUSY_TASKS", "20"),
