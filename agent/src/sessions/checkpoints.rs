@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use stratavore_checkpoint::{Base, BaseRule, Checkpoint, Pack, Vault};
+use stratavore_checkpoint::{Base, BaseRule, Checkpoint, LargeFiles, Pack, Vault};
 use stratavore_journal::conversation;
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
@@ -303,7 +303,7 @@ impl SessionRun {
         if reason == CheckpointReason::End {
             Box::pin(self.settle_files()).await?;
         }
-        let checkpoint = Box::pin(self.save_checkpoint_locked(reason)).await?;
+        let checkpoint = Box::pin(self.save_checkpoint_locked(reason, LargeFiles::Store)).await?;
         if reason == CheckpointReason::End {
             Box::pin(self.record_added_preview()).await?;
         }
@@ -311,6 +311,13 @@ impl SessionRun {
             Box::pin(self.record_test_changes(checkpoint)).await?;
         }
         Ok(())
+    }
+
+    /// Like [`Self::save_checkpoint`] within a turn, but large changes wait for a later checkpoint.
+    pub(super) async fn save_small_changes(self: &Arc<Self>) -> Result<(), Error> {
+        let _own_files = Box::pin(self.exclude_base_trial(CheckpointReason::Work)).await?;
+        let _guard = self.checkpoint_lock.lock().await;
+        Box::pin(self.save_checkpoint_locked(CheckpointReason::Work, LargeFiles::Defer)).await.map(drop)
     }
 
     /// Takes a checkpoint at a user's request, and tells the cluster the outcome before it returns.
@@ -360,6 +367,7 @@ impl SessionRun {
     pub(super) async fn save_checkpoint_locked(
         self: &Arc<Self>,
         reason: CheckpointReason,
+        large_files: LargeFiles,
     ) -> Result<Checkpoint, Error> {
         let Earlier { turn, steps, has_permanent, newest_record, base, last, base_rule } =
             self.with_journal(move |_, journal| Ok(Earlier::of(journal, reason))).await?;
@@ -389,6 +397,7 @@ impl SessionRun {
             last: last.clone(),
             baseline: self.plan.work.terms.baseline.clone(),
             base_rule,
+            large_files,
             secrets: self.secrets(),
         };
         let on_read = |duration: Duration| {
@@ -413,10 +422,15 @@ impl SessionRun {
             record.checkpoint.unsaved > 0 && Some(record.at_ms) == self.plan.restored_checkpoint_ms
         });
         let needs_record = new_checkpoint.is_some()
+            || (reason == CheckpointReason::End && last.as_ref().is_some_and(|last| last.outdated > 0))
             || withholds_again
             || !newest_record.as_ref().is_some_and(is_already_recorded);
         let mut checkpoint =
             new_checkpoint.or(last).ok_or_else(|| Error::Failed("no checkpoint was made".into()))?;
+        // No later checkpoint will have what the last one lacks.
+        if reason == CheckpointReason::End && !keeps_last {
+            checkpoint.unsaved += std::mem::take(&mut checkpoint.outdated);
+        }
         // A checkpoint without a base would forget it.
         checkpoint.line.start_in.clone_from(&self.plan.start.subdirectory);
         // The first checkpoint must be permanent, because later ones build on it. It therefore gets the reason `Asked`, although no
@@ -517,7 +531,7 @@ impl SessionRun {
                 Ok(())
             })
             .await?;
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, LargeFiles::Store)).await?;
         }
         Ok(())
     }

@@ -22,6 +22,7 @@ mod exec;
 mod finished_tasks;
 mod forge;
 mod gateway;
+mod held_calls;
 mod images;
 mod journal;
 mod live_checks;
@@ -127,6 +128,7 @@ pub(crate) struct Sessions {
     /// The questions that coding agents ask people.
     pub(crate) inbox: questions::Inbox,
     mail_waiters: mail::Waiters,
+    held_calls: held_calls::Watcher,
     /// Reports what the sessions spend on model requests.
     meter: Meter,
     /// Lets a runner prove its identity when it calls the cluster through the host agent.
@@ -179,6 +181,7 @@ impl Sessions {
             pending_summaries: NoteQueue::default(),
             inbox: questions::Inbox::default(),
             mail_waiters: mail::Waiters::default(),
+            held_calls: held_calls::Watcher::default(),
             locks: Mutex::default(),
             active_runs: Mutex::default(),
             exec_secrets: Mutex::default(),

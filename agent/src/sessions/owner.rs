@@ -27,8 +27,8 @@ use stratavore_adapter::questions::{self, Answer, QuestionState};
 use stratavore_adapter::{Home, Kind, Status};
 use stratavore_checkpoint::{
     Baseline, CheckSettings, Checkpoint, CheckpointRequest, Comparison, Conflict, Destination, History,
-    MergePlan, Merged, NewCheckpoint, Pack, PackDir, RemoteBranch, Searches, Settings, SharedHistory, Sides,
-    TestChanges, Vault,
+    LargeFiles, MergePlan, Merged, NewCheckpoint, Pack, PackDir, RemoteBranch, Searches, Settings,
+    SharedHistory, Sides, TestChanges, Vault,
 };
 use stratavore_journal::Terms;
 use stratavore_settings::remove::force_remove_dir;
@@ -226,6 +226,7 @@ pub(super) struct CheckpointSource {
     pub(super) last: Option<Checkpoint>,
     pub(super) baseline: Option<Baseline>,
     pub(super) base_rule: Option<stratavore_checkpoint::BaseRule>,
+    pub(super) large_files: LargeFiles,
     /// A changed file is left out of the checkpoint if it contains one of these values.
     pub(super) secrets: Vec<String>,
 }
@@ -427,8 +428,18 @@ fn take(
     histories: Vec<History>,
     status_writer: StatusWriter,
 ) -> Result<(Option<NewCheckpoint>, Option<Duration>), Error> {
-    let CheckpointSource { vault, tree, is_in_place, agent, base, last, baseline, base_rule, secrets } =
-        &checkpoint_source;
+    let CheckpointSource {
+        vault,
+        tree,
+        is_in_place,
+        agent,
+        base,
+        last,
+        baseline,
+        base_rule,
+        large_files,
+        secrets,
+    } = &checkpoint_source;
     let agent_dir = agent.as_ref().map(|(_, dir)| dir.as_path());
     let agent_files = &agent.as_ref().map(|(kind, dir)| kind.files_to_checkpoint(dir)).unwrap_or_default();
     let (base, last) = (base.as_ref(), last.as_ref());
@@ -440,6 +451,7 @@ fn take(
         last,
         baseline: baseline.as_ref(),
         base_rule: base_rule.as_ref(),
+        large_files: *large_files,
         histories: &histories,
         secrets,
     };

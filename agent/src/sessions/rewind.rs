@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use stratavore_checkpoint::LargeFiles;
 use stratavore_journal::conversation::covers_turn;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, change};
 
@@ -82,7 +83,7 @@ impl SessionRun {
             )));
         }
         let (current, tree) = (
-            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind)).await?,
+            Box::pin(self.save_checkpoint_locked(CheckpointReason::BeforeRewind, LargeFiles::Store)).await?,
             self.work_tree().to_owned(),
         );
         // The flag `apart` in the summary tells the user that the store has files that are no longer part of the conversation:
@@ -99,7 +100,7 @@ impl SessionRun {
             )
             .await?;
         self.with_journal(move |_, journal| journal.append([change::Event::Rewound(turn).into()])).await?;
-        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked)).await?;
+        Box::pin(self.save_checkpoint_locked(CheckpointReason::Asked, LargeFiles::Store)).await?;
         self.report_summary().await;
         Ok(())
     }

@@ -10,6 +10,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use stratavore_adapter::mail::Handed;
 use stratavore_adapter::{Activity, Kind, Mode};
+use stratavore_checkpoint::LargeFiles;
 use stratavore_journal::{CheckpointReason, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
@@ -250,6 +251,8 @@ impl SessionRun {
     pub(super) async fn carry_out(self: &Arc<Self>, ended: &CancellationToken) -> bool {
         let (mut jobs, mut connection) = (FuturesUnordered::new(), self.sessions.node_connection.subscribe());
         let mut problem = String::new();
+        let held = Arc::new(Notify::new());
+        let _watch = self.watch_gate(&held);
         loop {
             let now_ms = self.now_ms();
             let (actions, wake_at_ms) = {
@@ -272,6 +275,7 @@ impl SessionRun {
             tokio::select! {
                 Some(done) = jobs.next() => self.observe(done),
                 () = self.observed.notified() => {}
+                () = held.notified() => self.observe(Event::CallHeld),
                 Ok(()) = connection.changed() => self.observe(Event::Reconnected),
                 () = tokio::time::sleep(Duration::from_millis(wake_at_ms - now_ms)) => {}
             }
@@ -285,7 +289,9 @@ impl SessionRun {
             Action::Permit(permit) => self.session_dir.publish_permit(permit).await?,
             // These two tell the core their outcome themselves.
             Action::Upload => drop(self.upload_journal().await),
-            Action::Checkpoint { reason, resends } => Box::pin(self.store(reason, resends)).await,
+            Action::Checkpoint { reason, large_files, resends } => {
+                Box::pin(self.store(reason, large_files, resends)).await
+            }
             Action::Report => {
                 if self.summary().closed && self.plan.ended_ms == 0 {
                     self.record_token_counts().await.ok();
@@ -499,10 +505,18 @@ impl SessionRun {
     }
 
     /// Stores the tree, and the notes that the coding agent keeps across conversations.
-    async fn store(self: &Arc<Self>, reason: Option<CheckpointReason>, resends: bool) {
+    async fn store(
+        self: &Arc<Self>,
+        reason: Option<CheckpointReason>,
+        large_files: LargeFiles,
+        resends: bool,
+    ) {
         let mut stored = if resends { Box::pin(self.upload_missing()).await } else { Ok(()) };
         if let Some(reason) = reason {
-            stored = stored.and(self.save_checkpoint(reason).await);
+            stored = stored.and(match large_files {
+                LargeFiles::Store => self.save_checkpoint(reason).await,
+                LargeFiles::Defer => self.save_small_changes().await,
+            });
             if self.plan.start.kind != Kind::Command && !self.plan.start.is_guarded {
                 stored = stored.and(
                     memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets()).await,

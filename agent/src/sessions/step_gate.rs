@@ -1,12 +1,15 @@
 //! The files through which a task learns which tool calls it may begin (rule S16 in docs/internals/protocol.md).
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use stratavore_adapter::gate::Permit;
+use stratavore_adapter::gate::{HELD_FOLDER, Permit};
 use stratavore_adapter::{Mode, Start};
 use stratavore_settings::timer::Timer;
+use tokio::sync::Notify;
 
 use super::core::{Event, GateLook};
+use super::held_calls::Watch;
 use super::journal::Journal;
 use super::{Error, SessionDir, SessionRun, Sessions, run_blocking};
 use crate::epoch::RunnerKey;
@@ -54,6 +57,16 @@ impl SessionDir {
 }
 
 impl SessionRun {
+    /// Notifies `held` whenever a call begins to wait.
+    pub(super) fn watch_gate(&self, held: &Arc<Notify>) -> Option<Watch> {
+        if !has_gate(&self.plan.start) {
+            return None;
+        }
+        self.sessions
+            .held_calls
+            .watch(&self.session_dir.coding_agent_home().join(HELD_FOLDER), Arc::clone(held))
+    }
+
     /// This blocks.
     pub(super) fn look_at_gate(&self, journal: &Journal, has_ended: bool) -> Option<GateLook> {
         if !has_gate(&self.plan.start) {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use stratavore_checkpoint::{CheckpointRequest, Vault};
+use stratavore_checkpoint::{CheckpointRequest, LargeFiles, Vault};
 use stratavore_raft::fault::{self, DigestHandling};
 use stratavore_sim::{command, decisions, fuzz, hunt, million, pulls, spending, steady, store, workflows};
 
@@ -111,6 +111,7 @@ fn first_checkpoint(tree: &Path, vault: &Path) -> anyhow::Result<()> {
         last: None,
         baseline: None,
         base_rule: None,
+        large_files: LargeFiles::Store,
         histories: &[],
         secrets: &[],
     };

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use futures::StreamExt;
-use stratavore_checkpoint::{Checkpoint, CheckpointRequest, Pack, Progress, Vault};
+use stratavore_checkpoint::{Checkpoint, CheckpointRequest, LargeFiles, Pack, Progress, Vault};
 use stratavore_journal::progress::{Meter, Unit};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord};
@@ -145,6 +145,7 @@ pub(crate) async fn upload_first_checkpoint(
                 last: None,
                 baseline: None,
                 base_rule: None,
+                large_files: LargeFiles::Store,
                 histories: &histories,
                 // A checkpoint leaves out files that contain one of these secret values. None is known here.
                 secrets: &[],

@@ -18,10 +18,10 @@ use crate::{Kind, Result, files};
 
 const PERMIT_FILE: &str = "run/permit.json";
 /// Each waiting hook has a file here, with the id of its call.
-const HELD_FOLDER: &str = "run/held-calls";
+pub const HELD_FOLDER: &str = "run/held-calls";
 const HELD_CALLS_MAX: usize = 64;
 const ID_BYTES_MAX: u64 = 256;
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// A number of bytes for each transcript, by its path in the private home.
@@ -45,6 +45,8 @@ impl Kind {
 }
 
 pub fn publish(home: &Path, permit: &Permit) -> Result<()> {
+    // The host agent watches it.
+    files::make_folder(&home.join(HELD_FOLDER)).ok();
     let written = files::write_atomically(home, PERMIT_FILE, json!(permit).to_string().as_bytes(), 0o600);
     // On a full disk, the old permit would hold back the very call that could make room.
     written.inspect_err(|_| drop(fs::remove_file(home.join(PERMIT_FILE))))

@@ -76,6 +76,11 @@ impl<'a> Hasher<'a> {
         self.store.write(HASH_CACHE, &self.new_cache)
     }
 
+    /// Whether the file is unchanged since an earlier checkpoint read it. Ask before [`Self::store_files`].
+    pub(crate) fn knows(&self, file: &DiskEntry) -> bool {
+        file.stamp.is_some_and(|stamp| self.cached_ids.contains_key(&stamp))
+    }
+
     fn add_to_cache(&mut self, key: Option<u64>, id: &str) {
         if let Some(key) = key.filter(|_| id.len() == self.store.format.id_hex_digits()) {
             self.new_cache.extend_from_slice(&key.to_le_bytes());

@@ -13,8 +13,9 @@ pub(crate) enum LeftOutReason {
     InLayer,
     PrivateEdit,
     BrokenRepository,
-    SecretInReflog,
     BeingWritten,
+    Deferred,
+    SecretInReflog,
     WorktreeOutside,
     InvalidSettings,
     EarlierPrivateEdit,
@@ -24,6 +25,16 @@ pub(crate) enum LeftOutReason {
 }
 
 impl LeftOutReason {
+    /// See [`crate::Checkpoint::unsaved`].
+    pub(crate) fn is_unsaved(self) -> bool {
+        self <= Self::BrokenRepository
+    }
+
+    /// See [`crate::Checkpoint::outdated`].
+    pub(crate) fn is_outdated(self) -> bool {
+        matches!(self, Self::BeingWritten | Self::Deferred)
+    }
+
     /// The text that is shown in parentheses after the path.
     pub(crate) fn description(self) -> &'static str {
         match self {
@@ -35,7 +46,8 @@ impl LeftOutReason {
             Self::PrivateEdit => "git hides or filters it, so its edits stay in the project's directory",
             Self::EarlierPrivateEdit => "only an edit from before the session, which git hides or filters",
             Self::BrokenRepository => "no usable repository",
-            Self::BeingWritten => "written all the time, so its copy may be damaged",
+            Self::BeingWritten => "its newest version, which was being written",
+            Self::Deferred => "its newest version, which is large and was not stored yet",
             Self::WorktreeOutside => "a worktree outside the tree: only its commits are saved",
             Self::InvalidSettings => "invalid, so no ignored files are saved",
             Self::RepositoryAboveTree => "the repository is in a parent directory",

@@ -47,6 +47,7 @@ mod manifest;
 mod merge;
 mod mirror;
 mod new_commits;
+mod outdated;
 mod outer_rules;
 mod pack;
 mod parallel;
@@ -186,11 +187,24 @@ pub struct Checkpoint {
     pub left_out: Vec<String>,
     /// How many paths, commits and stashes were left out although git does not ignore them. If this is not 0, deleting the work tree loses work.
     pub unsaved: u32,
+    /// How many files and databases it has in an earlier version than the rest, or not at all, because they are large or busy. They follow
+    /// the unsaved paths in `left_out`.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub outdated: u32,
     /// The data that the next checkpoint of the session inherits.
     pub line: Lineage,
 }
 
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
+}
+
 impl Checkpoint {
+    /// The lines of `left_out` that [`Self::outdated`] counts.
+    pub fn outdated_lines(&self) -> impl Iterator<Item = &str> {
+        self.left_out.iter().skip(self.unsaved as usize).take(self.outdated as usize).map(String::as_str)
+    }
+
     /// See [`WorkLocation::worktree`].
     #[must_use]
     pub fn worktree(&self) -> Option<&str> {
@@ -244,6 +258,15 @@ impl Lineage {
     }
 }
 
+/// What a checkpoint does about files and databases of a megabyte or more that have changed since the last one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LargeFiles {
+    #[default]
+    Store,
+    /// They keep their last version, and count as [`Checkpoint::outdated`]. A checkpoint without a base stores them anyway.
+    Defer,
+}
+
 /// The arguments of [`Vault::take`].
 #[derive(Clone, Copy)]
 pub struct CheckpointRequest<'a> {
@@ -261,6 +284,7 @@ pub struct CheckpointRequest<'a> {
     pub baseline: Option<&'a Baseline>,
     /// Decides [`Lineage::base`]. Without it, that stays as it is.
     pub base_rule: Option<&'a BaseRule>,
+    pub large_files: LargeFiles,
     /// The shared packs that the project already has.
     pub histories: &'a [History],
     /// An uncommitted file, a new commit or a new stash that contains one of these values is left out. Values that are committed or shorter than 8 bytes are ignored.

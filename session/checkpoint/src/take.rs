@@ -29,7 +29,7 @@ use crate::survey::{DiskEntry, LeftOutReason, Listing, Survey};
 use crate::vault::remove_debris;
 use crate::{
     Checkpoint, CheckpointRequest, FILE_BYTES_MAX, History, NewCheckpoint, Progress, ReachableObjects, Vault,
-    WorkLocation, databases, personal,
+    WorkLocation, outdated, personal,
 };
 
 /// The maximum number of lines in the summary of paths that were left out of a checkpoint.
@@ -201,8 +201,8 @@ fn take_without(
     if let Some(last) = request.last.filter(|last| request.base.is_some() && last.commit == checkpoint.commit)
     {
         // What is left out does not change the commit, but must still be named.
-        let Checkpoint { left_out, unsaved, .. } = checkpoint;
-        let mut checkpoint = Checkpoint { left_out, unsaved, ..last.clone() };
+        let Checkpoint { left_out, unsaved, outdated, .. } = checkpoint;
+        let mut checkpoint = Checkpoint { left_out, unsaved, outdated, ..last.clone() };
         checkpoint.line.location = location;
         follow_base(store, request, &states, &mut checkpoint);
         if checkpoint.line.base != last.line.base {
@@ -454,20 +454,20 @@ fn write_folder(store: &Store, name: &str, listing: &mut Listing) -> Result<Entr
 fn create_commit(
     store: &Store,
     request: &CheckpointRequest<'_>,
-    survey: Survey,
+    mut survey: Survey,
     replaced: Vec<DiskEntry>,
     mut commit_entries: Vec<Entry>,
     mut hasher: Hasher<'_>,
     secrets: &Secrets,
 ) -> Result<(Checkpoint, Vec<RepositoryState>)> {
-    let mut work_listing = survey.listing;
     hasher.repositories.extend(
         survey.repositories.iter().map(|(repository, state)| (repository.clone(), state.prefix.0.clone())),
     );
     let agent_paths =
         request.agent_files.iter().filter(|_| request.agent_dir.is_some()).map(PathBuf::as_path);
     let mut agent_listing = Listing::scan(request.agent_dir.unwrap_or(request.tree), agent_paths);
-    databases::store_files(&mut hasher, &mut work_listing, &store.scratch)?;
+    outdated::store_files(store, request, &mut hasher, &mut survey, &replaced)?;
+    let mut work_listing = survey.listing;
     let mut encrypted = BTreeSet::new();
     if request.agent_dir.is_some() {
         encrypted.extend(replaced.iter().map(|file| ByteString(file.path.clone())));
@@ -484,7 +484,7 @@ fn create_commit(
     hasher.store_files(&mut agent_listing, FILE_BYTES_MAX)?;
     // Leaving something out loses work for the variants of `LeftOutReason` up to and including `BrokenRepository`, for example if
     // a file holds a secret or is too large. The paths among these are *withheld*.
-    let unsaved = work_listing.left_out.iter().filter(|(why, _)| *why <= LeftOutReason::BrokenRepository);
+    let unsaved = work_listing.left_out.iter().filter(|(why, _)| why.is_unsaved());
     let withheld = unsaved.clone().filter(|(why, _)| *why != LeftOutReason::SecretInHistory);
     let unsaved = unsaved.count() as u32;
     let mut manifest = Manifest {
@@ -528,6 +528,7 @@ fn create_commit(
         tree: tree.id,
         left_out: summarize_left_out(&work_listing.left_out),
         unsaved,
+        outdated: work_listing.left_out.iter().filter(|(why, _)| why.is_outdated()).count() as u32,
         line: crate::Lineage { within: survey.within, ..crate::Lineage::default() },
         ..Checkpoint::default()
     };

@@ -3,6 +3,7 @@
 use stratavore_adapter::Mode;
 use stratavore_adapter::gate::Permit;
 use stratavore_adapter::mail::Asking;
+use stratavore_checkpoint::LargeFiles;
 use stratavore_journal::CheckpointReason;
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::{Exit, MailCall, SessionStart, SessionSummary};
@@ -82,6 +83,7 @@ pub enum Action {
     /// Store the tree. With `resends`, first send whatever else the store lacks (rule S6).
     Checkpoint {
         reason: Option<CheckpointReason>,
+        large_files: LargeFiles,
         resends: bool,
     },
     /// Send [`super::Run::take_report`] to the cluster.
@@ -124,6 +126,8 @@ pub enum Event {
     /// A move waits for the end of the turn, so the waiting messages stay in the cluster until `TurnsReleased`.
     TurnsHeld,
     TurnsReleased,
+    /// A tool call has begun to wait for a permit.
+    CallHeld,
     /// The program will be stopped for a drain, so it must begin no more tool calls.
     Drained,
     /// The store has the tree from before a rewind.

@@ -127,6 +127,8 @@ pub struct JournalFacts {
     /// How many tool calls that can change files have finished, and how many of them the newest checkpoint has.
     pub(super) finished_steps: u64,
     pub(super) saved_steps: u64,
+    /// See [`Checkpoint::outdated`].
+    pub(super) has_outdated_files: bool,
     pub(super) has_running_call: bool,
     pub(super) in_turn: bool,
     pub(super) has_ended_turn: bool,
@@ -429,6 +431,7 @@ impl History {
             missing_in_task: self.lost_work.as_ref().unwrap_or(&self.messages.missing_for_good).clone(),
             finished_steps: self.reader.steps().count(),
             saved_steps: self.saved_steps.unwrap_or(0),
+            has_outdated_files: last.is_some_and(|record| record.checkpoint.outdated > 0),
             has_running_call: self.reader.steps().running().next().is_some(),
             checkpointed_turn: self.permanent_checkpoint.as_ref().map_or(0, |record| record.turn),
             in_turn: conversation.in_turn,

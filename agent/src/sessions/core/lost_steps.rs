@@ -19,6 +19,8 @@ pub(super) struct LostSteps<'a> {
     running: Vec<&'a str>,
     /// The session's own edits that the checkpoint leaves out, such as a file with a secret.
     withheld: Vec<&'a str>,
+    /// The large or busy files that the checkpoint has in an earlier version than the rest, or not at all.
+    outdated: Vec<&'a str>,
 }
 
 impl<'a> LostSteps<'a> {
@@ -36,13 +38,14 @@ impl<'a> LostSteps<'a> {
             finished: steps.after(saved).collect(),
             running: steps.running().collect(),
             withheld: withheld.map(String::as_str).collect(),
+            outdated: newest.outdated_lines().collect(),
         })
     }
 
     /// Whether the files may lack changes of a call that the conversation has. A call without a result may have finished, since the host
     /// stores the conversation a moment later.
     pub(super) fn has_loss(&self) -> bool {
-        self.count > 0 || !self.running.is_empty() || !self.withheld.is_empty()
+        self.count > 0 || !self.running.is_empty() || !self.withheld.is_empty() || !self.outdated.is_empty()
     }
 
     /// Continues a sentence about the files. It is for the user and the model.
@@ -57,13 +60,23 @@ impl<'a> LostSteps<'a> {
             count if count <= NAMED_MAX as u64 => format!(", which can affect {count} tool calls: {names}"),
             count => format!(", which can affect {count} tool calls, such as {names}"),
         };
-        match self.withheld.as_slice() {
-            [] => calls,
-            [only] => format!("{calls}; the checkpoint also leaves out {only}"),
+        let withheld = match self.withheld.as_slice() {
+            [] => String::new(),
+            [only] => format!("; the checkpoint also leaves out {only}"),
             [first, others @ ..] => {
-                format!("{calls}; the checkpoint also leaves out {first} and {} more", others.len())
+                format!("; the checkpoint also leaves out {first} and {} more", others.len())
             }
-        }
+        };
+        let paths = self.outdated.iter().map(|line| line.rsplit_once(" (").map_or(*line, |(path, _)| path));
+        let paths = Vec::from_iter(paths.take(NAMED_MAX)).join(", ");
+        let outdated = match self.outdated.len() {
+            0 => String::new(),
+            1..=NAMED_MAX => format!("; older than the other files, or missing: {paths}"),
+            count => {
+                format!("; older than the other files, or missing: {paths} and {} more", count - NAMED_MAX)
+            }
+        };
+        format!("{calls}{outdated}{withheld}")
     }
 
     /// What the model should do.
@@ -86,6 +99,12 @@ impl<'a> LostSteps<'a> {
             paragraphs.push(format!(
                 "These calls have no result, so the files may have none, some or all of their changes:{}",
                 list(&self.running)
+            ));
+        }
+        if !self.outdated.is_empty() {
+            paragraphs.push(format!(
+                "These files can lack the changes of earlier calls too, or be missing. Check them, and make them again if needed:{}",
+                list(&self.outdated)
             ));
         }
         paragraphs.push(AFTERMATH_TEXT.into());

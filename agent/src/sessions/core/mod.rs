@@ -18,6 +18,8 @@ pub mod check_runs;
 mod events;
 pub mod evidence;
 mod feedback;
+#[cfg(test)]
+mod file_tests;
 mod fresh;
 pub(super) mod gaps;
 mod history;

@@ -12,6 +12,8 @@ pub(super) fn without_progress(summary: &SessionSummary) -> SessionSummary {
     // The first checkpoint and the first changed file are news.
     summary.checkpoint = if summary.checkpoint.is_empty() { String::new() } else { "any".into() };
     summary.files_changed = summary.files_changed.min(1);
+    // Large files come and go here with each step.
+    summary.left_out.truncate(summary.withheld as usize);
     summary.change.iter_mut().for_each(|change| change.tree.clear());
     SessionSummary {
         input_tokens: 0,

@@ -4,11 +4,13 @@
 //! in it must survive the host agent, since a new one starts again from the journal.
 
 mod calls;
+mod files;
 
 use std::collections::BTreeMap;
 
 use stratavore_adapter::Mode;
 use stratavore_adapter::mail::Wants;
+use stratavore_checkpoint::LargeFiles;
 use stratavore_journal::{CheckpointReason, Ending};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::SessionSummary;
@@ -26,8 +28,6 @@ const LOOK_INTERVAL_MS: u64 = 200;
 /// the checkpoints within its turn wait this long. Whoever needs the newest files reads the journal.
 const PROGRESS_INTERVAL_MS: u64 = 15_000;
 const RETRY_DELAY_MS: u64 = 5000;
-/// While the program is idle, only background processes change the tree, so checkpoints are this much rarer.
-const IDLE_FACTOR: u64 = 20;
 /// The next host goes on after two minutes without a word from this one, so a longer upload is reported as a problem.
 const SLOW_CLOSE_MS: u64 = 60_000;
 /// How long the next turn waits for the transcript to show the end of the last one. A slash command may never appear there.
@@ -83,6 +83,8 @@ pub struct Run {
     attempted_steps: u64,
     pace: StepPace,
     gate: StepGate,
+    /// A call has begun to wait since the last look began.
+    has_new_held_call: bool,
     drained_at_ms: Option<u64>,
     must_resend: bool,
     is_checking: bool,
@@ -177,6 +179,7 @@ impl Run {
             Event::MemoryShort { force } => self.parks = Some(force),
             Event::TurnsHeld => self.turn_holds += 1,
             Event::TurnsReleased => self.turn_holds = self.turn_holds.saturating_sub(1),
+            Event::CallHeld => self.has_new_held_call = true,
             Event::Drained => self.drained_at_ms = self.drained_at_ms.or(Some(now_ms)),
             Event::Checking(is_checking) => self.is_checking = is_checking,
             Event::Rewound => self.settings.summary.apart = true,
@@ -232,6 +235,7 @@ impl Run {
         match job {
             Job::Mail => self.fetcher.finish_call(None),
             Job::AwaitMail => self.fetcher.is_empty = false,
+            Job::Checkpoint => self.pace.finish(self.journal.has_outdated_files, now_ms),
             Job::Permit if has_failed => self.gate.forget_published(),
             _ => {}
         }
@@ -364,6 +368,9 @@ impl Run {
     /// What to begin now. Each action but `Close` must be followed by [`Event::Done`].
     pub fn next_actions(&mut self, now_ms: u64) -> Vec<Action> {
         let mut actions = Vec::new();
+        if !self.is_under_way(Job::Look) && std::mem::take(&mut self.has_new_held_call) {
+            self.jobs.remove(&Job::Look);
+        }
         for job in [
             Job::Park,
             Job::Look,
@@ -419,8 +426,10 @@ impl Run {
             }),
             Job::Permit => self.next_permit(now_ms).map(Action::Permit),
             Job::Checkpoint => {
-                let (reason, resends) = (self.due_checkpoint(now_ms), std::mem::take(&mut self.must_resend));
-                (reason.is_some() || resends).then_some(Action::Checkpoint { reason, resends })
+                let (reason, large_files) = self.due_checkpoint(now_ms).unzip();
+                let (large_files, resends) =
+                    (large_files.unwrap_or_default(), std::mem::take(&mut self.must_resend));
+                (reason.is_some() || resends).then_some(Action::Checkpoint { reason, large_files, resends })
             }
             Job::Report => (self.has_looked && self.is_report_due(now_ms)).then_some(Action::Report),
             // The row says that the session works before it says that no message waits.
@@ -441,26 +450,6 @@ impl Run {
         }
     }
 
-    fn due_checkpoint(&mut self, now_ms: u64) -> Option<CheckpointReason> {
-        let (turns, (at_ms, turn)) = (self.journal.summary.turns, self.attempted);
-        let has_turn_ended = turns > self.journal.checkpointed_turn;
-        let is_idle = matches!(self.undisturbed, SessionState::Idle | SessionState::Failed)
-            && self.files_problem.is_empty();
-        let period_ms = self.settings.checkpoint_ms * if is_idle { IDLE_FACTOR } else { 1 };
-        let has_new_step = self.settings.checkpoints_steps
-            && self.journal.finished_steps > self.journal.saved_steps.max(self.attempted_steps);
-        let period_ms = match has_new_step {
-            true => period_ms.min(self.pace.period_ms(!self.files_problem.is_empty())),
-            false => period_ms,
-        };
-        if !(has_turn_ended && turns > turn) && now_ms < at_ms + period_ms {
-            return None;
-        }
-        self.attempted = (now_ms, turns);
-        self.attempted_steps = self.journal.finished_steps;
-        Some(if has_turn_ended { CheckpointReason::Turn } else { CheckpointReason::Work })
-    }
-
     /// The next step after the program's end. The next host waits for the report with which they end.
     fn last_step(&mut self, now_ms: u64) -> Option<Action> {
         let has_work =
@@ -478,7 +467,11 @@ impl Run {
                 Phase::WriteEnd => (Phase::StoreFiles, None),
                 Phase::StoreFiles => (
                     Phase::WriteStored,
-                    Some(Action::Checkpoint { reason: Some(CheckpointReason::End), resends: true }),
+                    Some(Action::Checkpoint {
+                        reason: Some(CheckpointReason::End),
+                        large_files: LargeFiles::Store,
+                        resends: true,
+                    }),
                 ),
                 Phase::WriteStored => {
                     let is_due = self.files_problem.is_empty() && !self.journal.are_files_stored;

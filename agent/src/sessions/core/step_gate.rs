@@ -25,6 +25,8 @@ pub(super) struct Storing {
     /// The store or the disk has refused the journal. The cluster is told, and keeps the session on this host (rule S12).
     pub(super) is_refused: bool,
     pub(super) unsaved_steps: u64,
+    /// Large files are changing, so no step may be unsaved when the next one begins.
+    pub(super) awaits_small_changes: bool,
     /// For how long a checkpoint of steps has been under way.
     pub(super) checkpoint_ms: Option<u64>,
 }
@@ -48,8 +50,9 @@ impl StepGate {
         } else if self.awaited.is_none() {
             self.awaited = Some(look.clone());
         }
-        let are_files_behind =
-            storing.unsaved_steps > 1 && storing.checkpoint_ms.is_some_and(|ms| ms > SLOW_CHECKPOINT_MS);
+        let is_slow = storing.checkpoint_ms.is_some_and(|ms| ms > SLOW_CHECKPOINT_MS);
+        let are_files_behind = (is_slow && storing.unsaved_steps > 1)
+            || (storing.awaits_small_changes && storing.unsaved_steps > 0);
         let permit = if storing.is_drained {
             Permit::None
         } else if !look.has_deadline || storing.is_refused {
@@ -122,6 +125,18 @@ mod tests {
             ("a large tree between two checkpoints", true, files(5, None), after(1)),
             ("one large step", true, files(1, Some(60_000)), after(1)),
             ("a second step behind it", true, files(2, Some(4000)), Permit::None),
+            (
+                "beside large files",
+                true,
+                Storing { awaits_small_changes: true, ..files(1, None) },
+                Permit::None,
+            ),
+            (
+                "only large files wait",
+                true,
+                Storing { awaits_small_changes: true, ..files(0, Some(60_000)) },
+                after(1),
+            ),
             (
                 "a runner that keeps running",
                 false,

@@ -1,6 +1,10 @@
-//! Spaces out the checkpoints that follow a coding agent's steps, so that reading a large tree takes a limited share of a processor.
+//! Spaces out the checkpoints that follow a coding agent's steps, so that reading a large tree takes a limited share of a processor, and
+//! storing large files a limited share of the time.
 
-/// The time from one checkpoint's start to the next is at least this many times the processor time of reading the files.
+use stratavore_checkpoint::LargeFiles;
+
+/// The time from one checkpoint's start to the next is at least this many times the processor time of reading the files. Likewise for
+/// the checkpoints of large files and the time that they last.
 const PERIOD_FACTOR: u64 = 6;
 const PERIOD_MS_MIN: u64 = 500;
 
@@ -9,13 +13,52 @@ const RETRY_PERIOD_MS: u64 = 5000;
 
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StepPace {
-    /// What the last checkpoints took, the newest first.
+    /// What the last checkpoints of steps took, the newest first.
     durations_ms: [u64; 2],
+    /// The checkpoint that is being taken, and since when.
+    under_way: Option<(LargeFiles, u64)>,
+    large_changes: LargeChanges,
+    large_files_due_at_ms: u64,
+}
+
+/// What the last checkpoint of a step has left for later.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum LargeChanges {
+    #[default]
+    None,
+    Waiting,
+    Attempted,
 }
 
 impl StepPace {
+    pub(super) const fn begin(&mut self, large_files: LargeFiles, now_ms: u64) {
+        self.under_way = Some((large_files, now_ms));
+    }
+
     pub(super) const fn record(&mut self, duration_ms: u64) {
-        self.durations_ms = [duration_ms, self.durations_ms[0]];
+        if matches!(self.under_way, Some((LargeFiles::Defer, _))) {
+            self.durations_ms = [duration_ms, self.durations_ms[0]];
+        }
+    }
+
+    pub(super) fn finish(&mut self, has_outdated_files: bool, now_ms: u64) {
+        match self.under_way.take() {
+            Some((LargeFiles::Defer, _)) if has_outdated_files => self.large_changes = LargeChanges::Waiting,
+            Some((LargeFiles::Defer, _)) => self.large_changes = LargeChanges::None,
+            Some((LargeFiles::Store, began_ms)) if self.large_changes == LargeChanges::Waiting => {
+                self.large_changes = LargeChanges::Attempted;
+                self.large_files_due_at_ms = began_ms + now_ms.saturating_sub(began_ms) * PERIOD_FACTOR;
+            }
+            Some((LargeFiles::Store, _)) | None => {}
+        }
+    }
+
+    pub(super) fn has_large_changes(self) -> bool {
+        self.large_changes != LargeChanges::None
+    }
+
+    pub(super) fn are_large_files_due(self, now_ms: u64) -> bool {
+        self.large_changes == LargeChanges::Waiting && now_ms >= self.large_files_due_at_ms
     }
 
     pub(super) fn period_ms(self, has_failed: bool) -> u64 {

@@ -32,7 +32,7 @@ fn call(history: &mut History, step: u64) {
     );
 }
 
-fn take_step(history: &mut History, step: u64) {
+pub(super) fn take_step(history: &mut History, step: u64) {
     call(history, step);
     write(history, "user", json!({"type": "tool_result", "tool_use_id": step.to_string(), "content": ""}));
 }
@@ -48,7 +48,7 @@ fn checkpoint(history: &mut History, why: CheckpointReason) {
 }
 
 /// Returns what the model is told.
-fn start_elsewhere(history: &mut History, epoch: u64) -> String {
+pub(super) fn start_elsewhere(history: &mut History, epoch: u64) -> String {
     start(history, epoch, Tree::Restored)
 }
 
@@ -77,14 +77,14 @@ fn start(history: &mut History, epoch: u64, tree: Tree) -> String {
     text
 }
 
-fn new_task() -> History {
+pub(super) fn new_task() -> History {
     let mut history = History::new(Kind::Claude);
     start_elsewhere(&mut history, 1);
     checkpoint(&mut history, CheckpointReason::Start);
     history
 }
 
-fn lost_work(history: &History) -> Option<String> {
+pub(super) fn lost_work(history: &History) -> Option<String> {
     let mut warnings = history.change_summary().unwrap().warnings.into_iter();
     warnings.find(|warning| warning.kind == WarningKind::LostWork).map(|warning| warning.text)
 }

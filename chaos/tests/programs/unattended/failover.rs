@@ -89,6 +89,32 @@ fn s13_many_steps_leave_one_pack_and_their_files_can_be_read_meanwhile() {
     assert_eq!(night.farm.beside("long", "cat flip last"), "1\n");
 }
 
+#[test]
+fn s13_a_large_file_holds_back_no_small_one_and_is_named_if_it_is_older() {
+    let mut night = Night::start(SessionFarm::start(plan(), 0), 2, &[]);
+    night.configure("");
+    night.farm.await_deadlines();
+    let steps = (1..=6).map(|step| {
+        format!("wait: 1 ;; run: echo {step} >big; head -c 20000000 /dev/urandom >>big; echo {step} >>small")
+    });
+    let script = format!("{} ;; run: {}", Vec::from_iter(steps).join(" ;; "), night.server.gate("last"));
+    night.farm.stub.teach("moved to another machine", "run: head -n 1 big >version; rm -f big ;; say: Done.");
+    night.run("task", "", &script);
+    night.server.await_request("last");
+    eventually_true("the stored call", TIMEOUT, || night.farm.said("task", "transcript", "tool").len() == 7);
+
+    let host = night.farm.host_of("task");
+    night.farm.destroy(host);
+    night.farm.cli_until_ok(&["hosts", "declare-dead", &format!("host-{host}"), "--yes"]);
+    night.result("task", "succeeded");
+    assert_eq!(night.farm.beside("task", "cat small"), "1\n2\n3\n4\n5\n6\n");
+    let is_older = night.farm.beside("task", "cat version") != "6\n";
+    let told = night.farm.request_with("moved to another machine");
+    let warnings = night.farm.session("task")["change"]["warnings"].to_string();
+    assert_eq!(told.contains("- big (its newest version"), is_older, "{told}");
+    assert_eq!(warnings.contains("older than the other files, or missing: big"), is_older, "{warnings}");
+}
+
 /// How many of the files in the sessions of a host match these tests of `find`.
 fn count_files(farm: &SessionFarm, host: usize, tests: &str) -> usize {
     let sessions = farm.agents[host].data.join("sessions");

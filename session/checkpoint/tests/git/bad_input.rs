@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_remount, unmount};
 use stratavore_checkpoint::{
-    Checkpoint, CheckpointRequest, Error, NewCheckpoint, Result, Vault, clone_work_tree,
+    Checkpoint, CheckpointRequest, Error, LargeFiles, NewCheckpoint, Result, Vault, clone_work_tree,
 };
 
 use crate::world::{SMALL, World, inner_home, pull_to};
@@ -89,6 +89,7 @@ fn first(home: &Path) -> Result<Option<NewCheckpoint>> {
         last: None,
         baseline: None,
         base_rule: None,
+        large_files: LargeFiles::Store,
         histories: &[],
         secrets: &[],
     };

@@ -10,6 +10,7 @@ mod large_clones;
 mod merge;
 mod mirror;
 mod oracle;
+mod outdated;
 mod overlaps;
 mod plain;
 mod publish;

@@ -1,6 +1,6 @@
 //! Tests that a tree is restored identically elsewhere, whatever state it is in.
 
-use stratavore_checkpoint::CheckpointRequest;
+use stratavore_checkpoint::{CheckpointRequest, LargeFiles};
 use stratavore_needs as needs;
 
 use crate::world::{SECRET, SMALL, World};
@@ -167,6 +167,7 @@ fn a_commit_during_a_checkpoint_leaves_files_index_and_head_consistent() {
         last,
         baseline: None,
         base_rule: None,
+        large_files: LargeFiles::Store,
         histories: &[],
         secrets: &[],
     };
@@ -189,6 +190,7 @@ fn take_with_secrets(world: &World, secrets: &[&str]) -> String {
         last: None,
         baseline: None,
         base_rule: None,
+        large_files: LargeFiles::Store,
         histories: &[],
         secrets: &Vec::from_iter(secrets.iter().map(ToString::to_string)),
     };
@@ -221,6 +223,7 @@ fn an_uploaded_file_with_a_secret_is_withheld_only_once_it_is_edited() {
         last: Some(&upload),
         baseline: None,
         base_rule: None,
+        large_files: LargeFiles::Store,
         histories: &[],
         secrets: &["uploaded-key".into()],
     };
@@ -236,31 +239,4 @@ fn a_cache_that_ignores_itself_does_not_come_back_empty() {
     assert_eq!(world.take("a").checkpoint.left_out, ["cache/ (ignored)", "kept/.gitignore (ignored)"]);
     world.restore("b");
     assert_eq!(world.sh("b", "echo *").trim(), "empty f kept");
-}
-
-#[test]
-fn a_database_that_is_being_written_is_sound_or_named() {
-    if needs::lacks(needs::python_module("sqlite3")) {
-        return;
-    }
-    let mut world = World::new("git init -q");
-    let writer = "import sqlite3,time,os\nd=sqlite3.connect('app.data',isolation_level=None)\n\
-        d.executescript('pragma journal_mode=wal; pragma synchronous=off; pragma wal_autocheckpoint=40; create table t(k integer primary key,v); create index i on t(v)')\n\
-        d.executemany('insert into t values(?,randomblob(900))',[(k,) for k in range(1500)]); open('../ready','w')\n\
-        while os.path.exists('../ready'): d.execute('replace into t values(abs(random())%1500,randomblob(900))'); time.sleep(0.02)";
-    std::fs::write(world.at("writer.py"), writer).unwrap();
-    world.sh("a", "timeout 300 python3 ../writer.py >/dev/null 2>&1 & until test -e ../ready; do kill -0 $!; sleep 0.05; done");
-    for round in 0..4 {
-        world.sh("a", &format!("echo {round} >round"));
-        let left_out = world.take("a").checkpoint.left_out;
-        println!("{left_out:?}");
-        if left_out.is_empty() {
-            world.restore(&format!("b{round}"));
-            let check = "python3 -c \"import sqlite3; print(*sqlite3.connect('app.data').execute('pragma integrity_check').fetchone())\"";
-            assert_eq!(world.sh(&format!("b{round}"), check), "ok");
-        }
-    }
-    world.sh("", "rm ready");
-    world.sh("a", "for _ in $(seq 600); do test -e app.data-wal || break; sleep 0.1; done; echo end >round");
-    assert_eq!(world.take("a").checkpoint.left_out, [""; 0]);
 }

@@ -7,8 +7,8 @@ use std::process::Command;
 
 use rustix::fs::inotify;
 use stratavore_checkpoint::{
-    Baseline, BranchName, Checkpoint, CheckpointRequest, History, NewCheckpoint, PackDir, PullOptions,
-    PulledBranch, Result, SharedHistory, Vault, Workbench,
+    Baseline, BranchName, Checkpoint, CheckpointRequest, History, LargeFiles, NewCheckpoint, PackDir,
+    PullOptions, PulledBranch, Result, SharedHistory, Vault, Workbench,
 };
 
 pub(crate) const SECRET: &str = "made-up-key-0123456789";
@@ -26,6 +26,7 @@ pub(crate) struct World {
     pub(crate) root: Option<Checkpoint>,
     /// The session works in the person's own directory.
     pub(crate) is_in_place: bool,
+    pub(crate) large_files: LargeFiles,
 }
 
 impl World {
@@ -41,6 +42,7 @@ impl World {
             baseline: None,
             root: None,
             is_in_place: false,
+            large_files: LargeFiles::Store,
         };
         let config = "[user]\nname=P\nemail=p@example.org\n[init]\ndefaultBranch=main\ntemplateDir=\n\
             [protocol]\nallow=always\n[gc]\nauto=0\n[maintenance]\nauto=false\n[uploadpack]\nallowFilter=true\n";
@@ -83,6 +85,7 @@ impl World {
             last,
             baseline: self.baseline.as_ref(),
             base_rule: None,
+            large_files: self.large_files,
             histories: &self.histories,
             secrets: &[SECRET.into(), "1".into()],
         };
@@ -111,6 +114,7 @@ impl World {
             last: None,
             baseline: None,
             base_rule: None,
+            large_files: LargeFiles::Store,
             histories: &self.histories,
             secrets: &[],
         };

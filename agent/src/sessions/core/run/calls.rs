@@ -38,6 +38,7 @@ impl Run {
             uploaded: self.uploaded,
             is_refused: !self.upload_problem.is_empty() || !self.disk_problem.is_empty(),
             unsaved_steps: self.journal.finished_steps.saturating_sub(self.journal.saved_steps),
+            awaits_small_changes: self.awaits_small_changes(),
             checkpoint_ms: is_storing_steps.then(|| now_ms.saturating_sub(self.attempted.0)),
         };
         self.gate.next_permit(self.look.gate.as_ref()?, storing)
