@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use stratavore_adapter::mail::Handed;
 use stratavore_adapter::{Activity, Kind, Mode};
 use stratavore_checkpoint::LargeFiles;
-use stratavore_journal::{CheckpointReason, Record, names, remote};
+use stratavore_journal::{CheckpointReason, Record, Stop, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{MailCall, RunnerState, SessionSummary};
@@ -333,7 +333,7 @@ impl SessionRun {
         let is_end = matches!(entry, Entry::End { .. });
         let records = journal.records_for(entry);
         if is_end && !records.is_empty() {
-            let stop = self.core.lock().describe_stop();
+            let stop = Stop { was_in_setup: !self.has_started(), ..self.core.lock().describe_stop() };
             let reports = self.sessions.meter.last_reports(&self.plan.runner, &self.summary());
             journal.queue([reports, Record::Stop(stop.into())]);
         }

@@ -58,6 +58,8 @@ pub struct MailStart {
     pub ids: Vec<String>,
     /// What the model must be told before the next message.
     pub notice: String,
+    /// The notice is about that message, so it cannot wait for a later one.
+    pub is_notice_urgent: bool,
     /// Lines that were typed into an earlier run and never sent, and messages that need a turn of their own.
     pub queued: Vec<Message>,
 }
@@ -182,9 +184,11 @@ impl Queue {
     }
 
     /// Takes the notice that [`Self::begin_turn`] could not put before `command`, unless the command would make the model forget it.
-    pub fn take_notice_for(&mut self, command: &str) -> Option<String> {
+    pub fn take_notice_for(&mut self, command: &str, mode: Mode) -> Option<String> {
         let forgets = matches!(command.split_whitespace().next(), Some("/clear" | "/compact"));
-        (!forgets && !self.start.notice.is_empty()).then(|| std::mem::take(&mut self.start.notice))
+        // A chat has later messages for the notice, and a task may have none.
+        let is_due = mode == Mode::Task || self.start.is_notice_urgent;
+        (is_due && !forgets && !self.start.notice.is_empty()).then(|| std::mem::take(&mut self.start.notice))
     }
 
     pub fn end_turn(&mut self) {

@@ -347,6 +347,9 @@ pub struct Stop {
     pub reason: String,
     /// The ids of the tool calls that were still waiting to begin.
     pub held_calls: Vec<String>,
+    /// The program had not been started yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub was_in_setup: bool,
 }
 
 impl Stop {
@@ -358,7 +361,7 @@ pub struct MessageRecord {
     pub id: String,
     pub text: String,
     pub source: MessageSource,
-    /// For a loss: what is missing, as people are told.
+    /// For a loss or a repetition: what people are told.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub about: String,
     /// Who has sent it, if that is known.

@@ -13,7 +13,7 @@ use stratavore_proto::v1::{SessionSummary, TaskReport};
 
 use super::chain::Chain;
 use super::interruption::{Interruption, InterruptionLog};
-use super::{ChangeLog, Messages};
+use super::{ChangeLog, Messages, repetition};
 
 #[derive(Debug, Clone)]
 pub struct History {
@@ -294,6 +294,9 @@ impl History {
             if self.reader.summary().own_id.is_some() && !self.is_last_turn_stored() {
                 self.lost_work = Some(message.about.clone());
             }
+        }
+        if repetition::is_notice(&message) && !message.about.is_empty() {
+            self.interruptions.add_remark(message.about.clone());
         }
         if message.text.starts_with(APPROVAL_MARK) {
             self.approved_plan = self.answer.text().map(String::from).or_else(|| self.approved_plan.take());

@@ -34,7 +34,7 @@ pub(super) struct InterruptionLog {
     earlier_count: usize,
 }
 
-fn describe_cause(run: &PreviousRun) -> &'static str {
+pub(super) fn describe_cause(run: &PreviousRun) -> &'static str {
     if run.stopped_within_turn.is_none() {
         return "its host stopped responding";
     }
@@ -110,12 +110,16 @@ impl Interruption {
 impl InterruptionLog {
     pub(super) fn add(&mut self, interruption: &Interruption) {
         for remark in interruption.remarks() {
-            if self.newest.len() == REMARKS_MAX {
-                self.newest.pop_front();
-                self.earlier_count += 1;
-            }
-            self.newest.push_back(remark);
+            self.add_remark(remark);
         }
+    }
+
+    pub(super) fn add_remark(&mut self, remark: String) {
+        if self.newest.len() == REMARKS_MAX {
+            self.newest.pop_front();
+            self.earlier_count += 1;
+        }
+        self.newest.push_back(remark);
     }
 
     pub(super) fn remarks(&self) -> Vec<String> {

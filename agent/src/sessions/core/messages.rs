@@ -26,7 +26,7 @@ pub struct Messages {
     /// How many ids `recent` has ever got.
     pub(super) recent_count: usize,
     /// Messages that the last run had for its program, and that the transcript lacks.
-    pub(super) unrecorded: Vec<String>,
+    pub(super) unrecorded: Vec<MessageRecord>,
     /// The newest notice of a loss.
     pub(super) missing: String,
     /// The newest notice of a loss that another turn cannot repair.
@@ -60,10 +60,9 @@ impl Messages {
     /// The cluster gives a new run its messages again, unless they were withdrawn. A person who resumes has seen what is missing.
     pub(super) fn begin_run(&mut self, is_new_runner: bool) {
         let given = self.pending.extract_if(.., |(record, _)| record.source == MessageSource::Sent);
-        // Nothing can stand before a slash command, and Stratavore's own words ask for no work.
-        let given = given
-            .filter(|(record, _)| !record.text.starts_with('/') && !record.text.starts_with(NOTICE_MARK));
-        self.unrecorded.extend(given.map(|(record, _)| record.id));
+        // Stratavore's own words ask for no work.
+        self.unrecorded
+            .extend(given.map(|(record, _)| record).filter(|record| !record.text.starts_with(NOTICE_MARK)));
         if is_new_runner && self.pending().all(|record| record.source != MessageSource::Loss) {
             self.missing.clear();
             self.missing_for_good.clear();

@@ -30,6 +30,7 @@ mod messages;
 pub mod opening;
 pub mod opinion;
 mod progress;
+mod repetition;
 pub(super) mod request;
 mod run;
 #[cfg(test)]

@@ -13,17 +13,13 @@ use stratavore_proto::v1::mail_call::Take;
 use super::lost_steps::{LostSteps, general_advice};
 use super::messages::FILE_LOSS_PREFIX;
 use super::verdict::CHECKS_FAILED;
-use super::{History, PreviousRun, fresh};
+use super::{History, PreviousRun, fresh, repetition};
 
 const MOVED_TEXT: &str = "Continue. The session was moved to another machine.";
 const INTERRUPTED_TEXT: &str = "Continue. The session was interrupted and has been started again.";
 const LACK_OF_MEMORY_TEXT: &str = " It was stopped because its machine ran short of memory.";
 const UNANSWERED_TEXT: &str = "You were waiting for an answer when the session was stopped. If the conversation says that the user \
     rejected or interrupted that request, the stop wrote that: nobody refused it. Ask again if you still need it.";
-const REPEATED_NOTE: &str =
-    "a message is given again, since the transcript lacks it; the model is told that it might have begun it";
-const REPEATED_TEXT: &str = "The user's next message might have reached you before: the session was stopped before this \
-    conversation recorded it. Check whether some or all of its work is done already, before you repeat anything.";
 const BACKGROUND_TEXT: &str = "The commands that you ran in the background were stopped with the session. Run again what you still need.";
 const RETRY_TEXT: &str = "Continue the task. It has failed, and has been started again with the files as you left them. End with your \
     whole report on the task.";
@@ -37,6 +33,8 @@ pub struct Circumstances {
     pub mode: Mode,
     /// Whether the program has a driver, which fetches messages itself.
     pub takes_messages: bool,
+    /// The program is a task's plain command, and not a coding agent.
+    pub runs_command: bool,
     /// The message of `launch` or `resume -m`.
     pub launch_message: Option<String>,
     pub prompt: Option<String>,
@@ -212,26 +210,6 @@ impl Circumstances {
         losses.filter(|loss| !history.messages.is_known(&loss.id)).collect()
     }
 
-    /// What person and model are told if a message comes again that the program might have worked on. On a full disk, a program
-    /// works without writing its transcript. `coming` are the ids of the messages that this run will get.
-    fn repetition(&self, history: &History, coming: &[&String]) -> Vec<Record> {
-        // The first prompt is recorded before the setup. Without any transcript, it is most likely the setup that was stopped.
-        let has_model = history.reader.summary().own_id.is_some();
-        let comes_again = |id: &String| coming.contains(&id) && (has_model || *id != self.runner);
-        let text = format!("{NOTICE_MARK}{REPEATED_TEXT}");
-        let messages = &history.messages;
-        if !messages.unrecorded.iter().any(comes_again)
-            || messages.pending().any(|record| record.text == text)
-        {
-            return Vec::new();
-        }
-        let (id, source) = (format!("repeated-{}", self.epoch), MessageSource::Hint);
-        vec![
-            note(REPEATED_NOTE.into()),
-            Record::Message(MessageRecord { id, text, source, about: String::new(), sender: None }),
-        ]
-    }
-
     /// What person and model are told about the tool calls that the end of the previous run has stopped.
     fn interruption(&self, history: &History) -> Vec<Record> {
         let Some(run) = &history.previous_run else { return Vec::new() };
@@ -280,7 +258,7 @@ impl Circumstances {
         let awaits_background = self.awaits_background(history);
         let coming: Vec<_> =
             given.iter().chain(&launch_message).map(|message| &message.id).chain(waiting).collect();
-        let repetition = self.repetition(history, &coming);
+        let repeated = repetition::records(self, history, &coming);
         let interruption = self.interruption(history);
         opening.write(history, [Record::Opened(true)].into_iter().chain(interruption));
         if self.launch_message.is_some()
@@ -323,7 +301,7 @@ impl Circumstances {
             let retry = self.retry(history);
             opening.write(history, hint.into_iter().chain(retry));
         }
-        opening.write(history, repetition);
+        opening.write(history, repeated);
         if is_fresh {
             self.introduce_fresh(&mut opening, history);
         }
@@ -477,6 +455,7 @@ impl Circumstances {
         // A driver can put a notice before a later message. Elsewhere it would take a turn of its own.
         if self.takes_messages {
             opening.mail.notice = join(&notices);
+            opening.mail.is_notice_urgent = history.messages.pending().any(repetition::is_notice);
         } else if !first.is_empty() {
             first.splice(0..0, notices);
         } else {

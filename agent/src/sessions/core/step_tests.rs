@@ -226,7 +226,8 @@ fn s15_a_call_that_was_cut_short_is_named_to_the_model_and_in_the_result_whateve
 
 #[test]
 fn s15_a_call_that_had_not_begun_is_corrected_for_the_model_and_a_finished_one_is_not_named() {
-    let drain = |held: &str| Stop { reason: Stop::DRAIN.into(), held_calls: vec![held.into()] };
+    let drain =
+        |held: &str| Stop { reason: Stop::DRAIN.into(), held_calls: vec![held.into()], ..Stop::default() };
     for (stop, was_asking, has_finished) in
         [(drain("1"), false, false), (drain(""), true, false), (drain(""), false, true)]
     {
@@ -291,7 +292,10 @@ fn s15_a_drain_lets_no_call_begin_and_waits_only_for_one_that_runs() {
         for (reason, recorded) in [("restarted", Stop::DRAIN), ("lease_expired", "lease_expired")] {
             let process = Process::Ended(Some(Exit { reason: reason.into(), ..Exit::default() }));
             run.observe(Event::Looked(Look { process, ..look.clone() }.into()), 6000);
-            assert_eq!(run.describe_stop(), Stop { reason: recorded.into(), held_calls: held_calls.clone() });
+            assert_eq!(
+                run.describe_stop(),
+                Stop { reason: recorded.into(), held_calls: held_calls.clone(), ..Stop::default() }
+            );
         }
     }
 }

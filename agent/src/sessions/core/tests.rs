@@ -4,7 +4,7 @@ use serde_json::json;
 use stratavore_adapter::mail::{Asking, Message};
 use stratavore_adapter::{Kind, Mode};
 use stratavore_journal::{
-    Begin, CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Totals, Verdict,
+    Begin, CheckpointReason, CheckpointRecord, Ending, MessageSource, Record, Stop, Totals, Verdict,
 };
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::Exit;
@@ -84,6 +84,69 @@ fn s11_a_message_that_the_program_might_have_begun_comes_again_with_a_warning_un
             };
             let notice = found.open(&mut history, Vec::new(), &waiting).mail.notice;
             assert_eq!(notice.matches("might have reached you before").count(), warnings, "{notice}");
+        }
+    }
+}
+
+#[test]
+fn s11_whatever_is_done_again_is_named_in_the_result_and_to_a_model_unless_the_setup_was_stopped() {
+    use MessageSource::{Sent, Typed};
+    let stopped = |was_in_setup| Some(Stop { was_in_setup, ..Stop::default() });
+    for (message, has_transcript, runs_command, what) in [
+        (Some((Sent, "deploy\nnow")), true, false, "the message `deploy` was sent again"),
+        (Some((Sent, "/deploy")), true, false, "the message `/deploy` was sent again"),
+        (Some((Typed, "deploy")), true, false, "the message `deploy` was sent again"),
+        (Some((Sent, "deploy")), false, false, "the message `deploy` was sent again"),
+        (None, false, false, "its prompt was sent again"),
+        (None, false, true, "its command was run again"),
+    ] {
+        for (stop, cause) in [
+            (None, Some("its host stopped responding")),
+            (stopped(false), Some("the session was stopped")),
+            (stopped(true), None),
+        ] {
+            let mut history = History::new(Kind::Claude);
+            start(&mut history, 1, |_| {});
+            if has_transcript {
+                say(&mut history, "user", "work");
+                say(&mut history, "assistant", "done");
+            }
+            if let Some((source, text)) = message {
+                let message = Message { id: "m".into(), text: text.into(), sender: None };
+                history
+                    .messages
+                    .records_of(&[message], source)
+                    .into_iter()
+                    .for_each(|record| history.apply(record));
+            }
+            if let Some(stop) = stop {
+                history.apply(Record::Stop(stop.into()));
+                end(&mut history, false, Ending::default());
+            }
+            history.begin_journal(2);
+            history.apply(Record::Begin(Box::default()));
+            let found = Circumstances {
+                epoch: 2,
+                takes_messages: !runs_command,
+                runs_command,
+                prompt: (!runs_command).then(|| "work".into()),
+                is_same_tree: true,
+                ..Circumstances::default()
+            };
+            // A host agent that restarts opens the run a second time.
+            for _ in 0..2 {
+                let mail = found.open(&mut history, Vec::new(), &["m".into()]).mail;
+                let is_told = cause.is_some() && !runs_command;
+                let warnings = mail.notice.matches("might have reached you before").count();
+                assert_eq!(
+                    (warnings, mail.is_notice_urgent),
+                    (usize::from(is_told), is_told),
+                    "{what}: {cause:?}"
+                );
+                let remark = cause
+                    .map(|cause| format!("{what}, because {cause}; its effects may have happened twice"));
+                assert_eq!(history.facts(1).task.interruptions, Vec::from_iter(remark));
+            }
         }
     }
 }

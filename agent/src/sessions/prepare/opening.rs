@@ -29,6 +29,10 @@ impl Preparation<'_> {
             epoch: self.plan.epoch,
             mode: start.mode,
             takes_messages: start.kind.has_driver(&start.command, start.mode),
+            runs_command: start.kind == Kind::Command
+                && self.plan.work.is_task
+                && !start.is_woken
+                && self.plan.preview.is_none(),
             launch_message: start.message.clone(),
             prompt: start.prompt(),
             known_exits: self.plan.known_exits.clone(),

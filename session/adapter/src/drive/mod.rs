@@ -374,8 +374,7 @@ impl Driver<'_> {
             let mut attached = images::load_all(&self.start.dir, &message);
             attached.retain(|image| self.dialogue.takes(image));
             let message = mail.queue.begin_turn(images::with_omissions(message, &attached));
-            // A chat has later messages for the notice, and a task may have none.
-            let notice = is_task.then(|| mail.queue.take_notice_for(&message)).flatten();
+            let notice = mail.queue.take_notice_for(&message, self.start.mode);
             notice.iter().chain([&message]).for_each(|text| print(self.start, TranscriptEntry::person(text)));
             (self.is_ready, self.has_sent_message, self.is_closing) =
                 (false, true, self.dialogue.takes_one_message());

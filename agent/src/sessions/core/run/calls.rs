@@ -55,6 +55,6 @@ impl Run {
             Process::Ended(Some(exit)) => exit.reason.clone(),
             _ => String::new(),
         };
-        Stop { reason, held_calls }
+        Stop { reason, held_calls, ..Stop::default() }
     }
 }
