@@ -16,6 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use stratavore_adapter::Kind;
 use stratavore_checkpoint::{Base, BaseRule, Checkpoint, LargeFiles, Pack, Vault};
 use stratavore_journal::conversation;
 use stratavore_journal::trees::Trees;
@@ -296,6 +297,31 @@ impl SessionRun {
         Trees { scope: &self.session_dir.session, project: &self.plan.project }
     }
 
+    /// Stores the tree, and the notes that the coding agent keeps across conversations.
+    pub(super) async fn store(
+        self: &Arc<Self>,
+        reason: Option<CheckpointReason>,
+        large_files: LargeFiles,
+        resends: bool,
+    ) {
+        let mut stored = if resends { Box::pin(self.upload_missing()).await } else { Ok(()) };
+        if let Some(reason) = reason {
+            stored = stored.and(match large_files {
+                LargeFiles::Store => self.save_checkpoint(reason).await,
+                LargeFiles::Defer => self.save_small_changes().await,
+            });
+            if self.plan.start.kind != Kind::Command && !self.plan.start.is_guarded {
+                stored = stored.and(
+                    super::memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets())
+                        .await,
+                );
+            }
+        }
+        if reason.is_some() || stored.is_err() {
+            self.observe(Event::Checkpointed(outcome_of(&stored)));
+        }
+    }
+
     /// Takes a checkpoint, and returns once a majority of the nodes have stored it.
     pub(super) async fn save_checkpoint(self: &Arc<Self>, reason: CheckpointReason) -> Result<(), Error> {
         let _own_files = Box::pin(self.exclude_base_trial(reason)).await?;
@@ -314,7 +340,7 @@ impl SessionRun {
     }
 
     /// Like [`Self::save_checkpoint`] within a turn, but large changes wait for a later checkpoint.
-    pub(super) async fn save_small_changes(self: &Arc<Self>) -> Result<(), Error> {
+    async fn save_small_changes(self: &Arc<Self>) -> Result<(), Error> {
         let _own_files = Box::pin(self.exclude_base_trial(CheckpointReason::Work)).await?;
         let _guard = self.checkpoint_lock.lock().await;
         Box::pin(self.save_checkpoint_locked(CheckpointReason::Work, LargeFiles::Defer)).await.map(drop)

@@ -10,8 +10,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use stratavore_adapter::mail::Handed;
 use stratavore_adapter::{Activity, Kind, Mode};
-use stratavore_checkpoint::LargeFiles;
-use stratavore_journal::{CheckpointReason, Record, Stop, names, remote};
+use stratavore_journal::{Record, Stop, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
 use stratavore_proto::v1::{MailCall, RunnerState, SessionSummary};
@@ -26,7 +25,7 @@ use super::journal::{Journal, redact, redact_record};
 use super::manage::runner_state;
 use super::secrets::SecretValues;
 use super::start_log::StartLog;
-use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, memory, pressure, run_blocking};
+use super::{Error, GatewayClient, RunPlan, SessionDir, Sessions, mail, pressure, run_blocking};
 use crate::isolation::exec_socket;
 use crate::isolation::sandbox::{self, RunDir};
 use crate::runner::Client;
@@ -502,30 +501,6 @@ impl SessionRun {
         *uploaded = if sent.is_ok() { length.max(*uploaded) } else { *uploaded };
         self.observe(Event::Uploaded(outcome_of(&sent).map(|()| length)));
         sent
-    }
-
-    /// Stores the tree, and the notes that the coding agent keeps across conversations.
-    async fn store(
-        self: &Arc<Self>,
-        reason: Option<CheckpointReason>,
-        large_files: LargeFiles,
-        resends: bool,
-    ) {
-        let mut stored = if resends { Box::pin(self.upload_missing()).await } else { Ok(()) };
-        if let Some(reason) = reason {
-            stored = stored.and(match large_files {
-                LargeFiles::Store => self.save_checkpoint(reason).await,
-                LargeFiles::Defer => self.save_small_changes().await,
-            });
-            if self.plan.start.kind != Kind::Command && !self.plan.start.is_guarded {
-                stored = stored.and(
-                    memory::publish(&self.gateway, &self.session_dir, &self.plan, &self.secrets()).await,
-                );
-            }
-        }
-        if reason.is_some() || stored.is_err() {
-            self.observe(Event::Checkpointed(outcome_of(&stored)));
-        }
     }
 
     /// Returns when the cluster has committed the current summary.
