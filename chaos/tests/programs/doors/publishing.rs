@@ -52,10 +52,10 @@ fn the_node_publishes_uncommitted_work_only_with_consent() {
         ("runners", from(json!({"scope": session("sent")["id"], "offset": 1})), "", ".env"),
         ("runners", after("sent"), "", ".env"),
         ("runners", after("waiting"), "", ".env"),
-        ("runners", in_directory, "", "/srv/web"),
+        ("runners", in_directory.clone(), "", "/srv/web"),
         ("projects/web/tasks", task, "", ".env"),
         ("tasks", json!({"launches": [first, after("first")]}), "/launches/1", ".env"),
-        ("schedules", json!({"launch": from(upload("queued")), "cron": "@yearly"}), "/launch", ".env"),
+        ("schedules", json!({"launch": in_directory, "cron": "@yearly"}), "/launch", "/srv/web"),
         ("sessions/waiting/publish", json!({}), "", ".env"),
         ("sessions/sent/publish", json!({}), "", ".env"),
     ];

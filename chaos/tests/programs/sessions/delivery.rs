@@ -4,7 +4,7 @@ use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::Plan;
 use stratavore_chaos::sessions::{CLAUDE, SessionFarm, TIMEOUT};
 
-use super::{IDLE, LEASE};
+use super::LEASE;
 use crate::roles::words;
 
 /// The test `fixed` passes if the file of that name says so.
@@ -38,9 +38,8 @@ fn a_session_in_the_projects_directory_does_not_store_a_hidden_edit() {
     ));
     farm.cli(&words("new web")).ok();
     let workdir = farm.path("checkout").display().to_string();
-    let flags =
-        ["launch", "web", "--detach", "--name", "here", "--workspace", "path", "--workdir", &workdir, "--"];
-    farm.cli(&[&flags[..], &IDLE].concat()).ok();
+    let flags = ["launch", "web", "--detach", "--name", "here", "--workspace", "path", "--workdir", &workdir];
+    farm.cli(&[&flags[..], &["--chat", "--"], &CLAUDE].concat()).ok();
     farm.await_session("here", "started", |session| {
         session["tree"].is_string() && session["state"] != "starting"
     });
