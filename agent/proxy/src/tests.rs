@@ -64,9 +64,9 @@ impl Host {
             listener,
             dir.clone(),
             |dir, name| match ["over", "frozen"].map(|file| dir.runner_dir(name).join(file).exists()) {
-                [true, _] => crate::Life::Over,
-                [_, true] => crate::Life::Frozen,
-                _ => crate::Life::Running,
+                [true, _] => Life::Over,
+                [_, true] => Life::Frozen,
+                _ => Life::Running,
             },
             CancellationToken::new(),
         ));

@@ -106,7 +106,7 @@ pub(super) async fn deliver(context: Arc<Context>, key: RunnerKey) {
 /// Converts the lease that a shim reported. A shim from a release without deadlines reports no lease; such a shim is treated as
 /// having the policy `keep`.
 pub(super) fn lease_from_wire(lease: Option<wire::Lease>) -> DeadlineAndPolicy {
-    let lease = lease.unwrap_or(wire::Lease { keep: true, ..Default::default() });
+    let lease = lease.unwrap_or_else(|| wire::Lease { keep: true, ..Default::default() });
     let policy = DisconnectPolicy { keep: lease.keep, hold_ms: lease.hold_ms };
     DeadlineAndPolicy { deadline: Deadline::from_wire(lease.deadline_ns), policy }
 }
