@@ -138,16 +138,13 @@ fn p14_an_orphan_with_a_deadline_is_not_fenced_while_nobody_knows_its_command() 
 
 #[test]
 fn a_key_that_the_journal_hides_is_kept_from_the_row_of_the_same_person() {
-    for (resumed_by, expected) in
-        [(None, "typed"), (Some(crate::Actor::System), crate::identity::secret::HIDDEN)]
-    {
+    for (resumed_by, expected) in [(None, "typed"), (Some(Actor::System), HIDDEN)] {
         let mut lab = Lab::new();
         let (runner, mut from_store) = restore_with_orphan(&mut lab);
         let mut row = SessionRecord { runner: None, resume_point: None, resumed_by, ..from_store.clone() };
         Arc::make_mut(&mut row.spec).env = vec![("KEY".into(), "typed".into())];
         adopt(&mut lab, &row);
-        Arc::make_mut(&mut from_store.spec).env =
-            vec![("KEY".into(), crate::identity::secret::HIDDEN.into())];
+        Arc::make_mut(&mut from_store.spec).env = vec![("KEY".into(), HIDDEN.into())];
         adopt(&mut lab, &from_store);
         assert_eq!(lab.state.runner(runner).unwrap().spec.env[0].1, expected);
     }
