@@ -14,11 +14,8 @@ use crate::sessions::{Error, images, mail, now_ms, run_blocking};
 impl Preparation<'_> {
     /// Fetches the messages that the run begins with, and lets the core decide how it begins.
     pub(super) async fn open(&mut self, journal: &mut Journal, is_same_tree: bool) -> Result<(), Error> {
-        let previous_part = self
-            .plan
-            .parts
-            .iter()
-            .find(|part| journal.previous_run.as_ref().is_some_and(|run| run.epoch == part.epoch));
+        let previous_epoch = journal.previous_run.as_ref().map(|run| run.epoch);
+        let previous_part = self.plan.parts.iter().find(|part| Some(part.epoch) == previous_epoch);
         let (session_dir, previous_part) = (self.session_dir.clone(), previous_part.copied());
         let has_late_lines =
             move || Ok(previous_part.map_or(Ok(false), |part| journal::has_late_lines(&session_dir, part))?);
@@ -29,10 +26,7 @@ impl Preparation<'_> {
             epoch: self.plan.epoch,
             mode: start.mode,
             takes_messages: start.kind.has_driver(&start.command, start.mode),
-            runs_command: start.kind == Kind::Command
-                && self.plan.work.is_task
-                && !start.is_woken
-                && self.plan.preview.is_none(),
+            runs_command: self.runs_command(),
             launch_message: start.message.clone(),
             prompt: start.prompt(),
             known_exits: self.plan.known_exits.clone(),
@@ -97,6 +91,14 @@ impl Preparation<'_> {
         }
         self.fetch_images(begins).await;
         self.session_dir.install_gate(&self.plan.start).await
+    }
+
+    fn runs_command(&self) -> bool {
+        let plan = &self.plan;
+        plan.start.kind == Kind::Command
+            && plan.work.is_task
+            && !plan.start.is_woken
+            && plan.preview.is_none()
     }
 
     /// Returns the messages that the run begins with, and the ids of those that still wait.
