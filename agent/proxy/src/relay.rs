@@ -335,12 +335,14 @@ impl Exchange {
         let mut overloads = 0;
         let mut was_at_usage_limit = false;
         loop {
-            self.wait_until_running().await?;
             let admitted =
                 if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
             self.is_waiting_for_admission.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
-                None => (self.build_request().body(self.body.clone()).send().await?, None),
+                None => {
+                    self.wait_until_running().await?;
+                    (self.build_request().body(self.body.clone()).send().await?, None)
+                }
                 Some(admitted) => match self.send(admitted).await? {
                     Some((response, entry)) => (response, Some(entry)),
                     None => continue,
@@ -400,6 +402,7 @@ impl Exchange {
     async fn wait_for_admission(&self, not_before: u64) -> Result<Admitted, Failure> {
         let (gate, began) = (self.gate(), Instant::now());
         loop {
+            self.wait_until_running().await?;
             let (pending, until) = (Arc::clone(&self.pending), gate.closed_until_ms().max(not_before));
             let (decision_sender, decision_receiver) = oneshot::channel();
             let sync_task = spawn_blocking(move || {

@@ -237,6 +237,8 @@ fn s8_the_request_of_a_frozen_runner_waits_for_its_thaw() {
     host.assert_request_waits();
     let frozen = host.dir.runner_dir("one").join("frozen");
     std::fs::write(&frozen, "").unwrap();
+    // An admission that has begun before the freeze finds no grant.
+    std::thread::sleep(Duration::from_secs(1));
     host.grant(1_000_000, u64::MAX, false);
     std::thread::sleep(Duration::from_secs(1));
     assert!(host.provider.accept().is_err());

@@ -31,7 +31,8 @@ impl World {
 
 #[cfg(test)]
 mod tests {
-    use crate::FaultKind::{CrashAll, Partition, PauseRunner, Restore};
+    use super::World;
+    use crate::FaultKind::{CrashAll, Election, Partition, PauseRunner};
     use crate::{Case, Mutant, play};
 
     #[test]
@@ -47,16 +48,27 @@ mod tests {
     }
 
     #[test]
-    fn p31_bugs_in_thawing_are_detected() {
-        for (mutant, rule, only) in [
-            (Mutant::AnyGrantThaws, "I1", vec![Partition, Restore]),
-            (Mutant::ThawIsLost, "I16", vec![Partition, CrashAll]),
-        ] {
-            let detects = |seed| {
-                let case = Case { only: only.clone(), mutant: Some(mutant), ..Case::new(seed, 6) };
-                play(&case, false).broken.is_some_and(|broken| broken.rule == rule)
-            };
-            assert!((1..200).any(detects), "no seed detects {}", mutant.id());
-        }
+    fn p31_a_thaw_that_is_lost_is_detected() {
+        let detects = |seed| {
+            let case = Case { only: vec![CrashAll], mutant: Some(Mutant::ThawIsLost), ..Case::new(seed, 3) };
+            play(&case, false).broken.is_some_and(|broken| broken.rule == "I16")
+        };
+        assert!((1..60).any(detects));
+    }
+
+    #[test]
+    fn p31_a_restore_that_has_lost_a_fence_thaws_nothing() {
+        let broken_rule = |seed, mutant| {
+            let mut world =
+                World::new(Case { only: vec![Election], mutant, ..Case::new(seed, 1) }.plan(), false);
+            world.play(world.plan.heals_at);
+            world.restore_after_fence();
+            world.plan.heals_at = world.now;
+            world.play_healing();
+            world.checks.broken.map(|broken| broken.rule)
+        };
+        let seed =
+            (1..60).find(|seed| broken_rule(*seed, Some(Mutant::AnyGrantThaws)) == Some("I1")).unwrap();
+        assert_eq!(broken_rule(seed, None), None);
     }
 }
