@@ -125,7 +125,11 @@ fn is_unknown(state: &State, run: SessionRun) -> bool {
         None => has_orphan(),
         Some(row) if row.deleted => false,
         Some(row) if newest_epoch(row) == Some(run.epoch) => {
-            row.owning_runner(state).is_none() && has_orphan()
+            // An orphan can end while its session is being adopted. The cluster then cannot start it again yet.
+            let runner = row.runner.and_then(|id| state.runner(id));
+            let has_ended_as_orphan =
+                row.is_task() && runner.is_some_and(|runner| runner.spec.session.is_none());
+            row.owning_runner(state).is_none() && (has_orphan() || has_ended_as_orphan)
         }
         Some(row) => newest_epoch(row) < Some(run.epoch),
     }

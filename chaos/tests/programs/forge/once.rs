@@ -128,7 +128,8 @@ fn s17_a_task_that_is_newer_than_the_backup_opens_its_one_pull_request() {
     farm.stub.teach("Continue. The session", "run: echo rhubarb >plants");
     farm.cli(&["run", "--project", "web", "-d", "--name", "newer", "--pr", "run: sleep 600"]).ok();
     eventually_true("its call", TIMEOUT, || {
-        farm.processes().iter().any(|process| process.arguments == ["sleep", "600"])
+        let of_host = stratavore_chaos::processes::family_of(&farm.disk(0).to_string_lossy());
+        of_host.iter().any(|process| process.arguments.starts_with(&["sleep".into(), "600".into()]))
     });
     farm.farm.kill_node();
     farm.farm.kill_agent(0);

@@ -1,5 +1,7 @@
 //! All nodes are lost, and the backup is older than the tasks (rule S17 in docs/internals/protocol.md).
 
+use std::time::Duration;
+
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 
@@ -10,11 +12,18 @@ use super::{Night, TASK, plan, words};
 #[derive(Clone, Copy, PartialEq)]
 enum Runners {
     Survive,
+    /// They reach their deadlines, which they have only if there is a second host.
+    Freeze,
     End,
 }
 
-fn start() -> Night {
-    Night::start(SessionFarm::start(plan().quick_restore(), 0), 1, &[])
+fn start(runners: Runners) -> Night {
+    let hosts = if runners == Runners::Freeze { 2 } else { 1 };
+    let night = Night::start(SessionFarm::start(plan().quick_restore(), 0), hosts, &[]);
+    if runners == Runners::Freeze {
+        night.farm.await_deadlines();
+    }
+    night
 }
 
 fn back_up(night: &Night) {
@@ -24,8 +33,11 @@ fn back_up(night: &Night) {
 fn restore(night: &mut Night, runners: Runners, meanwhile: impl FnOnce(&Night)) {
     night.farm.kill_node();
     std::fs::remove_dir_all(night.farm.node_data()).unwrap();
-    if runners == Runners::End {
-        night.farm.kill_agent(0);
+    match runners {
+        Runners::Survive => {}
+        // Longer than the hold.
+        Runners::Freeze => std::thread::sleep(Duration::from_secs(25)),
+        Runners::End => night.farm.kill_agent(0),
     }
     meanwhile(night);
     night.farm.try_restore(&night.farm.path("backup"), &[]).ok();
@@ -88,7 +100,7 @@ fn tasks_stay_whole(runners: Runners) {
         ("older", "", Stage::FinishedSinceBackup, "succeeded"),
         ("followed", "", Stage::FollowUp, "succeeded"),
     ];
-    let mut night = start();
+    let mut night = start(runners);
     for name in ["untouched", "followed"] {
         night.run(name, "", TASK);
         night.result(name, "succeeded");
@@ -155,9 +167,14 @@ fn s17_tasks_that_the_outage_has_stopped_continue_once_with_their_checks() {
 }
 
 #[test]
+fn s17_tasks_that_have_reached_their_deadlines_continue_once_with_their_checks() {
+    tasks_stay_whole(Runners::Freeze);
+}
+
+#[test]
 fn s17_a_task_does_not_spend_its_cost_limit_again() {
     for runners in [Runners::Survive, Runners::End] {
-        let mut night = start();
+        let mut night = start(runners);
         back_up(&night);
         night.farm.stub.teach_task("Spend.", &expensive(&night, 5));
         night.run("a", "--max-cost 5", "Spend.");
@@ -177,7 +194,7 @@ fn s17_a_task_without_a_valid_definition_neither_continues_nor_passes_as_checked
         ("earlier", r#"2s/"definition"/"of_no_kind"/"#),
         ("altered", r#"2s/"signature":"..../"signature":"AAAA/"#),
     ];
-    let mut night = start();
+    let mut night = start(Runners::End);
     back_up(&night);
     let ids = edits.map(|(name, _)| {
         night.run(name, "--check false", &gated_task(&night, name));
