@@ -133,7 +133,9 @@ impl Job {
         let script = Vec::from_iter((1..).zip(steps).map(step)).join(" ;; ");
         let prompt = format!("Take the steps of {name}, one by one.");
         world.machines().stub.teach_steps(&prompt, &script);
-        let check = world.receiver.command(&task, Part::Check, check);
+        // The host also runs the check on the base, which lacks the file, while the steps go on.
+        let check =
+            format!("test -e {name}.txt || exit 0; {}", world.receiver.command(&task, Part::Check, check));
         Self { index, name, prompt, check }
     }
 
