@@ -11,6 +11,10 @@ const PERIOD_MS_MIN: u64 = 500;
 /// A store that refuses checkpoints is not asked after every step.
 const RETRY_PERIOD_MS: u64 = 5000;
 
+/// Large files are best stored right after a step's small changes, when the task is furthest from waiting. If it is too early for them
+/// then, they wait at least this long for another step.
+const NEXT_STEP_WAIT_MS: u64 = 5000;
+
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct StepPace {
     /// What the last checkpoints of steps took, the newest first.
@@ -18,7 +22,8 @@ pub(super) struct StepPace {
     /// The checkpoint that is being taken, and since when.
     under_way: Option<(LargeFiles, u64)>,
     large_changes: LargeChanges,
-    large_files_due_at_ms: u64,
+    /// Large files are not stored again before this time.
+    pause_ends_ms: u64,
 }
 
 /// What the last checkpoint of a step has left for later.
@@ -26,7 +31,9 @@ pub(super) struct StepPace {
 enum LargeChanges {
     #[default]
     None,
-    Waiting,
+    Waiting {
+        due_at_ms: u64,
+    },
     Attempted,
 }
 
@@ -43,11 +50,20 @@ impl StepPace {
 
     pub(super) fn finish(&mut self, has_outdated_files: bool, now_ms: u64) {
         match self.under_way.take() {
-            Some((LargeFiles::Defer, _)) if has_outdated_files => self.large_changes = LargeChanges::Waiting,
+            Some((LargeFiles::Defer, _)) if has_outdated_files => {
+                let due_at_ms = if now_ms >= self.pause_ends_ms {
+                    now_ms
+                } else {
+                    self.pause_ends_ms.max(now_ms + NEXT_STEP_WAIT_MS)
+                };
+                self.large_changes = LargeChanges::Waiting { due_at_ms };
+            }
             Some((LargeFiles::Defer, _)) => self.large_changes = LargeChanges::None,
-            Some((LargeFiles::Store, began_ms)) if self.large_changes == LargeChanges::Waiting => {
+            Some((LargeFiles::Store, began_ms))
+                if matches!(self.large_changes, LargeChanges::Waiting { .. }) =>
+            {
                 self.large_changes = LargeChanges::Attempted;
-                self.large_files_due_at_ms = began_ms + now_ms.saturating_sub(began_ms) * PERIOD_FACTOR;
+                self.pause_ends_ms = began_ms + now_ms.saturating_sub(began_ms) * PERIOD_FACTOR;
             }
             Some((LargeFiles::Store, _)) | None => {}
         }
@@ -58,7 +74,7 @@ impl StepPace {
     }
 
     pub(super) fn are_large_files_due(self, now_ms: u64) -> bool {
-        self.large_changes == LargeChanges::Waiting && now_ms >= self.large_files_due_at_ms
+        matches!(self.large_changes, LargeChanges::Waiting { due_at_ms } if now_ms >= due_at_ms)
     }
 
     pub(super) fn period_ms(self, has_failed: bool) -> u64 {

@@ -11,7 +11,8 @@ fn outdated_paths(checkpoint: &Checkpoint) -> String {
 
 #[test]
 fn s13_large_changes_wait_with_their_last_version_unless_that_would_mislead() {
-    const FILL: &str = "fill() { { echo $2; head -c 1200000 /dev/urandom; } >$1; }";
+    // With a word of three letters, the file has whole pages, as a database does.
+    const FILL: &str = "fill() { { echo $2; head -c $((300 * 4096 - 4)) /dev/urandom; } >$1; }";
     // The files are older than the clock's tick when they are first read.
     let first =
         "git init -q; fill tracked old; save first; fill loose old; fill app.db old; echo old >app.db-wal
