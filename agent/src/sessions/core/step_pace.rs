@@ -35,6 +35,8 @@ enum LargeChanges {
         due_at_ms: u64,
     },
     Attempted,
+    /// One step has left nothing since. That proves little: a slow checkpoint of large files may have read its changes too.
+    Fading,
 }
 
 impl StepPace {
@@ -57,6 +59,9 @@ impl StepPace {
                     self.pause_ends_ms.max(now_ms + NEXT_STEP_WAIT_MS)
                 };
                 self.large_changes = LargeChanges::Waiting { due_at_ms };
+            }
+            Some((LargeFiles::Defer, _)) if self.large_changes == LargeChanges::Attempted => {
+                self.large_changes = LargeChanges::Fading;
             }
             Some((LargeFiles::Defer, _)) => self.large_changes = LargeChanges::None,
             Some((LargeFiles::Store, began_ms))
@@ -82,5 +87,30 @@ impl StepPace {
         let usual_ms = self.durations_ms[0].min(self.durations_ms[1]);
 
         usual_ms.saturating_mul(PERIOD_FACTOR).max(if has_failed { RETRY_PERIOD_MS } else { PERIOD_MS_MIN })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn large_changes_count_as_over_after_two_steps_without_any() {
+        use LargeFiles::{Defer, Store};
+        let mut pace = StepPace::default();
+        for (number, (large_files, has_outdated_files, expected)) in [
+            (Defer, false, false),
+            (Defer, true, true),
+            (Store, false, true),
+            (Defer, false, true),
+            (Defer, false, false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            pace.begin(large_files, 0);
+            pace.finish(has_outdated_files, 0);
+            assert_eq!(pace.has_large_changes(), expected, "{number}");
+        }
     }
 }

@@ -98,7 +98,10 @@ fn s13_a_large_file_holds_back_no_small_one_and_is_named_if_it_is_older() {
         format!("wait: 1 ;; run: echo {step} >big; head -c 20000000 /dev/urandom >>big; echo {step} >>small")
     });
     let script = format!("{} ;; run: {}", Vec::from_iter(steps).join(" ;; "), night.server.gate("last"));
-    night.farm.stub.teach("moved to another machine", "run: head -n 1 big >version; rm -f big ;; say: Done.");
+    night.farm.stub.teach(
+        "moved to another machine",
+        "run: echo $(head -n 1 big) $(wc -c <big) >version; rm -f big ;; say: Done.",
+    );
     night.run("task", "", &script);
     night.server.await_request("last");
     eventually_true("the stored call", TIMEOUT, || night.farm.said("task", "transcript", "tool").len() == 7);
@@ -108,11 +111,12 @@ fn s13_a_large_file_holds_back_no_small_one_and_is_named_if_it_is_older() {
     night.farm.cli_until_ok(&["hosts", "declare-dead", &format!("host-{host}"), "--yes"]);
     night.result("task", "succeeded");
     assert_eq!(night.farm.beside("task", "cat small"), "1\n2\n3\n4\n5\n6\n");
-    let is_older = night.farm.beside("task", "cat version") != "6\n";
+    // A file that was read during the last step can be whole, and is named all the same.
+    let is_newest = night.farm.beside("task", "cat version") == "6 20000002\n";
     let told = night.farm.request_with("moved to another machine");
     let warnings = night.farm.session("task")["change"]["warnings"].to_string();
-    assert_eq!(told.contains("- big (its newest version"), is_older, "{told}");
-    assert_eq!(warnings.contains("older than the other files, or missing: big"), is_older, "{warnings}");
+    assert!(is_newest || told.contains("- big (its newest version"), "{told}");
+    assert!(is_newest || warnings.contains("older than the other files, or missing: big"), "{warnings}");
 }
 
 /// How many of the files in the sessions of a host match these tests of `find`.
