@@ -2,6 +2,8 @@
 //! host's lease is renewed. Decisions come from the product's own code: `Countdown`, `StopSequence` and
 //! `ShimState`. A mutant is a bug that the simulation injects on purpose.
 
+mod faults;
+
 use stratavore_agent::epoch::RunnerKey;
 use stratavore_agent::sans_io::{
     Countdown, DeadlineChange, DueStep, Outcome, ProcessExit, ShimState, StopAction, StopSequence,
@@ -459,69 +461,6 @@ impl World {
         if lease.deadline_ns != 0 || lower {
             let deadline_ns = now_ns + lease.hold_ms * MS;
             self.set_lease(machine, key, wire::SetLease { deadline_ns, lower, may_thaw: true });
-        }
-    }
-
-    /// Makes the command exit on its own now.
-    pub(super) fn finish_command(&mut self, machine: usize, key: &RunnerKey) {
-        let now = self.now;
-        if let Some(shim) = self.shim(machine, key).filter(|shim| shim.tree.alive) {
-            shim.tree.ends_at = Some(shim.tree.ends_at.unwrap_or(now).min(now));
-            self.schedule_wake(machine, key);
-        }
-    }
-
-    pub(super) fn kill_shim(&mut self, machine: usize, random: u64) {
-        if let Some(key) = self.drawn_shim(machine, random) {
-            self.shim_dies(machine, &key, "it was killed");
-        }
-    }
-
-    pub(super) fn pause_shim(&mut self, machine: usize, random: u64, on: bool) {
-        if on {
-            if let Some(key) = self.drawn_shim(machine, random)
-                && let Some(shim) = self.shim(machine, &key)
-            {
-                shim.stopped += 1;
-                self.note(|| format!("the shim of {key} is stopped"));
-            }
-            return;
-        }
-        let stopped: Vec<RunnerKey> = self.machines[machine]
-            .shims
-            .iter()
-            .filter(|(_, shim)| shim.stopped > 0)
-            .map(|(key, _)| key.clone())
-            .collect();
-        for key in stopped {
-            if let Some(shim) = self.shim(machine, &key) {
-                shim.stopped = 0;
-            }
-            self.wake_shim(machine, &key);
-        }
-    }
-
-    /// Uses `random` to pick a live shim whose runner has not ended.
-    fn drawn_shim(&self, machine: usize, random: u64) -> Option<RunnerKey> {
-        let alive: Vec<&RunnerKey> = self.machines[machine]
-            .shims
-            .iter()
-            .filter(|(_, shim)| shim.alive && shim.stage != Stage::Ended)
-            .map(|(key, _)| key)
-            .collect();
-        let at = usize::try_from(random % alive.len().max(1) as u64).unwrap_or(0);
-        alive.get(at).map(|key| (*key).clone())
-    }
-
-    /// Lets stuck processes exit, and resumes every stopped shim.
-    pub(super) fn heal_shims(&mut self, machine: usize) {
-        let keys: Vec<RunnerKey> = self.machines[machine].shims.keys().cloned().collect();
-        for key in keys {
-            if let Some(shim) = self.shim(machine, &key) {
-                shim.stopped = 0;
-                shim.tree.stuck = false;
-            }
-            self.wake_shim(machine, &key);
         }
     }
 
