@@ -298,7 +298,7 @@ sessions:
     - "store/backups::a_backup_adds"
     - "store/backups::every_"
     - "store/backups::what_"
-    - "checkpoint/states::a_database_that_is_being_written"
+    - "checkpoint/outdated::a_database_that_is_being_written"
     - "checkpoint/states::every_kind_of_repository"
     - "checkpoint/spares::a_"
     - "checkpoint/publish::g2_many_checkpoints"
