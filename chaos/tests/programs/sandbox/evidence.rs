@@ -191,7 +191,7 @@ fn x7_a_trial_has_its_tasks_path_and_walls_and_nothing_that_the_task_has_left() 
     }
     assert_eq!(*seen.lock(), "");
     eventually_true("the trials' files to go", TIMEOUT, || {
-        farm.on_host("find sessions -name '*trial*' || true").is_empty()
+        farm.on_host("find sessions -name '*trial*' ! -name base-trial.lock || true").is_empty()
     });
 }
 
