@@ -10,13 +10,13 @@ cd "$(dirname "$0")/../../node/ui"
 
 fail() { printf 'error: %s\nnext: %s\n' "$1" "$2" >&2; exit 1; }
 
-# Vite sets these limits. Debian 12 and Ubuntu 24.04 have Node.js 18.
+# Debian 12 and Ubuntu 24.04 have Node.js 18.
 check_nodejs() {
-  local found major minor
+  local found major
   found=$(node --version 2>/dev/null) || found=
-  IFS=. read -r major minor _ <<<"${found#v}"
-  ((major == 20 && minor >= 19 || major == 22 && minor >= 12 || major > 22)) ||
-    fail "the tools of the web page need Node.js 20.19, or 22.12 or newer, and PATH has ${found:-none}" \
+  IFS=. read -r major _ <<<"${found#v}"
+  ((major >= 26)) ||
+    fail "the tools of the web page need Node.js 26 or newer, and PATH has ${found:-none}" \
       "install a current Node.js from https://nodejs.org, then make again"
 }
 
@@ -46,7 +46,7 @@ case "${1:-}" in
   install) install ;;
   nodejs) check_nodejs ;;
   build) check_nodejs && install && prettier --log-level warn --write "${sources[@]}" && tsc && vite build --logLevel warn ;;
-  lint) install && tsc && prettier --log-level warn --check "${sources[@]}" ;;
+  lint) check_nodejs && install && tsc && prettier --log-level warn --check "${sources[@]}" ;;
   compare)
     check_nodejs
     install

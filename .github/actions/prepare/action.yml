@@ -12,6 +12,9 @@ runs:
     - uses: mamba-org/setup-micromamba@v2
       with:
         init-shell: none
+    - uses: actions/setup-node@v4
+      with:
+        node-version: 26
     - name: Allow the user namespaces of sandboxes
       shell: bash
       run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

@@ -140,12 +140,12 @@ fn a_nodejs_that_is_too_old_for_the_page_is_named_before_it_is_used() {
     let page = |node: &str, verb: &str| {
         System::with(&format!("program node '{node}'")).run(&format!("\"${{PACKAGES%/*}}/page.sh\" {verb}"))
     };
-    for version in ["v20.19.0", "v22.12.0", "v24.0.1"] {
+    for version in ["v26.0.0", "v26.15.1", "v28.0.1"] {
         page(&format!("echo {version}"), "nodejs").ok();
     }
-    for verb in ["nodejs", "build", "compare"] {
-        for version in ["v18.20.4", "v20.9.0", "v21.7.3", "v22.11.0"] {
-            page(&format!("echo {version}"), verb).exits(1).says(&[version, "22.12 or newer"]);
+    for verb in ["nodejs", "build", "lint", "compare"] {
+        for version in ["v18.20.4", "v22.12.0", "v25.9.0"] {
+            page(&format!("echo {version}"), verb).exits(1).says(&[version, "26 or newer"]);
         }
         page("exit 127", verb).exits(1).says(&["has none"]);
     }

@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-xgKC-_9G.js";var t=e({id:``,notes:[]});export{t};
