@@ -82,7 +82,7 @@ packages:
 cargo:
 	@command -v cargo >/dev/null || { \
 	  echo "error: cargo is missing" >&2; \
-	  echo "next: install Rust 1.95 or newer from https://rustup.rs, then make again" >&2; exit 2; }
+	  echo "next: install Rust 1.100 or newer from https://rustup.rs, then make again" >&2; exit 2; }
 
 build: packages cargo ## build the fully optimised programs into target/release
 	@echo "building (the first time takes half an hour or more on two cores)" >&2

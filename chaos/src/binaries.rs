@@ -99,11 +99,11 @@ impl Binaries {
     }
 }
 
-/// Returns `target/<profile>`. Test executables are one level deeper, in `deps`.
+/// Returns `target/<profile>`. Test executables are deeper, in `build/<package>/<hash>/out`.
 fn beside_this_program() -> PathBuf {
     let program = std::env::current_exe().expect("the path of the running program");
     let directory = program.parent().expect("the executable has a parent directory");
-    let directory =
-        if directory.ends_with("deps") { directory.parent().expect("deps has a parent") } else { directory };
+    let depth = if directory.ends_with("out") { 4 } else { 0 };
+    let directory = directory.ancestors().nth(depth).expect("the directory of the profile");
     directory.to_path_buf()
 }

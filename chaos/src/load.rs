@@ -126,7 +126,7 @@ pub async fn requests<O: Operation>(clients: Vec<O>, total: u64, bound: Duration
     for mut client in clients {
         let left = left.clone();
         tasks.spawn(async move {
-            while left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
+            while left.try_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
                 client.once().await.expect("every request succeeds");
             }
         });

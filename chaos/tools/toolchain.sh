@@ -3,7 +3,7 @@
 #   chaos/tools/toolchain.sh COMMAND…
 # A rust-toolchain.toml cannot do this: rustup goes by name, and would download the release even where `stable` is that release.
 set -euo pipefail
-pinned=1.95.0
+pinned=1.100.1
 
 is_pinned() { [[ $(rustc --version 2>/dev/null) == "rustc $pinned "* ]]; }
 

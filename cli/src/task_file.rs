@@ -13,7 +13,7 @@ pub type Entry = BTreeMap<String, Value>;
 pub fn parse(text: &str) -> Result<Vec<Entry>, String> {
     // Keep values such as `yes` and `007` as strings, instead of reading them as a boolean and a number. Such a value can be the
     // name of a program or of a runner.
-    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, underscored_numbers_as_strings: true };
+    let options = serde_saphyr::options! { with_snippet: false, strict_booleans: true, leading_zero_numbers_as_strings: true, allow_numeric_underscores: false };
     let document = serde_saphyr::from_str_with_options(text, options)
         .map_err(|error| error.render_with_formatter(&serde_saphyr::UserMessageFormatter))?;
     let entries: Vec<Option<Entry>> = serde_json::from_value(document)

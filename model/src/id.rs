@@ -159,36 +159,48 @@ macro_rules! name_type {
 
 id_type!(
     /// Identifies a cluster for its whole life.
-    ClusterId, 16, "cluster id"
+    ClusterId,
+    16,
+    "cluster id"
 );
 id_type!(
     /// Identifies a runner. The id stays the same across restarts.
-    RunnerId, 10, "runner id"
+    RunnerId,
+    10,
+    "runner id"
 );
 id_type!(
     /// Identifies a host from the time it joins the cluster until it is removed.
-    HostId, 10, "host id"
+    HostId,
+    10,
+    "host id"
 );
 id_type!(
     /// Identifies an access token, such as the join token with which a machine or a user enters the cluster. The id is not the
     /// token's secret.
-    TokenId, 10, "token id"
+    TokenId,
+    10,
+    "token id"
 );
 name_type!(
     /// A project's name, which is also its id.
-    ProjectName, "project name"
+    ProjectName,
+    "project name"
 );
 name_type!(
     /// A user's name, which is also the user's id.
-    UserName, "user name"
+    UserName,
+    "user name"
 );
 name_type!(
     /// What people call a host; unique among hosts that are not removed.
-    HostName, "host name"
+    HostName,
+    "host name"
 );
 name_type!(
     /// What people call a runner; unique among runners that have not ended.
-    RunnerName, "runner name"
+    RunnerName,
+    "runner name"
 );
 
 /// Identifies a node of the Raft cluster. Ids count from 1 and are never reused.

@@ -146,21 +146,22 @@ impl<'a> Linter<'a> {
             self.report(span.tag_start().unwrap_or(span.start).line(), Misreading::Tag(tag.original()));
         }
         match event {
-            Event::SequenceStart(style, ..) => self.open.push((Slot::Item, *style)),
-            Event::MappingStart(style, ..) => self.open.push((Slot::Key, *style)),
-            Event::SequenceEnd | Event::MappingEnd => {
+            Event::SequenceStart { style, .. } => self.open.push((Slot::Item, *style)),
+            Event::MappingStart { style, .. } => self.open.push((Slot::Key, *style)),
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                 self.open.pop();
                 self.end_node("");
             }
-            Event::Alias(anchor) => {
-                self.unused_anchors.remove(anchor);
+            Event::Alias { anchor_id, .. } => {
+                self.unused_anchors.remove(anchor_id);
                 self.end_node("");
             }
-            Event::Scalar(key, ..) if matches!(self.open.last(), Some((Slot::Key, _))) => {
+            Event::Scalar { value: key, .. } if matches!(self.open.last(), Some((Slot::Key, _))) => {
                 self.see_key(key, span)
             }
-            Event::Scalar(value, style, ..) => {
-                if let Some(anchor) = event.anchor_id().filter(|_| *style == ScalarStyle::Plain) {
+            Event::Scalar { value, style, .. } => {
+                if let Some(anchor) = event.anchor_id().filter(|_| matches!(style, ScalarStyle::Plain { .. }))
+                {
                     self.unused_anchors.insert(anchor, self.finding(span.start.line(), Misreading::Anchor));
                 }
                 if let Some(misreading) = self.misreading_of(value, *style, span) {
@@ -201,12 +202,12 @@ impl<'a> Linter<'a> {
         let source = span.slice(self.text).unwrap_or_default();
         let is_unprintable = |c: char| c.is_control() && !['\n', '\r', '\t'].contains(&c);
         match style {
-            ScalarStyle::Literal => None,
+            ScalarStyle::Literal { .. } => None,
             _ if self.usage() == Usage::Shell && joins_commands(source, value) => {
                 Some(Misreading::JoinedLines)
             }
-            ScalarStyle::DoubleQuoted if value.contains(is_unprintable) => Some(Misreading::Escape),
-            ScalarStyle::Plain if !source.is_empty() => {
+            ScalarStyle::DoubleQuoted { .. } if value.contains(is_unprintable) => Some(Misreading::Escape),
+            ScalarStyle::Plain { .. } if !source.is_empty() => {
                 self.misreading_of_plain(value, self.text_after(span))
             }
             _ => None,

@@ -504,10 +504,7 @@ mod tests {
                 (expected_key, None)
             );
             provider.undo_route(&mut env);
-            assert_eq!(
-                env,
-                variables(Some(runner_variable).filter(|_| expected_key != Some("own")).as_slice())
-            );
+            assert_eq!(env, variables((expected_key != Some("own")).then_some(runner_variable).as_slice()));
         }
     }
 }

@@ -340,9 +340,12 @@ fn https_uses_the_sessions_https_proxy_and_reaches_only_trusted_servers() {
         assert!(read_until(&tunnel, "\r\n\r\n").starts_with("CONNECT localhost:"));
         tunnel.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
         let key = own.signing_key.serialize_der().try_into().unwrap();
-        let config = rustls::ServerConfig::builder()
-            .with_no_client_auth()
-            .with_single_cert(vec![own.cert.der().clone()], key);
+        let config =
+            rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .unwrap()
+                .with_no_client_auth()
+                .with_single_cert(vec![own.cert.der().clone()], key);
         let mut tls =
             rustls::StreamOwned::new(rustls::ServerConnection::new(config.unwrap().into()).unwrap(), tunnel);
         assert_eq!(read_until(&mut tls, BODY).contains("x-api-key: made-up"), is_trusted);

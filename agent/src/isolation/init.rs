@@ -49,7 +49,6 @@ struct Children {
 }
 
 /// The entry point. Its argument is the path of the warden's socket.
-#[must_use]
 pub fn main() -> ExitCode {
     let argument = |at| std::env::args().nth(at).unwrap_or_default();
     let result = match argument(2).as_str() {

@@ -17,7 +17,6 @@ use super::setup::delivery::walk;
 use super::workspace_dir;
 
 /// The entry point. Its arguments are a stopped host agent's data directory, and the place to which its `sessions/` was moved.
-#[must_use]
 pub fn main() -> ExitCode {
     let [data_dir, sessions] = &Vec::from_iter(std::env::args_os().skip(2).map(PathBuf::from))[..] else {
         return ExitCode::FAILURE;

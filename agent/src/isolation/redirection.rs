@@ -73,7 +73,6 @@ fn up_to(widest: Clients) -> &'static [Clients] {
 }
 
 /// The entry point of the process that joins the namespace. Its stdin is a socket.
-#[must_use]
 pub fn main() -> ExitCode {
     ExitCode::from(u8::from(serve().inspect_err(|error| eprintln!("{error}")).is_err()))
 }

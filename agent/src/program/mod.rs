@@ -39,7 +39,6 @@ const IDENTITY_FILE: &str = "agent.json";
 
 /// Runs the program with the process's arguments. The same binary also runs helper processes, such as [`crate::shim`], which
 /// supervises one command. Their subcommands never get here, because `main.rs` dispatches them first.
-#[must_use]
 pub fn main() -> ExitCode {
     let arguments = match Arguments::try_parse_from(tilde::expanded_arguments()) {
         Ok(arguments) => arguments,

@@ -40,7 +40,6 @@ const NOT_FOUND: u8 = 127;
 
 /// The entry point of a session's runner. The argument after [`SESSION`] is the plan's path. A further argument, `direct`, is
 /// present only if `restart_if_needed` has restarted the process.
-#[must_use]
 pub fn run_session() -> ExitCode {
     let path = PathBuf::from(std::env::args_os().nth(2).unwrap_or_default());
     let plan = match std::env::args_os().nth(3) {
@@ -375,7 +374,6 @@ fn hook_program_path() -> Option<PathBuf> {
 /// The entry point of `stratavore exec`. Executes the command that this process's arguments name, after `setsid`. If stdin is a
 /// terminal, it becomes the controlling terminal. `is_isolated` says that the command runs under a different Unix account than
 /// the host agent.
-#[must_use]
 pub fn exec_user_command(is_isolated: bool) -> ExitCode {
     if is_isolated {
         crate::machine::user::keep_files_private();
@@ -386,7 +384,6 @@ pub fn exec_user_command(is_isolated: bool) -> ExitCode {
 }
 
 /// The part of [`exec_user_command`] that every program in a sandbox needs too.
-#[must_use]
 pub fn exec_in_new_session() -> ExitCode {
     rustix::process::setsid().ok();
     rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).ok();

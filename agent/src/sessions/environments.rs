@@ -283,7 +283,6 @@ impl Sessions {
 }
 
 /// The entry point of a build that no session waits for. Its argument is the file of its [`SandboxContext`]. It ends when its stdin does.
-#[must_use]
 pub fn warm_main() -> ExitCode {
     set_oom_score(rustix::process::getpid().as_raw_pid(), COMMAND_SCORE);
     rustix::process::nice(BUILD_NICENESS).ok();

@@ -48,7 +48,6 @@ const CA_BYTES_MAX: u64 = 4 << 20;
 static STARTING: Mutex<()> = Mutex::new(());
 
 /// The entry point of `stratavore-agent proxy`.
-#[must_use]
 pub fn main() -> ExitCode {
     watchdog::main(life_of)
 }

@@ -244,7 +244,6 @@ fn report(what: &str, error: &crate::isolation::Error) -> ExitCode {
 }
 
 /// The entry point of `stratavore exec` in a sandboxed session. Its arguments are the path of the newest plan, and the command.
-#[must_use]
 pub fn exec_user_command() -> ExitCode {
     crate::machine::memory::set_oom_score(
         rustix::process::getpid().as_raw_pid(),

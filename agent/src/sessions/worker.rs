@@ -158,7 +158,6 @@ fn json_line(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
 }
 
 /// The entry point of `stratavore-agent session-files [UID]`.
-#[must_use]
 pub fn main() -> ExitCode {
     ExitCode::from(u8::from(serve().is_err()))
 }

@@ -189,7 +189,7 @@ pub(super) async fn submit(channel: &Channel, total: u32, batch: u32) {
     for _ in 0..IN_FLIGHT {
         let (left, mut client) = (left.clone(), RunnerServiceClient::new(channel.clone()));
         workers.spawn(async move {
-            while left.fetch_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
+            while left.try_update(Ordering::AcqRel, Ordering::Acquire, |n| n.checked_sub(1)).is_ok() {
                 let request = request(batch, vec!["/bin/true".to_owned()]);
                 let mut outcome = client.launch_runners(request.clone()).await;
                 for _ in 0..RETRIES {

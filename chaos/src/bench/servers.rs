@@ -63,7 +63,10 @@ pub fn run() -> Vec<Figure> {
     for round in 0..=STARTS {
         for ((_, services, _), times) in CASES.iter().zip(&mut times) {
             // The first start builds the environment.
-            times.extend(Some(start(&farm, services).as_secs_f64()).filter(|_| round > 0));
+            let seconds = start(&farm, services).as_secs_f64();
+            if round > 0 {
+                times.push(seconds);
+            }
         }
     }
     let medians = times.map(median);

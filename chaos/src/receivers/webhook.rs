@@ -4,7 +4,7 @@ use std::io::Read;
 use std::net::SocketAddr;
 
 use data_encoding::BASE64;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value;
 use sha2::Sha256;
 

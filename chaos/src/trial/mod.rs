@@ -100,7 +100,6 @@ pub struct Options {
 }
 
 /// Holds a trial and prints its page.
-#[must_use]
 pub fn trial(options: &Options) -> ExitCode {
     let outcome = if options.inside { hold(options) } else { enclosed() };
     outcome.unwrap_or_else(|(cause, next)| {

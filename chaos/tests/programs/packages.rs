@@ -39,7 +39,8 @@ fn the_install_script_installs_a_release_and_nothing_of_a_damaged_one() {
     let install = || {
         run(Command::new("sh").arg(project().join("deploy/package/install.sh")).arg(&release).arg(&prefix))
     };
-    let sum = |bytes: &[u8]| format!("{:x}  {name}\r\n", Sha256::digest(bytes));
+    let sum =
+        |bytes: &[u8]| format!("{}  {name}\r\n", data_encoding::HEXLOWER.encode(&Sha256::digest(bytes)));
 
     install().refused(1, &["cannot get sha256sums"]);
     fs::write(release.join("SHA256SUMS"), sum(b"").replace("linux", "macos")).unwrap();

@@ -52,7 +52,7 @@ fn reference(text: &str) -> Option<(&str, &str)> {
     let (name, after) = split_name(inner)?;
     let (modifier, tail) = after.split_at(after.find(['}', '$'])?);
     let gives_value = modifier.is_empty() || modifier.trim_start_matches(':').starts_with(['-', '?']);
-    Some((name, tail.strip_prefix('}')?)).filter(|_| gives_value)
+    gives_value.then_some((name, tail.strip_prefix('}')?))
 }
 
 fn split_name(text: &str) -> Option<(&str, &str)> {

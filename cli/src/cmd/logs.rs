@@ -162,7 +162,7 @@ async fn print_log_of_start(
 ///
 /// # Errors
 /// Fails in the same cases as [`run`].
-pub(crate) async fn print_all(app: &App, runner: &str) -> Result<ExitCode> {
+pub(crate) async fn print_all(app: &App, runner: &str) -> Result<()> {
     let args = LogsArgs {
         runner: Some(runner.to_owned()),
         runner_flag: None,
@@ -171,7 +171,7 @@ pub(crate) async fn print_all(app: &App, runner: &str) -> Result<ExitCode> {
         previous: None,
         since: None,
     };
-    run(app, args).await
+    run(app, args).await.map(drop)
 }
 
 /// Opens the log stream. If something was printed already, the stream resumes shortly before `position`.

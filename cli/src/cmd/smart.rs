@@ -127,7 +127,7 @@ async fn attach_or_launch(app: &App, args: SmartArgs) -> Result<ExitCode> {
                 return Err(failure.advise(format!("stratavore new {project}")));
             }
             let create = NewArgs { name: project.clone(), ..NewArgs::default() };
-            new::run(app, create).await?;
+            let _success = new::run(app, create).await?;
             let response = launch::build_and_send(app, &args.launch).await?;
             launch::print_or_attach(app, response, should_attach).await
         }

@@ -268,9 +268,9 @@ async fn run_tool(mut command: Command) -> std::result::Result<(), String> {
 pub(super) async fn measure(name: &str, path: PathBuf) -> Result<Payload> {
     let source = path.clone();
     let hash = move || -> io::Result<(u64, String)> {
-        let mut hasher = Sha256::new();
+        let mut hasher = digest_io::IoWrapper(Sha256::new());
         let bytes = io::copy(&mut std::fs::File::open(source)?, &mut hasher)?;
-        Ok((bytes, data_encoding::HEXLOWER.encode(&hasher.finalize())))
+        Ok((bytes, data_encoding::HEXLOWER.encode(&hasher.0.finalize())))
     };
     let hashed = tokio::task::spawn_blocking(hash).await.unwrap_or_else(|error| Err(io::Error::other(error)));
     let (bytes, checksum) = hashed.map_err(|error| unreadable(&path, &error))?;

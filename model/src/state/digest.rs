@@ -40,8 +40,8 @@ impl Digest {
     fn hash_row(&self, row: &Row) -> HashWords {
         let hash = self.format.hash(row);
         let mut words = [0; 4];
-        for (word, bytes) in words.iter_mut().zip(hash.chunks_exact(8)) {
-            *word = bytes.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte));
+        for (word, bytes) in words.iter_mut().zip(hash.as_chunks::<8>().0) {
+            *word = u64::from_le_bytes(*bytes);
         }
         words
     }
@@ -72,8 +72,8 @@ impl Digest {
 
     pub(super) fn to_bytes(self) -> [u8; 32] {
         let mut value = [0; 32];
-        for (bytes, digest_word) in value.chunks_exact_mut(8).zip(self.sum) {
-            bytes.copy_from_slice(&digest_word.to_le_bytes());
+        for (bytes, digest_word) in value.as_chunks_mut::<8>().0.iter_mut().zip(self.sum) {
+            *bytes = digest_word.to_le_bytes();
         }
         value
     }

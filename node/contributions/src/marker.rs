@@ -1,7 +1,7 @@
 //! The hidden markers by which the cluster recognises what it has written on a forge (rules G1 and G3).
 
 use data_encoding::{BASE64_NOPAD, HEXLOWER};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use stratavore_forge::{Event, EventKind, Thread};

@@ -4,7 +4,7 @@
 //! Each HMAC covers an event and its *link*. The link chains the events together: it is a hash of two things, the event and the
 //! previous event's link. Events that are older than the chain have no link, and therefore no HMAC.
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use stratavore_model::state::canonical;
 use stratavore_model::{EventId, Link, Millis, RecordedEvent, State};
@@ -43,7 +43,7 @@ impl RowHmac {
         let mut key = [0; BLOCK_BYTES];
         key[..32]
             .copy_from_slice(&Sha256::new().chain_update(PURPOSE).chain_update(ca_private_key).finalize());
-        Self(Mac::new(&key.into()))
+        Self(Hmac::new(&key.into()))
     }
 
     /// The HMAC of an event, or `None` if the event has no link.

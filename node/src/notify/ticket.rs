@@ -6,7 +6,7 @@
 //! channel's key changes.
 
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 use stratavore_model::Millis;
 

@@ -36,7 +36,6 @@ use crate::program::args::{Args, Command, CommonOptions, ConfigCommand};
 use crate::server::Options;
 
 /// Runs the process.
-#[must_use]
 pub fn main() -> ExitCode {
     disable_core_dumps();
     // These are the arguments of the process, with `~` in paths expanded.

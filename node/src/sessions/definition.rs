@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use stratavore_journal::restoring::{Definition, Encoded};
 use stratavore_journal::{Begin, Record};
@@ -38,7 +38,7 @@ impl Signer {
     fn with_secret(secret: &[u8]) -> Self {
         let mut key = [0; BLOCK_BYTES];
         key[..32].copy_from_slice(&Sha256::new().chain_update(PURPOSE).chain_update(secret).finalize());
-        Self(Mac::new(&key.into()))
+        Self(Hmac::new(&key.into()))
     }
 
     /// The command and the variables can be long, so only `begin` has them.

@@ -27,7 +27,7 @@ impl Node {
     /// streams from memory, and obsolete lines from the ledger, the file that records the lengths of the streams.
     pub(crate) async fn remove_unneeded_files(self: &Arc<Self>) {
         let (mut change_cursor, mut to_remove) = (0, Vec::new());
-        for round in 1_u64.. {
+        for round in 1..=u64::MAX {
             to_remove.extend(
                 self.disk
                     .changes(&mut change_cursor)

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use futures::TryStreamExt;
 use openraft::errors::{ClientWriteError, Fatal};
+use openraft::raft::WriteOption;
 use stratavore_model::Entry;
 
 use crate::client::handle::{Applied, ENTRY_BYTES_MAX, Handle};
@@ -63,7 +64,11 @@ impl Handle {
     ) -> Result<Option<(Applied, Option<Applied>)>, ProposeError> {
         let to_stopped_error =
             |fatal: Fatal<TypeConfig>| ProposeError::Stopped(self.core().stop_reason(&fatal));
-        let mut responses = self.raft().client_write_many(commands).await.map_err(to_stopped_error)?;
+        let mut responses = self
+            .raft()
+            .client_write_many(commands, WriteOption::default())
+            .await
+            .map_err(to_stopped_error)?;
         let first = match responses.try_next().await.map_err(to_stopped_error)? {
             Some(Ok(written)) => to_applied(&written.log_id, written.response.reply)?,
             Some(Err(ClientWriteError::ForwardToLeader(_))) => return Ok(None),

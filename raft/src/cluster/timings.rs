@@ -80,7 +80,7 @@ impl RaftTimings {
             ),
             max_in_snapshot_log_to_keep: self.kept_log_entries,
             purge_batch_size: (self.kept_log_entries / PURGES_PER_KEPT_LOG).max(1),
-            api_batch_linger_ms: 0,
+            api_batch_linger_ms: Some(0),
             // To decide whether a worker host has been silent for too long, a leader must know when it last heard from that host
             // during its term. Those times are kept only in memory, so a restart loses them. A restarted leader therefore must
             // not continue its old term (rule P7 in docs/internals/protocol.md).

@@ -13,8 +13,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use stratavore_model::{ClusterId, NodeId};
 use stratavore_proto::raft as pb;
@@ -176,7 +176,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         // The gRPC method `append` takes a stream of requests, but here only one request is sent. `soft_ttl` is openraft's time
         // limit for the call.
         let requests = futures::stream::iter([wire::append_to_pb(&rpc)]);
@@ -186,13 +186,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             .map_err(|_| unreachable_peer("no answer in time"))?
             .map_err(status_to_rpc_error)?
             .ok_or_else(|| unreachable_peer("the append was not answered"))?;
-        Ok(match wire::append_result_from_pb(response).map_err(decode_error_to_rpc_error)? {
-            // `matched` is the last log entry that the peer has accepted. Only `PartialSuccess` can carry `matched`, so
-            // that variant is used even if the peer has accepted all entries.
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        wire::append_result_from_pb(response).map_err(decode_error_to_rpc_error)
     }
 
     async fn vote(
@@ -250,7 +244,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &'s mut self,
         mut input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {

@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use stratavore_proto::raft as pb;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
@@ -105,12 +105,12 @@ where
 
     /// Returns the peer's answers in order. They end when the peer refuses a request, when an error occurs, or when every request
     /// is answered.
-    pub(super) fn answers(self) -> impl Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 's {
+    pub(super) fn answers(self) -> impl Stream<Item = RpcResult<AppendResult<TypeConfig>>> + Send + 's {
         futures::stream::unfold(Some(self), Self::step)
     }
 
     /// One step of [`Self::answers`]: returns the next answer, and the exchange if it continues.
-    async fn step(state: Option<Self>) -> Option<(RpcResult<StreamAppendResult<TypeConfig>>, Option<Self>)> {
+    async fn step(state: Option<Self>) -> Option<(RpcResult<AppendResult<TypeConfig>>, Option<Self>)> {
         let mut exchange = state?;
         match exchange.wait_for_answer().await {
             Ok(Some(response)) => match wire::append_result_from_pb(response) {

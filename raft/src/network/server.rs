@@ -220,7 +220,8 @@ impl RaftService for RaftServer {
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Result<Response<pb::VoteResponse>, Status> {
         self.check_target(&request)?;
-        let vote = wire::vote_request_from_pb(request.into_inner()).map_err(malformed_request_error)?;
+        let own = self.raft.metrics().borrow_watched().vote;
+        let vote = wire::vote_request_from_pb(request.into_inner(), own).map_err(malformed_request_error)?;
         let response = self.raft.vote(vote).await.map_err(node_stopped_error)?;
         Ok(Response::new(wire::vote_response_to_pb(&response)))
     }
@@ -235,7 +236,8 @@ impl RaftService for RaftServer {
             .request
             .ok_or(RecordError::Missing("request"))
             .map_err(malformed_request_error)?;
-        let vote = wire::vote_request_from_pb(request).map_err(malformed_request_error)?;
+        let own = self.raft.metrics().borrow_watched().vote;
+        let vote = wire::vote_request_from_pb(request, own).map_err(malformed_request_error)?;
         let response = self.raft.pre_vote(vote).await.map_err(node_stopped_error)?;
         Ok(Response::new(pb::PreVoteResponse { response: Some(wire::vote_response_to_pb(&response)) }))
     }

@@ -8,7 +8,7 @@
 //! that this release does not know, prost decodes `outcome` as `None`, and the conversion fails with [`RecordError::Unknown`].
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use prost::Message;
@@ -18,7 +18,7 @@ use crate::record::RecordError;
 use crate::record::raft_types::{
     entry_from_pb, entry_to_pb, log_id_from_pb, log_id_to_pb, required_vote_from_pb, vote_to_pb,
 };
-use crate::types::TypeConfig;
+use crate::types::{TypeConfig, Vote};
 
 pub(super) fn append_to_pb(request: &AppendEntriesRequest<TypeConfig>) -> pb::AppendRequest {
     pb::AppendRequest {
@@ -40,24 +40,26 @@ pub(super) fn append_from_pb(
     })
 }
 
-pub(super) fn append_result_to_pb(result: StreamAppendResult<TypeConfig>) -> pb::AppendResponse {
+pub(super) fn append_result_to_pb(result: AppendResult<TypeConfig>) -> pb::AppendResponse {
     use pb::append_response::Outcome;
     let outcome = match result {
         Ok(matched) => Outcome::Matched(pb::Matched { log_id: matched.as_ref().map(log_id_to_pb) }),
-        Err(StreamAppendError::Conflict(log_id)) => Outcome::Conflict(log_id_to_pb(&log_id)),
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_pb(&vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Outcome::Conflict(log_id_to_pb(&log_id)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_pb(&vote)),
     };
     pb::AppendResponse { outcome: Some(outcome) }
 }
 
 pub(super) fn append_result_from_pb(
     response: pb::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, RecordError> {
+) -> Result<AppendResult<TypeConfig>, RecordError> {
     use pb::append_response::Outcome;
     Ok(match response.outcome.ok_or(RecordError::Unknown("append outcome"))? {
         Outcome::Matched(matched) => Ok(matched.log_id.map(log_id_from_pb)),
-        Outcome::Conflict(log_id) => Err(StreamAppendError::Conflict(log_id_from_pb(log_id))),
-        Outcome::HigherVote(vote) => Err(StreamAppendError::HigherVote(required_vote_from_pb(Some(vote))?)),
+        Outcome::Conflict(log_id) => {
+            Err(AppendError::Conflict { log_id: log_id_from_pb(log_id), hint: None })
+        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(required_vote_from_pb(Some(vote))?)),
     })
 }
 
@@ -65,14 +67,22 @@ pub(super) fn vote_request_to_pb(request: &VoteRequest<TypeConfig>) -> pb::VoteR
     pb::VoteRequest {
         vote: Some(vote_to_pb(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(super) fn vote_request_from_pb(request: pb::VoteRequest) -> Result<VoteRequest<TypeConfig>, RecordError> {
-    let mut converted =
+/// `own` is the receiver's vote. A leader hands over to the next term, and a term has one leader. So the receiver's leader has
+/// authorised a transfer exactly if the candidate asks for the term after its own.
+pub(super) fn vote_request_from_pb(
+    request: pb::VoteRequest,
+    own: Vote,
+) -> Result<VoteRequest<TypeConfig>, RecordError> {
+    let mut converted: VoteRequest<TypeConfig> =
         VoteRequest::new(required_vote_from_pb(request.vote)?, request.last.map(log_id_from_pb));
-    converted.leadership_transfer = request.leadership_transfer;
+    if request.leadership_transfer && own.leader_id.term.checked_add(1) == Some(converted.vote.leader_id.term)
+    {
+        converted.leadership_transfer_from = Some(own);
+    }
     Ok(converted)
 }
 
@@ -149,7 +159,11 @@ pub fn reencode_as_each_message(bytes: &[u8]) -> [Result<Vec<u8>, String>; 6] {
     [
         reencode(bytes, append_from_pb, |request| append_to_pb(&request)),
         reencode(bytes, append_result_from_pb, append_result_to_pb),
-        reencode(bytes, vote_request_from_pb, |request| vote_request_to_pb(&request)),
+        reencode(
+            bytes,
+            |request| vote_request_from_pb(request, Vote::new_committed(1, 1)),
+            |request| vote_request_to_pb(&request),
+        ),
         reencode(bytes, vote_response_from_pb, |response| vote_response_to_pb(&response)),
         reencode(bytes, transfer_from_pb, |request| transfer_to_pb(&request)),
         reencode(bytes, transfer_result_from_pb, transfer_result_to_pb),
@@ -163,4 +177,26 @@ fn reencode<M: Message + Default, T>(
 ) -> Result<Vec<u8>, String> {
     let message = M::decode(bytes).map_err(|error| error.to_string())?;
     from_pb(message).map(|message| to_pb(message).encode_to_vec()).map_err(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_transfer_by_the_receivers_leader_overrides_its_lease() {
+        let own = Vote::new_committed(7, 1);
+        for (term, leadership_transfer, expected) in
+            [(8, true, Some(own)), (8, false, None), (7, true, None), (9, true, None)]
+        {
+            let request = pb::VoteRequest {
+                vote: Some(vote_to_pb(&Vote::new(term, 2))),
+                last: None,
+                leadership_transfer,
+            };
+            let converted = vote_request_from_pb(request, own).unwrap();
+            assert_eq!(converted.leadership_transfer_from, expected, "term {term}");
+            assert_eq!(vote_request_to_pb(&converted).leadership_transfer, expected.is_some());
+        }
+    }
 }

@@ -25,7 +25,7 @@ async fn proposes_until_it_dies() {
     let first = project_names(&handle).len();
     let fatal = handle.wait_for_fatal_error();
     let proposing = async {
-        for n in first.. {
+        for n in first..=usize::MAX {
             let mut entry = create_project(&format!("p{n}"));
             if let stratavore_model::Command::CreateProject(create) = &mut entry.command {
                 create.path = format!("/{}", "x".repeat(2000));

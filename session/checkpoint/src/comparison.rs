@@ -319,5 +319,5 @@ fn digest(files: &[Difference]) -> String {
         hash.update(&new.path);
         hash.update(format!("\0{} {} {}\0", old.id, new.id, new.mode));
     }
-    format!("{:.32x}", hash.finalize())
+    data_encoding::HEXLOWER.encode(&hash.finalize()[..16])
 }

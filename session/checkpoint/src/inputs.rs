@@ -81,7 +81,7 @@ pub fn inputs_hash(tree: &Path) -> Result<String> {
     split_at_nul(&index.unwrap_or_default())
         .filter(|entry| entry.starts_with(b"160000 "))
         .for_each(|entry| hash.update(entry));
-    Ok(format!("{:.32x}", hash.finalize()))
+    Ok(data_encoding::HEXLOWER.encode(&hash.finalize()[..16]))
 }
 
 /// Selects from names that end in NUL. Git would take seconds to try each pattern on each file of a large tree.
@@ -94,9 +94,9 @@ fn usual_inputs(names: &[u8]) -> Vec<u8> {
 }
 
 pub fn file_hash(file: &Path) -> io::Result<String> {
-    let mut hash = Sha256::new();
+    let mut hash = digest_io::IoWrapper(Sha256::new());
     io::copy(&mut File::open(file)?, &mut hash)?;
-    Ok(format!("{:x}", hash.finalize()))
+    Ok(data_encoding::HEXLOWER.encode(&hash.0.finalize()))
 }
 
 /// Makes the mount points for layers below `root`, and returns those of `dirs` that have got one. A layer must hide nothing, and in

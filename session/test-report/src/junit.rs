@@ -89,11 +89,9 @@ impl Parser {
                 Event::Text(content) if self.open.is_empty() && !content.trim_ascii().is_empty() => {
                     return None;
                 }
-                Event::Text(content) => self.text(str::from_utf8(&content).ok()?),
-                Event::CData(content) => self.text(str::from_utf8(&content).ok()?),
-                Event::GeneralRef(name) => {
-                    self.text(&unescape(&format!("&{};", str::from_utf8(&name).ok()?)).ok()?)
-                }
+                Event::Text(content) => self.text(&content),
+                Event::CData(content) => self.text(&content),
+                Event::GeneralRef(name) => self.text(&unescape(&format!("&{};", &*name)).ok()?),
                 Event::Start(_) | Event::DocType(_) => return None,
                 Event::Eof => return (self.has_root && self.open.is_empty()).then_some(()),
                 _ => {}
@@ -111,13 +109,12 @@ impl Parser {
         let mut attributes = Vec::new();
         for attribute in tag.attributes().take(ATTRIBUTES_MAX) {
             let attribute = attribute.ok()?;
-            attributes
-                .push((attribute.key.0, unescape(str::from_utf8(&attribute.value).ok()?).ok()?.into_owned()));
+            attributes.push((attribute.key.0, unescape(&attribute.value).ok()?.into_owned()));
         }
         let get = |key: &str| {
             attributes
                 .iter()
-                .find(|(name, value)| *name == key.as_bytes() && !value.is_empty())
+                .find(|(name, value)| *name == key && !value.is_empty())
                 .map(|(_, value)| value.as_str())
         };
         let number = |key| get(key).and_then(|value| value.parse::<u32>().ok()).unwrap_or(0);
@@ -128,11 +125,11 @@ impl Parser {
         let suite_name = parent.and_then(|suite| suite.name.as_deref());
         let file = get("file").or_else(|| parent?.file.as_deref());
         match (tag.local_name().as_ref(), &mut self.case) {
-            (kind @ (b"testsuites" | b"testsuite"), None) => {
+            (kind @ ("testsuites" | "testsuite"), None) => {
                 self.has_root = true;
                 return Some(Element::Suite(Suite {
                     name: get("name")
-                        .filter(|_| kind == b"testsuite")
+                        .filter(|_| kind == "testsuite")
                         .map(|name| text::nested(suite_name, name)),
                     file: file.map(text::name),
                     declared_tests: number("tests"),
@@ -141,7 +138,7 @@ impl Parser {
                     failures_before: self.failures,
                 }));
             }
-            (b"testcase", None) if parent.is_some() => {
+            ("testcase", None) if parent.is_some() => {
                 let title = get("name")?;
                 // Node.js gives every test the class `test`.
                 let class = get("classname")
@@ -156,8 +153,8 @@ impl Parser {
                 self.case = Some(Test::new(&text::nested(class, title), status).with_file(file));
                 return Some(Element::Case);
             }
-            (b"testcase", None) | (b"testcase" | b"testsuite" | b"testsuites", Some(_)) => return None,
-            (b"failure" | b"error", Some(case)) => {
+            ("testcase", None) | ("testcase" | "testsuite" | "testsuites", Some(_)) => return None,
+            ("failure" | "error", Some(case)) => {
                 case.status = Status::Failed;
                 self.failures += 1;
                 if get("message") == Some("collection failure") || case.name.ends_with("initializationError")
@@ -171,8 +168,8 @@ impl Parser {
                 }
                 return Some(Element::Failure);
             }
-            (b"failure" | b"error", None) => self.tests.report.add_doubt(Doubt::Crashed),
-            (b"skipped", Some(case)) if !case.is_failed() => case.status = Status::Skipped,
+            ("failure" | "error", None) => self.tests.report.add_doubt(Doubt::Crashed),
+            ("skipped", Some(case)) if !case.is_failed() => case.status = Status::Skipped,
             _ => {}
         }
         (!self.open.is_empty()).then_some(Element::Other)

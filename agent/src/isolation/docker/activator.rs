@@ -39,7 +39,6 @@ const LOG_BYTES_MAX: u64 = 1 << 20;
 const REFUSAL_TIME: Duration = Duration::from_secs(2);
 
 /// The entry point. Its stdin is a socket, and the person reads its stderr.
-#[must_use]
 pub fn main() -> ExitCode {
     ExitCode::from(u8::from(
         serve().inspect_err(|error| tell(&format!("Docker has failed: {error}"))).is_err(),

@@ -46,7 +46,6 @@ pub(super) struct Stop {
 }
 
 /// The entry point. Its stdin is a socket.
-#[must_use]
 pub fn main() -> ExitCode {
     let failure = serve().err().filter(|error| error.kind() != io::ErrorKind::UnexpectedEof);
     ExitCode::from(u8::from(failure.inspect(|error| eprintln!("{error}")).is_some()))

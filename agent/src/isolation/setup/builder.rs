@@ -84,7 +84,6 @@ impl Contents {
 }
 
 /// The entry point. It starts in the empty tree.
-#[must_use]
 pub fn main() -> ExitCode {
     let result = build().unwrap_or_else(|error| {
         Err(SetupFailure::new(format!("the files of the setup cannot be kept ({error})")))

@@ -22,7 +22,6 @@ use crate::isolation::workspace_dir;
 pub(crate) const SETUP_MARKER: &str = "setup-unfinished";
 
 /// The entry point. It starts in the tree, its arguments are the mounted layers, and it prints a `Result<Option<String>, String>`.
-#[must_use]
 pub fn main() -> ExitCode {
     let result = std::env::current_dir().and_then(|tree| deliver(&tree, std::env::args().skip(2).collect()));
     let printed = serde_json::to_writer(io::stdout(), &result.map_err(|error| error.to_string()));

@@ -85,7 +85,7 @@ impl Watcher {
     /// `source` is the tree as it was before the setup.
     pub(super) fn finish(self, tree: &Path, source: &Path, sources: &Sources) -> Fingerprints {
         let counted = self.into_paths(tree);
-        let sources = Some(sources).filter(|_| counted.len() >= INDEXED_FILES_MIN);
+        let sources = (counted.len() >= INDEXED_FILES_MIN).then_some(sources);
         let describe = |path: &PathBuf| {
             (
                 percent_encode(path.as_os_str().as_bytes(), ESCAPED).to_string(),

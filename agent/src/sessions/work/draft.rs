@@ -82,7 +82,6 @@ impl Options {
 }
 
 /// The entry point.
-#[must_use]
 pub fn try_main() -> ExitCode {
     let result = Options::parse(std::env::args().skip(2)).and_then(|options| run(&options));
     result.map_or_else(

@@ -21,7 +21,6 @@ pub(crate) struct LiveResult {
 }
 
 /// The entry point that reads a [`Work`] and a [`Start`] from its input, and runs their checks once.
-#[must_use]
 pub fn check_main() -> ExitCode {
     let check = || {
         let (work, start): (Work, Start) = serde_json::from_reader(io::stdin().lock())?;

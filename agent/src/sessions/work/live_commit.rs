@@ -69,7 +69,6 @@ impl Steward<'_> {
 }
 
 /// The entry point that merges and commits outside a run. It prints the conflicting files, or why it has failed.
-#[must_use]
 pub fn commit_main() -> ExitCode {
     let commit = || {
         let CommitOrder { work, start, carry, is_resting } =

@@ -83,11 +83,7 @@ impl<'a> Steward<'a> {
         say("starting the database servers again, with empty data");
         databases.servers.borrow_mut().start().map_err(|failure| {
             let log = show_log(&failure, &self.secrets);
-            Finding::new(
-                KEY,
-                format!("is not ready: {failure}"),
-                Some(log).filter(|_| !databases.has_never_run),
-            )
+            Finding::new(KEY, format!("is not ready: {failure}"), (!databases.has_never_run).then_some(log))
         })?;
         let Some(command) = &databases.recipe.settings.refresh else { return Ok(()) };
         // As at the start, only the script's last command decides.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use stratavore_chaos::eventually::eventually_true;
 use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::forge::ForgeFarm;
@@ -99,7 +99,12 @@ fn g7_an_app_connects_and_a_signed_webhook_only_makes_it_poll() {
             .build()
             .unwrap()
             .post(text(&shown, "webhook_url"));
-        request.header("x-hub-signature-256", format!("sha256={mac:x}")).body("{}").send().unwrap().status()
+        request
+            .header("x-hub-signature-256", format!("sha256={}", data_encoding::HEXLOWER.encode(&mac)))
+            .body("{}")
+            .send()
+            .unwrap()
+            .status()
     };
     assert_eq!((post("guessed").as_u16(), farm.pulls().len()), (403, 0));
     (0..3).for_each(|_| assert_eq!(post(&text(&shown, "webhook_secret")), 200));

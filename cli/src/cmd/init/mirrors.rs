@@ -60,7 +60,7 @@ fn host_of(registry: &Registry) -> String {
 /// It depends on the whole URL, so that it replaces no secret of another registry.
 fn secret_name(registry: &Registry) -> String {
     let host = host_of(registry).to_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    format!("REGISTRY_{host:.40}_{:.4X}", Sha256::digest(&registry.url))
+    format!("REGISTRY_{host:.40}_{}", data_encoding::HEXUPPER.encode(&Sha256::digest(&registry.url)[..2]))
 }
 
 fn lines_of(registry: &Registry) -> Vec<String> {

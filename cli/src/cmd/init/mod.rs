@@ -237,7 +237,7 @@ async fn repair_if_needed(
     }
     let kept = KeptDraft::of(prover.repository)?;
     let advice = |prover: &Prover<'_>, draft: &Draft, proof: &Proof| -> Result<String> {
-        let kept = Some(&kept).filter(|_| draft.text != prover.existing);
+        let kept = (draft.text != prover.existing).then_some(&kept);
         kept.iter().try_for_each(|kept| kept.save(draft)).map_err(failed_to("keep the draft"))?;
         Ok(next_step(prover, args, proof, kept))
     };

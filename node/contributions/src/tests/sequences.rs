@@ -143,7 +143,7 @@ impl World {
             tree: Some(tree.to_string()),
             base: Some(base.to_string()),
             checks: if self.is_checked() { self.report().state } else { "outdated".into() },
-            report: Some(self.report()).filter(|_| self.is_checked()),
+            report: self.is_checked().then_some(self.report()),
             warnings: Vec::from_iter((self.losses > 0).then_some(loss)),
             ..Change::default()
         };

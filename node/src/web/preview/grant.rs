@@ -1,7 +1,7 @@
 //! Signed tickets and cookies for previews (X10). Every node derives the same key, so nothing is stored.
 
 use data_encoding::BASE64URL_NOPAD;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use sha2::{Digest, Sha256};
 use stratavore_model::{Millis, SpkiHash, State};
 use stratavore_preview::Target;

@@ -181,11 +181,7 @@ impl Client {
         self.announced_calls.clear();
         effects.extend(self.open_requests.drain(..).map(Effect::Withdraw));
         if let Ok(usage) = Usage::deserialize(&result["usage"]) {
-            let cache_tokens =
-                usage.cached_read_tokens.unwrap_or(0).saturating_add(usage.cached_write_tokens.unwrap_or(0));
-            effects.push(record(
-                json!({"type": "usage", "tokens": [usage.input_tokens, usage.output_tokens, cache_tokens, usage.cached_write_tokens]}),
-            ));
+            effects.push(record(json!({"type": "usage", "tokens": token_counts(&usage)})));
         }
         let early_stop =
             result["stopReason"].as_str().filter(|reason| !matches!(*reason, "end_turn" | "cancelled"));
@@ -326,5 +322,46 @@ impl Dialogue for Client {
     fn tick(&mut self) -> Vec<Effect> {
         let complete_length = self.buffered_text.rfind("\n\n").unwrap_or(0);
         record_and_show("agent", self.buffered_text.drain(..complete_length).as_str())
+    }
+}
+
+/// Returns the tokens of uncached input, of output, of the cache, and those among the last that were written.
+fn token_counts(usage: &Usage) -> [u64; 4] {
+    let output = usage.output_tokens.unwrap_or(0);
+    let written = usage.cached_write_tokens.unwrap_or(0);
+    let cached = usage.cached_read_tokens.unwrap_or(0).saturating_add(written);
+    let all_input = usage.total_tokens.saturating_sub(output);
+    let input = match usage.input_tokens {
+        // The protocol counts cached tokens as input. An agent's total shows if it counts them apart.
+        Some(input) if input != all_input || input < cached => input,
+        _ => all_input.saturating_sub(cached),
+    };
+    [input, output, cached, written]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cached_tokens_count_once_however_an_agent_reports_them() {
+        for (usage, expected) in [
+            (json!({"totalTokens": 5, "inputTokens": 3, "outputTokens": 2}), [3, 2, 0, 0]),
+            (
+                json!({"totalTokens": 52, "inputTokens": 50, "outputTokens": 2, "cachedReadTokens": 40}),
+                [10, 2, 40, 0],
+            ),
+            (
+                json!({"totalTokens": 52, "inputTokens": 10, "outputTokens": 2, "cachedWriteTokens": 40}),
+                [10, 2, 40, 40],
+            ),
+            (
+                json!({"totalTokens": 12, "inputTokens": 10, "outputTokens": 2, "cachedReadTokens": 40}),
+                [10, 2, 40, 0],
+            ),
+            (json!({"totalTokens": 7}), [7, 0, 0, 0]),
+        ] {
+            assert_eq!(token_counts(&Usage::deserialize(&usage).unwrap()), expected, "{usage}");
+        }
     }
 }

@@ -433,7 +433,7 @@ impl Driver<'_> {
                 self.failed_turn = FailedTurn::default();
             }
             match effect {
-                Effect::Send(line) => self.unsent.extend(line.bytes().chain([b'\n'])),
+                Effect::Send(line) => self.unsent.extend(line.bytes().chain(*b"\n")),
                 Effect::Show(entry) if entry.text.is_empty() => {}
                 Effect::Show(entry) => print(self.start, entry),
                 Effect::AppendToTranscript(file, mut line) => {

@@ -88,7 +88,7 @@ fn without_conversions(store: &Store, mut pairs: Vec<[Entry; 2]>) -> Result<Vec<
         let hash = |mut bytes: &[u8]| Content::read(&mut bytes).map(|read| read.sha256).with_path(&store.dir);
         let exact = parse_pointer(&content).map_or_else(|| hash(&content), |sha256| Ok(sha256.into()))?;
         content.retain(|byte| *byte != b'\r');
-        meanings.insert(file.id.clone(), Some([exact, hash(&content)?]).filter(|_| !is_ciphertext(&content)));
+        meanings.insert(file.id.clone(), (!is_ciphertext(&content)).then_some([exact, hash(&content)?]));
         Ok(())
     })?;
     pairs.retain(|[old, new]| match (meanings.get(&old.id), meanings.get(&new.id)) {

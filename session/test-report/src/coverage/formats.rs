@@ -128,7 +128,7 @@ fn read_go(input: impl BufRead, sink: &mut impl Sink) -> Option<()> {
 
 fn attribute(element: &BytesStart<'_>, name: &str) -> Option<String> {
     let found = element.try_get_attribute(name).ok()??;
-    Some(quick_xml::escape::unescape(&String::from_utf8_lossy(&found.value)).ok()?.into_owned())
+    Some(quick_xml::escape::unescape(&found.value).ok()?.into_owned())
 }
 
 fn read_cobertura(input: impl BufRead, sink: &mut impl Sink) -> Option<()> {
@@ -149,25 +149,23 @@ fn read_cobertura(input: impl BufRead, sink: &mut impl Sink) -> Option<()> {
             Event::Start(element) | Event::Empty(element) => {
                 depth = Some(depth + usize::from(is_open)).filter(|depth| *depth <= DEPTH_MAX)?;
                 match element.name().as_ref() {
-                    b"source" if is_open => source = Some(String::new()),
-                    b"class" => is_wanted = sink.begin_file(&attribute(&element, "filename")?, &roots),
+                    "source" if is_open => source = Some(String::new()),
+                    "class" => is_wanted = sink.begin_file(&attribute(&element, "filename")?, &roots),
                     // Istanbul counts the calls of a function there, under the line of its declaration.
-                    b"method" => is_in_method = is_open,
-                    b"line" if is_wanted && !is_in_method => {
+                    "method" => is_in_method = is_open,
+                    "line" if is_wanted && !is_in_method => {
                         let number = attribute(&element, "number")?.parse().ok()?;
                         sink.add_lines(number..=number, has_run(&attribute(&element, "hits")?)?);
                     }
                     _ => {}
                 }
             }
-            Event::Text(text) if let Some(source) = &mut source => {
-                source.push_str(&String::from_utf8_lossy(&text))
-            }
+            Event::Text(text) if let Some(source) = &mut source => source.push_str(&text),
             Event::GeneralRef(name) if let Some(source) = &mut source => {
-                source.push_str(&quick_xml::escape::unescape(&format!("&{};", name.decode().ok()?)).ok()?);
+                source.push_str(&quick_xml::escape::unescape(&format!("&{};", &*name)).ok()?);
             }
             Event::End(element) => {
-                is_in_method &= element.name().as_ref() != b"method";
+                is_in_method &= element.name().as_ref() != "method";
                 roots.extend(
                     source.take().filter(|_| roots.len() < SOURCES_MAX).map(|root| root.trim().to_owned()),
                 );

@@ -244,7 +244,7 @@ impl fmt::Display for Coverage {
             "file has a new or changed comment that excludes code from coverage",
             "files have new or changed comments that exclude code from coverage",
         );
-        let excluding = Some(excluding).filter(|_| !self.excluding.is_empty());
+        let excluding = (!self.excluding.is_empty()).then_some(excluding);
         let sentences = Vec::from_iter(
             [
                 problem,
