@@ -14,7 +14,7 @@ use stratavore_adapter::Kind;
 use stratavore_adapter::gaps::{Mender, line_identity};
 use stratavore_adapter::gate::Lengths;
 use stratavore_adapter::mail::Asking;
-use stratavore_checkpoint::Pack;
+use stratavore_checkpoint::{Pack, overwrite_encoded};
 use stratavore_journal::{MessageSource, Point, Record, Totals};
 
 use super::core::{History, JournalFacts};
@@ -268,7 +268,7 @@ pub(super) fn redact_record(secrets: &[String], mut record: Record) -> Record {
     record
 }
 
-/// Replaces the secrets in `text`, whether they appear raw or JSON-escaped.
+/// Replaces the secrets in `text`, whether they appear raw, JSON-escaped or encoded.
 pub(super) fn redact(secrets: &[String], mut text: String) -> String {
     for secret in secrets {
         let quoted = serde_json::Value::from(secret.as_str()).to_string();
@@ -277,6 +277,9 @@ pub(super) fn redact(secrets: &[String], mut text: String) -> String {
                 text = text.replace(spelling, "[secret]");
             }
         }
+    }
+    for secret in secrets {
+        overwrite_encoded(secret, &mut text);
     }
     text
 }
@@ -354,4 +357,21 @@ pub(super) fn restore_transcripts(session_dir: &SessionDir, plan: &RunPlan) -> i
         open_transcript.as_mut().map_or(Ok(()), |(_, file)| file.write_all((text + "\n").as_bytes()))
     })?;
     Ok(mender.gaps)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transcript_keeps_no_secret_in_a_header_or_a_url() {
+        for (line, expected) in [
+            (r#"{"text":"is p@ssword"}"#, r#"{"text":"is [secret]"}"#),
+            (r#"{"text":"Basic bWU6cEBzc3dvcmQ="}"#, r#"{"text":"Basic bWU6secretsecrQ="}"#),
+            (r#"{"text":"//me:p%40ssword@db"}"#, r#"{"text":"//me:secretsecr@db"}"#),
+            (r#"{"text":"a password"}"#, r#"{"text":"a password"}"#),
+        ] {
+            assert_eq!(redact(&["p@ssword".into()], line.into()), expected);
+        }
+    }
 }

@@ -1,7 +1,7 @@
 //! Keeps secrets out of what a session has published (rule G2).
 
 use data_encoding::BASE64;
-use stratavore_checkpoint::find_keys;
+use stratavore_checkpoint::{find_keys, hide_values};
 use stratavore_contributions::Turn;
 use stratavore_model::identity::secret;
 use stratavore_model::{Actor, SessionRecord, State};
@@ -41,7 +41,7 @@ impl Secrets {
         let text = stratavore_forge::text::plain(text);
         let keys = find_keys(&text);
         let values = self.0.iter().map(String::as_str).chain(keys.iter().flat_map(|(key, _)| key.lines()));
-        values.fold(text, |text, value| text.replace(value, HIDDEN))
+        hide_values(&self.0, &values.fold(text, |text, value| text.replace(value, HIDDEN)))
     }
 
     pub(super) fn hide_in(&self, mut turn: Turn) -> Turn {
@@ -69,5 +69,28 @@ impl Secrets {
             .chain(&mut turn.earlier_answers)
             .for_each(|text| *text = self.hide(text));
         turn
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use data_encoding::HEXLOWER;
+
+    use super::*;
+
+    #[test]
+    fn g2_no_encoding_of_a_secret_is_posted() {
+        let value = "p@ssword-of-the-staging-database-which-is-too-long-for-one-line-of-base64";
+        let (secrets, base64) = (Secrets(vec![value.into()]), BASE64.encode(value.as_bytes()));
+        for (text, expected) in [
+            (format!("it is {value} now"), "it is [secret] now"),
+            (format!("it is {base64} now"), "it is [secret]A== now"),
+            (format!("it is {} now", HEXLOWER.encode(value.as_bytes())), "it is [secret] now"),
+            (format!("//me:{}@db", value.replace('@', "%40")), "//me:[secret]@db"),
+            (format!("{}\n{}", &base64[..76], &base64[76..]), "[secret]"),
+            ("the password of the database".into(), "the password of the database"),
+        ] {
+            assert_eq!(secrets.hide(&text), expected);
+        }
     }
 }

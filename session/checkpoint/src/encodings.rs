@@ -34,6 +34,11 @@ pub(crate) struct Finder {
 impl Finder {
     /// Ignores the values that are too short.
     pub(crate) fn new<'a>(values: impl IntoIterator<Item = &'a str>) -> Self {
+        Self::build(values, DFA_PATTERN_BYTES_MAX)
+    }
+
+    /// The quickest automaton is the slowest to build, which `dfa_bytes_max` of 0 avoids.
+    fn build<'a>(values: impl IntoIterator<Item = &'a str>, dfa_bytes_max: usize) -> Self {
         let mut spellings = Vec::new();
         for value in values.into_iter().map(str::trim) {
             if value.len() >= VALUE_BYTES_MIN {
@@ -41,11 +46,7 @@ impl Finder {
             }
         }
         let bytes: usize = spellings.iter().map(|spelling| spelling.text.len()).sum();
-        let kind = if bytes <= DFA_PATTERN_BYTES_MAX {
-            AhoCorasickKind::DFA
-        } else {
-            AhoCorasickKind::ContiguousNFA
-        };
+        let kind = if bytes <= dfa_bytes_max { AhoCorasickKind::DFA } else { AhoCorasickKind::ContiguousNFA };
         let automaton = AhoCorasick::builder()
             .kind(Some(kind))
             .build(spellings.iter().map(|spelling| &spelling.text))
@@ -93,6 +94,41 @@ impl Finder {
     }
 }
 
+/// Replaces the values in `text` with `[secret]`, in every encoding that a checkpoint would find. It can take more text with it.
+#[must_use]
+pub fn hide_values(values: &[String], text: &str) -> String {
+    Finder::build(values.iter().map(String::as_str), 0).hide(text.as_bytes())
+}
+
+/// Overwrites the encoded forms of `value`, and nothing else. The letters that replace them are as many, so JSON and base64 stay valid:
+/// a provider would refuse a conversation with a broken attachment. An encoding that is wrapped over several lines is not found.
+pub fn overwrite_encoded(value: &str, text: &mut String) {
+    let value = value.trim();
+    if value.len() < VALUE_BYTES_MIN || text.len() < value.len() {
+        return;
+    }
+    for spelling in spell(value) {
+        if text.contains(&spelling) {
+            let letters = String::from_iter("secret".chars().cycle().take(spelling.len()));
+            *text = text.replace(&spelling, &letters);
+        }
+    }
+}
+
+/// Escapes all but the characters that a URL never needs to escape.
+fn percent_encode(value: &str) -> String {
+    let mut text = String::new();
+    for byte in value.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            text.push(char::from(byte));
+        } else {
+            text.push('%');
+            text += &HEXUPPER.encode(&[byte]);
+        }
+    }
+    text
+}
+
 fn spell(value: &str) -> BTreeSet<String> {
     let bytes = value.as_bytes();
     let json = serde_json::Value::from(value).to_string();
@@ -101,6 +137,7 @@ fn spell(value: &str) -> BTreeSet<String> {
         json[1..json.len() - 1].to_owned(),
         // As a form sends it.
         value.replace(' ', "+"),
+        percent_encode(value),
         lossy_string(&unwrap_lines(bytes)),
         HEXLOWER.encode(bytes),
         HEXUPPER.encode(bytes),
@@ -236,12 +273,30 @@ mod tests {
     }
 
     #[test]
+    fn overwriting_removes_each_encoding_and_keeps_base64_valid() {
+        let value = "p@ss/word-123";
+        let in_base64 = |before: &str| BASE64.encode(format!("{before}{value}\n").as_bytes());
+        let (hex, url) = (HEXLOWER.encode(value.as_bytes()), "https://me:p%40ss%2Fword-123@host".to_owned());
+        for original in [in_base64(""), in_base64("x"), in_base64("x:"), hex, url] {
+            let mut text = original.clone();
+            overwrite_encoded(value, &mut text);
+            assert!(is_found(value, &original) && !is_found(value, &text), "{text}");
+            assert_eq!(text.len(), original.len());
+            assert!(
+                BASE64.decode(original.as_bytes()).is_err() || BASE64.decode(text.as_bytes()).is_ok(),
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
     fn hiding_keeps_the_text_around_a_value() {
         let finder = Finder::new(["p@ssword"]);
         for (text, hidden) in [
             ("a=p@ssword b\n", "a=[secret] b\n"),
             ("a 70407373776f7264\tb", "a [secret]\tb"),
-            ("pull me:p%40ssword@host main\n", "pull [secret] main\n"),
+            ("pull me:p%40ssword@host main\n", "pull me:[secret]@host main\n"),
+            ("pull me:%70%40ssword@host main\n", "pull [secret] main\n"),
         ] {
             assert_eq!(finder.hide(text.as_bytes()), hidden);
         }

@@ -157,6 +157,7 @@ impl SharedPacks {
             needs: [&self.packs, parts].concat(),
             holds: new_reaches,
             lfs: lfs.into(),
+            is_fetched: false,
         };
         self.add(&history);
         Ok(Some(history))

@@ -92,6 +92,7 @@ pub use delivery::{
     BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, PlainTree, Reason, Refusal, Route,
     SETUP_NOTE, STAND_IN_FOLDER, SetupWatch, forget_setup_edits, note_start,
 };
+pub use encodings::{hide_values, overwrite_encoded};
 pub use error::{CheckoutObstacle, Error, Result};
 pub use file_kinds::FileKind;
 pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
@@ -160,6 +161,9 @@ pub struct History {
     pub holds: Vec<ReachableObjects>,
     /// The ids of the blobs in those packs that hold git-lfs objects.
     pub lfs: Vec<String>,
+    /// Whether those packs hold only what a host fetched from the project's repository. The caller sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_fetched: bool,
 }
 
 /// The set of all git objects that are reachable from the object ids in `tips`.
