@@ -8,8 +8,8 @@
 //! records a checkpoint. The order of writes ensures that nothing refers to missing data: first the packs, then the record that
 //! names them, then the session's summary in the cluster's replicated state (rule S6 in docs/internals/protocol.md).
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+mod vaults;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use stratavore_adapter::Kind;
-use stratavore_checkpoint::{Base, BaseRule, Checkpoint, LargeFiles, Pack, Vault};
+use stratavore_checkpoint::{Base, BaseRule, Checkpoint, LargeFiles, Pack};
 use stratavore_journal::conversation;
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
@@ -26,49 +26,13 @@ use stratavore_proto::v1::store_request::Verb;
 use stratavore_settings::remove::force_remove_dir;
 
 use super::core::{Entry, Event, History};
-use super::owner::{Access, CheckpointSource};
+use super::owner::CheckpointSource;
+use super::project_history::Origin;
 use super::session_run::outcome_of;
 use super::start_log::{Phase, Progress};
 use super::{Error, GatewayClient, Owner, RunPlan, SessionDir, SessionRun, Sessions, now_ms, run_blocking};
 
 const DISCARDS_AT_ONCE: usize = 16;
-
-/// An *isolated* session runs under a separate Unix account, and has a second vault, which that account owns. Only the host
-/// agent's vault exchanges packs with the store, so packs are copied between the two vaults. `self.owner` accesses files as that
-/// account, if there is one. All these methods block.
-impl SessionDir {
-    fn open_host_vault(&self) -> Result<Vault, Error> {
-        Ok(Vault::open(&self.for_account(None).vault_dir())?)
-    }
-
-    /// Moves new packs from the account's vault, if there is one, to the host agent's vault. Returns the host agent's vault.
-    fn export_packs(&self, packs: &[Pack]) -> Result<Vault, Error> {
-        let host_vault = self.open_host_vault()?;
-        if self.owner.is_confined() {
-            let copied = packs.iter().try_for_each(|pack| {
-                let from =
-                    self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Read)?;
-                io::copy(&mut from.take(pack.bytes), &mut File::create(host_vault.pack_path(pack))?).map(drop)
-            });
-            self.owner.remove_packs(self.vault_dir(), packs.to_vec())?;
-            copied.inspect_err(|_| {
-                packs.iter().for_each(|pack| drop(fs::remove_file(host_vault.pack_path(pack))))
-            })?;
-        }
-        Ok(host_vault)
-    }
-
-    /// Moves downloaded packs from the host agent's vault to the account's vault, if there is one.
-    fn import_packs(&self, host_vault: &Vault, packs: &[Pack]) -> Result<(), Error> {
-        for pack in packs.iter().filter(|_| self.owner.is_confined()) {
-            let mut to =
-                self.owner.open(&self.owner.pack_path(self.vault_dir(), pack.clone())?, Access::Replace)?;
-            io::copy(&mut File::open(host_vault.pack_path(pack))?, &mut to)?;
-            fs::remove_file(host_vault.pack_path(pack))?;
-        }
-        Ok(())
-    }
-}
 
 impl Sessions {
     /// Fails if `tree` contains the host agent's home directory or the host's private keys, because a checkpoint of `tree` would
@@ -93,16 +57,18 @@ impl Sessions {
         gateway: &GatewayClient,
         (session_dir, location): (&SessionDir, Trees<'_>),
         checkpoint_source: CheckpointSource,
+        origin: Origin,
         on_read: impl FnOnce(Duration),
     ) -> Result<Option<Checkpoint>, Error> {
         self.check_excludes_credentials(&checkpoint_source.tree)?;
         // A session's first checkpoint (one without a `base`) includes the commit history, unless the store already has it.
         // `histories` lists what the store has. Without the lock, sessions that start together would each upload the history.
         let project_lock = self.lock_of(&format!("{}{}", names::PROJECT, location.project));
-        let (_history_guard, histories) = match checkpoint_source.base {
+        let (_history_guard, mut histories) = match checkpoint_source.base {
             None => (Some(project_lock.lock().await), location.histories(gateway).await?),
             Some(_) => (None, Vec::new()),
         };
+        histories.retain(|history| origin.may_build_on(history));
         // The status writer shows progress to the user who is waiting. `run_tree_job` runs blocking work on a whole work tree,
         // and limits how many such jobs run at once.
         let (session_dir, status_writer) =
@@ -124,6 +90,9 @@ impl Sessions {
             .await?;
         on_read(cost);
         let Some(mut new_checkpoint) = new_checkpoint else { return Ok(None) };
+        if let Some(history) = &mut new_checkpoint.history {
+            history.is_fetched = origin == Origin::Repository;
+        }
         // A work tree that returns to an earlier state produces a pack with the same name as before. If the earlier pack was
         // discarded, the store rejects that name. To make the name unique, set its suffix (`copy`) to the current time.
         for new_pack in new_checkpoint.new_packs.iter_mut().filter(|pack| !pack.shared) {
@@ -179,7 +148,8 @@ impl Sessions {
             ..CheckpointSource::default()
         };
         let location = Trees { scope: &request.session, project: &request.project };
-        let stored = self.take_and_upload(&gateway, (&session_dir, location), checkpoint_source, drop).await;
+        let place = (&session_dir, location);
+        let stored = self.take_and_upload(&gateway, place, checkpoint_source, Origin::Directory, drop).await;
         run_blocking(move || {
             let removed = session_dir.owner.remove(session_dir.writable_dir());
             force_remove_dir(&session_dir.root)?;
@@ -430,10 +400,11 @@ impl SessionRun {
             self.observe(Event::FilesRead(duration.as_millis().try_into().unwrap_or(u64::MAX)))
         };
         let place = (&self.session_dir, self.store_location());
+        let origin = Origin::of(&self.plan, reason, newest_record.as_ref());
         let new_checkpoint = if keeps_last {
             None
         } else {
-            self.sessions.take_and_upload(&self.gateway, place, checkpoint_source, on_read).await?
+            self.sessions.take_and_upload(&self.gateway, place, checkpoint_source, origin, on_read).await?
         };
         // A changed work tree always needs a new journal record. An unchanged work tree needs one only to make the checkpoint
         // permanent for this turn, or to mark a rewind.

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_checkpoint::{Check, History, Mirror, Pack, PackDir};
-use stratavore_journal::names;
 use stratavore_journal::trees::Trees;
+use stratavore_journal::{CheckpointReason, CheckpointRecord, names};
 use tokio::sync::OwnedMutexGuard;
 use tracing::warn;
 
 use super::start_log::Progress;
-use super::{Error, GatewayClient, Sessions, force_remove_dir, run_blocking};
+use super::{Error, GatewayClient, RunPlan, Sessions, force_remove_dir, run_blocking};
 use crate::machine::disk::Disk;
 
 /// A start reads a pack again if it was touched, and that takes less than about a tenth of a second.
@@ -25,6 +25,35 @@ const DAILY_CHECK: Check = Check::OlderThan(Duration::from_hours(24));
 pub(super) const DAMAGE_NOTE: &str =
     "this host's copy of the project's history was damaged, and is fetched again";
 const MIRROR_PREFIX: &str = "mirror-";
+
+/// Where the commits in a session's tree come from.
+///
+/// A session can read every object in the shared packs that its checkpoints build on, and the pack of an upload also has the commits that
+/// were never pushed. So a session that starts from the repository, as one for an outsider's issue does, builds on no upload (rule G5).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The project's repository, and nothing else so far.
+    Repository,
+    /// The project's repository, and the work of sessions.
+    RepositoryAndWork,
+    /// An upload, or a directory on a host.
+    Directory,
+}
+
+impl Origin {
+    /// A session that starts from an upload or from another session has an `earlier` checkpoint from the beginning.
+    pub(super) fn of(plan: &RunPlan, reason: CheckpointReason, earlier: Option<&CheckpointRecord>) -> Self {
+        match (&plan.repository, reason, earlier) {
+            (Some(_), CheckpointReason::Start, None) => Self::Repository,
+            (Some(_), ..) => Self::RepositoryAndWork,
+            (None, ..) => Self::Directory,
+        }
+    }
+
+    pub(super) fn may_build_on(self, history: &History) -> bool {
+        history.is_fetched || self == Self::Directory
+    }
+}
 
 /// A project's directory, locked for as long as a clone of this value exists.
 #[derive(Debug, Clone)]

@@ -102,6 +102,21 @@ fn a_launch_starts_from_the_branch_as_it_is_now_or_says_why_not() {
 }
 
 #[test]
+fn g5_a_session_from_the_repository_never_gets_the_unpushed_commits_of_an_upload() {
+    let Some(farm) = Farm::start(1) else { return };
+    let _gitea = project(&farm);
+    farm.laptop("git switch -qc private; echo unpushed >plan; git add plan; git commit -qm unpushed; git switch -q main");
+    let count = "git cat-file --batch-all-objects --batch | grep -ac '^unpushed$'";
+    farm.started("uploaded", "app --from . --isolation sandbox");
+    assert_eq!(farm.attempt("uploaded", count), "2\n");
+    farm.started("fetched", "app --isolation sandbox");
+    // A fork gets its history from the checkpoint, as a session does after a move.
+    farm.cli(&words("fork fetched --name forked --detach")).ok();
+    farm.await_start("forked");
+    assert_eq!(["fetched", "forked"].map(|name| farm.attempt(name, count)), ["0\n"; 2]);
+}
+
+#[test]
 fn x7_the_base_branchs_environment_is_kept_ready_for_all_and_any_other_serves_one_person() {
     let Some(farm) = Farm::start(1) else { return };
     farm.laptop(SETUP);
