@@ -53,14 +53,8 @@ impl ImageOwners {
         self.0.contains(&uploader_file(person))
     }
 
-    /// An image that was stored without its uploader is open to all projects until it expires.
-    fn is_unowned(&self) -> bool {
-        !self.0.iter().any(|file| file.starts_with(UPLOADER_PREFIX))
-    }
-
     pub(crate) fn is_open_to(&self, is_own_project: impl Fn(&str) -> bool) -> bool {
-        self.is_unowned()
-            || self.0.iter().filter_map(|file| file.strip_prefix(names::PROJECT)).any(is_own_project)
+        self.0.iter().filter_map(|file| file.strip_prefix(names::PROJECT)).any(is_own_project)
     }
 }
 
@@ -80,7 +74,7 @@ impl Sessions {
         let owners = self.image_owners(scope).await?;
         if owners.0.is_empty() {
             remote::put(self, &names::object(scope, &uploader_file(person)), MARKER).await?;
-        } else if !owners.is_unowned() && !owners.is_uploader(person) {
+        } else if !owners.is_uploader(person) {
             return Err(ApiError::Denied("somebody else has uploaded this image; use a new name".into()));
         }
         Ok(())
@@ -148,9 +142,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_image_is_open_to_its_projects_and_one_of_an_earlier_release_to_all() {
+    fn an_image_is_open_only_to_its_projects() {
         for (files, expected) in [
-            ("content", [true, true]),
+            ("content", [false, false]),
             ("content uploader.1", [false, false]),
             ("content uploader.1 project.web", [true, false]),
             ("content uploader.1 project.web project.api", [true, true]),
