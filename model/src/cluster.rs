@@ -134,9 +134,8 @@ pub struct ClusterRecord {
     /// Whether the session store has ever been used.
     #[serde(skip_serializing_if = "is_false")]
     pub has_store: bool,
-    /// Whether the cluster was created by a Stratavore release that has user roles. This decides the role of a user who joins
-    /// with a join token that names no role: developer if true, and admin if false, because every user was an admin before roles
-    /// existed.
+    /// Whether the cluster was created by a Stratavore release that has user roles. Nothing depends on it, but it is part of the
+    /// state's digest.
     #[serde(skip_serializing_if = "is_false")]
     pub began_with_roles: bool,
     /// Whether tasks get a short hold without an operator asking for it (rule P9). An upgrade never sets this.

@@ -35,7 +35,7 @@ pub(crate) enum TokenCommand {
         /// The kind of member or client that the token is for.
         #[arg(long, value_enum, ignore_case = true)]
         role: HolderKind,
-        /// The access role that the user or API token gets (default developer; admin in a cluster that was created without roles).
+        /// The access role that the user or API token gets (default developer).
         #[arg(long = "as", value_name = "ROLE", ignore_case = true, value_parser = ["viewer", "developer", "operator", "admin"])]
         user_role: Option<String>,
         /// Give the access role only in these projects.
@@ -127,12 +127,13 @@ async fn create_and_print(app: &App, spec: TokenSpec) -> Result<ExitCode> {
             "warning: commands on this local cluster run under your Unix account, so this user could read your admin credentials; for a team, install a cluster with `stratavore cluster create`",
         );
     }
-    if holder_kind == HolderKind::User && has_default_rights {
-        let rights = match info.roles.as_ref().filter(|roles| roles.global != "admin") {
-            Some(roles) => format!("the role {} in every project", roles.global),
-            None => "all rights, which is the default in this cluster".into(),
-        };
-        view::print_message(&format!("this token gives {rights}; use --as and --project to change that"));
+    if holder_kind == HolderKind::User
+        && has_default_rights
+        && let Some(Roles { global, .. }) = &info.roles
+    {
+        view::print_message(&format!(
+            "this token gives the role {global} in every project; use --as and --project to change that"
+        ));
     }
     if app.output() == Output::Json {
         json::print(&List::new("TokenList", vec![TokenJson::from(&info).with_secret(&secret, &command)]))?;

@@ -107,12 +107,8 @@ impl Api {
         }
         let request_id = std::mem::take(&mut request.request_id);
         self.await_stable_ca().await;
-        if request.roles.is_none()
-            && request.role() == Role::User
-            && self.raft.read(|state| state.cluster().is_none_or(|cluster| cluster.began_with_roles))
-        {
-            // The request names no `roles`, so default to the rights of a developer. A cluster that was created before `roles`
-            // existed skips this branch. In such a cluster `roles` stays unset, which gives the rights of an admin.
+        if request.roles.is_none() && request.role() == Role::User {
+            // A token that is stored without `roles` gives the rights of an admin.
             request.roles = Some(user::roles_to_proto(&Roles::cluster_wide(UserRole::Developer)));
         }
         if !request.pins_answer {

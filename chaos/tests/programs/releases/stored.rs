@@ -198,7 +198,7 @@ fn assert_cluster_resumes(release: &Path, later_s: i64) {
     if release::with_sessions().iter().any(|other| other == release) {
         use_stub(farm);
     } else {
-        farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives all rights"]);
+        farm.cli(&["token", "create", "--role", "user"]).ok().says(&["gives the role developer"]);
     }
 
     // The host is back. Its machine was off: work that may start again does, and what was written can be read.
