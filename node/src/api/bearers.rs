@@ -135,6 +135,21 @@ impl Api {
         }))
     }
 
+    /// Whether a person has removed this device or its user. A sign-in that the identity provider has ended does not count: that can
+    /// happen daily, and its key keeps the time at which it expires.
+    pub(crate) fn is_removed_device(&self, hash: &SpkiHash) -> bool {
+        self.raft.read(|state| {
+            let Some(KeyRecord { removed: true, bearer: Some(bearer), identity: Actor::User(name), .. }) =
+                state.key(hash)
+            else {
+                return false;
+            };
+            bearer.kind == BearerKind::Device
+                && (bearer.expires_at <= self.current_time(state)
+                    || state.user(name).is_none_or(|user| user.removed))
+        })
+    }
+
     /// Uses up the link that `holder` has presented, and registers `secret` as the cookie of the new device.
     pub(crate) async fn admit_device(&self, holder: &SecretHolder, secret: &str) -> Result<(), ApiError> {
         let caller = self.authorize::<AnyUser>(&holder.peer, "admit_device").await?;

@@ -19,7 +19,7 @@ use uuid::Uuid;
 use super::connection::{Connection, sleep_until_optional, too_many_connections};
 use super::reply::{JSON, Problem};
 use super::{Web, files, header_text};
-use crate::api::bearers::SecretHolder;
+use crate::api::bearers::{SecretHolder, hash_secret};
 use crate::config::preview_domain::PreviewDomain;
 use crate::convert::{id, user};
 use crate::error::{ApiError, Kind};
@@ -153,6 +153,11 @@ fn invalid_credential() -> Problem {
     unauthenticated("this token or device is unknown, revoked or expired", LOGIN_HINT)
 }
 
+/// For this reason, the web UI erases the browser's drafts.
+fn device_removed() -> Problem {
+    Problem::new(Kind::Unauthenticated, "device_removed", "this device was removed", LOGIN_HINT)
+}
+
 const LOGIN_HINT: &str = "to log in a browser, run `stratavore ui`; for a phone, run `stratavore ui --phone`; \
                           for an API token, run `stratavore token create --role api --as ROLE`, \
                           where ROLE is viewer, developer, operator or admin";
@@ -182,7 +187,11 @@ impl Web {
                 });
             }
             (_, None, Some(secret)) if is_well_formed_secret(secret) => {
-                (AuthMethod::Device, self.api.find_secret_holder(BearerKind::Device, secret).await?)
+                let holder = self.api.find_secret_holder(BearerKind::Device, secret).await?;
+                if holder.is_none() && self.api.is_removed_device(&hash_secret(secret)) {
+                    return Err(device_removed());
+                }
+                (AuthMethod::Device, holder)
             }
             (None, None, None) => {
                 return Err(unauthenticated("the request has no certificate, token or cookie", LOGIN_HINT));
@@ -220,6 +229,9 @@ impl Web {
         let is_removed = self.api.raft.read(|state| {
             state.key(&caller.peer.spki).is_none_or(|key| key.removed || key.is_suspended(state))
         });
+        if is_removed && self.api.is_removed_device(&caller.peer.spki) {
+            return Err(device_removed());
+        }
         if is_removed || caller.valid_until.is_some_and(|until| until <= Instant::now()) {
             return Err(invalid_credential());
         }

@@ -96,8 +96,15 @@ await scenario(async () => {
   await enter(page, "git --no-pager log --format=%s");
   await shows(page, "its-tip");
 
+  await follow(page, "All tasks");
+  await follow(page, "New task");
+  await page.getByLabel(/^Agent/).selectOption("claude");
+  await page.getByLabel("Describe the task").fill("an unsent draft");
+  const storage = () => page.evaluate(() => JSON.stringify(localStorage));
+  assert.match(await storage(), /an unsent draft/);
   const [{ id }] = await items("users devices");
   await cli(`users devices --remove ${id}`);
   await sees(page, "This browser is not signed in");
   assert.doesNotMatch(await page.innerText("body"), /huge/);
+  assert.doesNotMatch(await storage(), /an unsent draft/);
 });

@@ -172,6 +172,7 @@ fn a_link_admits_one_device_which_loses_access_when_it_or_its_user_is_removed() 
         "UNAUTHENTICATED"
     );
     assert_locked_out(&phone);
+    phone.get("whoami").refused(401, "device_removed");
 
     let invited = by(&dev, "ui --phone -o json").ok().json();
     let browser = nobody.admitted(&text(&invited, "url"));
@@ -187,6 +188,7 @@ fn a_link_admits_one_device_which_loses_access_when_it_or_its_user_is_removed() 
     farm.cli(&words("users remove dev --yes")).ok();
     is_cut(stream);
     assert_locked_out(&tablet);
+    tablet.get("whoami").refused(401, "device_removed");
     Rest::plain(&nobody.base).login(&unused).refused(401, "unauthenticated");
 }
 

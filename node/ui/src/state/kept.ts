@@ -1,6 +1,7 @@
 // What a person has written and not sent yet. It outlives a reload, and all their tabs share it.
 
 import { signal, type Signal } from "@preact/signals";
+import { refusal } from "../api/http";
 import { me } from "./me";
 import { forget, store, stored } from "./storage";
 
@@ -10,7 +11,15 @@ export const isUnkept = signal(false);
 const texts = new Map<string, Signal<string>>();
 const prefix = (): string => `kept.${me.peek()?.name}/`;
 
-addEventListener("storage", () => texts.forEach((text, name) => (text.value = stored(name) ?? "")));
+const readAgain = () => texts.forEach((text, name) => (text.value = stored(name) ?? ""));
+addEventListener("storage", readAgain);
+
+// A removed device may be in other hands. One whose sign-in has only expired keeps the drafts.
+refusal.subscribe((failure) => {
+  if (failure?.reason !== "device_removed") return;
+  forget("kept.");
+  readAgain();
+});
 
 export interface Kept<T> {
   read(): T;
