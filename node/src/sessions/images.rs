@@ -53,8 +53,10 @@ impl ImageOwners {
         self.0.contains(&uploader_file(person))
     }
 
+    /// An image that has expired is open, so that the caller learns that it is gone.
     pub(crate) fn is_open_to(&self, is_own_project: impl Fn(&str) -> bool) -> bool {
-        self.0.iter().filter_map(|file| file.strip_prefix(names::PROJECT)).any(is_own_project)
+        self.0.is_empty()
+            || self.0.iter().filter_map(|file| file.strip_prefix(names::PROJECT)).any(is_own_project)
     }
 }
 
@@ -144,12 +146,13 @@ mod tests {
     #[test]
     fn an_image_is_open_only_to_its_projects() {
         for (files, expected) in [
+            ("", [true, true]),
             ("content", [false, false]),
             ("content uploader.1", [false, false]),
             ("content uploader.1 project.web", [true, false]),
             ("content uploader.1 project.web project.api", [true, true]),
         ] {
-            let owners = ImageOwners(files.split(' ').map(String::from).collect());
+            let owners = ImageOwners(files.split_whitespace().map(String::from).collect());
             assert_eq!(["web", "api"].map(|own| owners.is_open_to(|name| name == own)), expected, "{files}");
         }
     }
