@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use stratavore_adapter::questions::wakeup;
 use stratavore_journal::{Record, Traffic};
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{HostQuestion, QuestionReceipt, QuestionReply};
+use stratavore_proto::v1::{EgressRules, HostQuestion, QuestionReceipt, QuestionReply};
 use tokio::net::UnixDatagram;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -31,18 +31,25 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The shortest time between two records of traffic in the journal.
 const RECORD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Fetches the rules, and passes them on to the proxy. `denied` is added to the targets that were denied before.
-pub(super) async fn refresh_rules(
-    gateway: &GatewayClient,
+pub(super) async fn fetch_rules(gateway: &GatewayClient) -> Result<EgressRules, Error> {
+    Ok(gateway.call_with_retry(Call::EgressRules(true)).await?.egress_rules.unwrap_or_default())
+}
+
+/// Passes the cluster's rules on to the proxy, with the `registries` that the session uses. `denied` is added to the targets that were
+/// denied before.
+pub(super) async fn save_rules(
     run: &RunDir,
+    current: &EgressRules,
+    registries: &[String],
     denied: BTreeMap<String, String>,
 ) -> Result<Rules, Error> {
-    let current = gateway.call_with_retry(Call::EgressRules(true)).await?.egress_rules.unwrap_or_default();
+    let network = current.network.clone();
+    let hosts = super::used_registries::hosts_with(current, registries);
     let run = run.clone();
     run_blocking(move || {
         let before = Rules::load(&run.0);
         let denied = before.denied.clone().into_iter().chain(denied).collect();
-        let rules = Rules { network: current.network, hosts: current.hosts, denied };
+        let rules = Rules { network, hosts, denied };
         if rules != before {
             rules.save(&run.0)?;
         }
@@ -104,7 +111,10 @@ impl Asker<'_> {
             .iter()
             .filter(|(_, news)| is_denial(news))
             .map(|(target, news)| (target.clone(), news.text.clone()));
-        let rules = refresh_rules(gateway, &self.run, denied.collect()).await?;
+        let denied = denied.collect();
+        let current = fetch_rules(gateway).await?;
+        let registries = plan.sandbox.as_ref().map_or(&[][..], |sandbox| &sandbox.pinned.registries);
+        let rules = save_rules(&self.run, &current, registries, denied).await?;
 
         for (target, id) in self.sent.clone() {
             let state = news.get(&target).map(|news| news.state.as_str());

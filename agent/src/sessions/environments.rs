@@ -235,7 +235,10 @@ impl Sessions {
             let (settings, inputs) =
                 (dir.owner.settings(dir.tree_dir(), None)?, dir.owner.inputs_hash(dir.tree_dir())?);
             let (run, file) = (RunDir(dir.root.join("run")), dir.root.join("context.json"));
-            Rules { network: rules.network, hosts: rules.hosts, ..Rules::default() }.save(&run.0)?;
+            sandbox.pinned.registries = dir.owner.used_registries(dir.tree_dir(), None)?;
+            sandbox.add_registries_of_host();
+            let hosts = super::used_registries::hosts_with(&rules, &sandbox.pinned.registries);
+            Rules { network: rules.network, hosts, ..Rules::default() }.save(&run.0)?;
             let context = SandboxContext {
                 sandbox,
                 project,

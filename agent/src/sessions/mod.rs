@@ -57,6 +57,7 @@ mod target;
 mod task_files;
 mod terms;
 mod upkeep;
+mod used_registries;
 pub mod work;
 pub mod worker;
 

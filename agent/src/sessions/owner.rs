@@ -46,6 +46,7 @@ use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
 use super::target::{has_ref, import_commits};
 use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
+use super::used_registries::used_registries;
 use super::worker::{Confinement, Outcome, Workers};
 use crate::isolation::account::Account;
 use crate::isolation::devcontainer;
@@ -117,6 +118,7 @@ jobs! {
     SHORT_TIMEOUT has_ref(tree: PathBuf, name: String) -> bool;
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
     SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
+    LONG_TIMEOUT used_registries(tree: PathBuf, commit: Option<String>) -> Vec<String>;
     SHORT_TIMEOUT place_worktrees(tree: PathBuf, seen_at: PathBuf) -> ();
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();

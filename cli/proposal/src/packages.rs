@@ -59,7 +59,7 @@ impl Language {
             Self::Ruby => "@rubygems",
             Self::Php => "@composer",
             Self::Elixir => "@hex",
-            Self::DotNet => "api.nuget.org",
+            Self::DotNet => "@nuget",
         }
     }
 }

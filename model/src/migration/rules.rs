@@ -137,6 +137,8 @@ pub(crate) enum OldRule {
     FixedDefaultBranch,
     /// A launch from the project's repository does not change the amount of its file's budget.
     FixedRepositoryBudgets,
+    /// A new project allows every package registry: see [`super::presets`].
+    EveryRegistry,
     /// The tool calls that a replaced run reports late leave no warning.
     LateCallsAreNotNamed,
     /// The choice among attempts ignores their warnings and their remaining failures.
@@ -215,6 +217,7 @@ impl OldRule {
             | Self::ChecksForgetStops
             | Self::FixedDefaultBranch
             | Self::FixedRepositoryBudgets
+            | Self::EveryRegistry
             | Self::ChecksNeedModel
             | Self::RefusalsBlockChannels
             | Self::RestoresForgetTasks

@@ -10,7 +10,7 @@ use crate::apply::tx::Tx;
 use crate::event::EventKind;
 use crate::inbox::{ALLOW, ALWAYS, QuestionRecord};
 use crate::limits::truncate_text;
-use crate::migration;
+use crate::migration::{self, OldRule};
 use crate::project::ProjectRecord;
 use crate::runner::RunnerSpec;
 use crate::runner::isolation::Isolation;
@@ -24,6 +24,8 @@ pub const WEB_TOOLS: &str = "@web-tools";
 pub const HOST_LOGIN: &str = "@host-login";
 /// The entry that gives each sandbox a Docker engine of its own (rule X8).
 pub const DOCKER: &str = "@docker";
+/// The entry that allows each session the package registries that its first files use (rule X3).
+pub const DETECTED: &str = "@detected";
 /// Begins an entry that names a git repository, which gets the session's git token.
 pub const REMOTE_PREFIX: &str = "git:";
 
@@ -59,7 +61,7 @@ impl Network {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SandboxRules {
     pub network: Network,
-    /// Hosts, presets, repositories, [`WEB_TOOLS`], [`HOST_LOGIN`] and [`DOCKER`].
+    /// Hosts, presets, repositories, [`DETECTED`], [`WEB_TOOLS`], [`HOST_LOGIN`] and [`DOCKER`].
     pub allowed: Vec<String>,
     /// The image of containers whose launch names none. If it is empty, the repository's `devcontainer.json` decides.
     pub image: String,
@@ -101,7 +103,15 @@ impl ProjectRecord {
 impl SandboxRules {
     /// What a new project stores.
     pub(crate) fn of_new_project(state: &State) -> Option<Box<Self>> {
-        migration::presets::stored(state, Self { allowed: presets::defaults(), ..Self::default() })
+        if state.has_old_rule(OldRule::EveryRegistry) {
+            return migration::presets::every_registry(state);
+        }
+        Some(Box::new(Self { allowed: vec![DETECTED.into()], ..Self::default() }))
+    }
+
+    /// The presets that a host may add for a session whose files use them, each with the patterns of its hosts.
+    pub fn detectable(&self) -> impl Iterator<Item = (&'static str, Vec<&'static str>)> {
+        presets::registries().filter(|_| self.allows(DETECTED))
     }
 
     /// The patterns of the listed hosts, with the presets written out.
@@ -131,7 +141,11 @@ impl SandboxRules {
         for typed in &change.disallow {
             let entry = parse_entry(typed)?;
             if !self.allows(&entry) {
-                let next = "`stratavore projects PROJECT --verbose` shows the list";
+                let next = if self.detectable().any(|(name, _)| name == entry) {
+                    "it comes with @detected where the files use it; disallow @detected, and allow the registries that you want"
+                } else {
+                    "`stratavore projects PROJECT --verbose` shows the list"
+                };
                 return Err(Rejected::bad_argument("disallow", format!("{entry} is not on the list"), next));
             }
             self.allowed.retain(|listed| *listed != entry);
@@ -172,8 +186,11 @@ fn parse_entry(typed: &str) -> Result<String, Rejected> {
         Rejected::bad_argument("allow", format!("{:?} is not {what}", truncate_text(typed)), next)
     };
     if lower.starts_with('@') {
-        let names: Vec<_> =
-            PRESETS.iter().map(|preset| preset.name).chain([WEB_TOOLS, HOST_LOGIN, DOCKER]).collect();
+        let names: Vec<_> = PRESETS
+            .iter()
+            .map(|preset| preset.name)
+            .chain([DETECTED, WEB_TOOLS, HOST_LOGIN, DOCKER])
+            .collect();
         let is_known = names.contains(&lower.as_str());
         return is_known
             .then_some(lower)
@@ -329,10 +346,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_project_reaches_the_package_managers_and_no_shared_storage() {
-        let rules = SandboxRules { allowed: presets::defaults(), ..SandboxRules::default() };
-        assert!(["@go", "@maven", "@rubygems"].iter().all(|name| rules.allows(name)));
-        for host in rules.hosts() {
+    fn only_package_registries_can_be_detected_and_only_where_the_project_allows_that() {
+        assert_eq!(SandboxRules::default().detectable().count(), 0);
+        let rules = SandboxRules { allowed: vec![DETECTED.into()], ..SandboxRules::default() };
+        assert_eq!((rules.hosts().count(), rules.detectable().count()), (0, 11));
+        let change = SandboxChange { disallow: vec!["@npm".into()], ..Default::default() };
+        assert!(rules.clone().changed(&change).unwrap_err().next.contains("disallow @detected"));
+        for host in rules.detectable().flat_map(|(_, hosts)| hosts) {
             assert_eq!(parse_entry(host).ok().as_deref(), Some(host));
             assert!(
                 !["github", "googleapis", "amazonaws"].iter().any(|shared| host.contains(shared)),

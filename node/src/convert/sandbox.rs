@@ -40,6 +40,13 @@ pub(super) fn egress_rules_of(rules: &SandboxRules, further_hosts: &[String]) ->
         remotes: rules.remotes().map(Into::into).collect(),
         allows_web_tools: rules.allows(WEB_TOOLS),
         allows_host_login: rules.allows(HOST_LOGIN),
+        detectable: rules
+            .detectable()
+            .map(|(name, hosts)| v1::RegistryPreset {
+                name: name.into(),
+                hosts: hosts.into_iter().map(Into::into).collect(),
+            })
+            .collect(),
     }
 }
 

@@ -151,6 +151,9 @@ impl Sessions {
             }
             Some(Call::Secrets(_)) => answer = self.stored_values(session_run),
             Some(Call::EgressRules(_)) => answer.egress_rules = Some(self.egress_rules(session_run)?),
+            Some(Call::ParentRegistries(_)) => {
+                answer.parent_registries = Box::pin(self.parent_registries(session_run)).await?
+            }
             Some(Call::GitLogin(_)) => answer.git_login = Some(self.git_login(session_run)?),
             Some(Call::ForgeLogin(_)) => answer.git_login = Box::pin(self.forge_login(session_run)).await?,
             Some(Call::CommitRules(_)) => {

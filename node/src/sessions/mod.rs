@@ -21,6 +21,7 @@ pub(crate) mod merged;
 mod needs;
 mod open_run;
 pub(crate) mod overlaps;
+mod parent_registries;
 mod previews;
 mod prune;
 mod publishing;

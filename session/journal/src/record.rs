@@ -302,6 +302,9 @@ pub struct Pinned {
     pub remotes: Vec<String>,
     /// By their paths in the tree, the texts of `devcontainer.json` and of its Dockerfile.
     pub container_files: BTreeMap<String, String>,
+    /// The presets of the package registries that the files use, such as `@npm`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub registries: Vec<String>,
 }
 
 /// What a sandbox has exchanged with one host.

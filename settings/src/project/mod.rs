@@ -10,6 +10,7 @@ mod schema;
 mod servers;
 mod services;
 mod tools;
+pub mod used_registries;
 mod workspace;
 
 use std::fs::File;

@@ -12,6 +12,7 @@
 mod contents;
 pub(super) mod first_files;
 mod opening;
+mod pinning;
 mod predecessors;
 mod sandbox_files;
 mod setup;
@@ -26,7 +27,7 @@ use stratavore_journal::change::Target;
 use stratavore_journal::{CheckpointReason, CheckpointRecord, Point, Record, names, remote};
 use stratavore_proto::SessionState;
 use stratavore_proto::v1::host_call::Call;
-use stratavore_proto::v1::{OpenStay, SessionSummary, Workspace};
+use stratavore_proto::v1::{EgressRules, OpenStay, SessionSummary, Workspace};
 
 use super::journal::{self, Journal};
 use super::owner::{Access, RestoreTarget, RestoredFiles};
@@ -69,10 +70,12 @@ pub(super) async fn prepare(
             .status_writer
             .write_line(&format!("the session's last run on this host is not completely stored: {error}"));
     }
+    let mut rules = EgressRules::default();
     if let Some((sandbox, run_dir)) = plan.sandbox.clone().zip(session_dir.run_dir(&plan)) {
         let dir = session_dir.clone();
         run_blocking(move || dir.create_sandbox_dirs(&sandbox)).await?;
-        super::egress::refresh_rules(gateway, &run_dir, Default::default()).await?;
+        rules = super::egress::fetch_rules(gateway).await?;
+        super::egress::save_rules(&run_dir, &rules, &[], Default::default()).await?;
     }
     let progress = &Progress { sessions, gateway, log: plan.start_log.clone().into() };
     let mut preparation = Preparation {
@@ -102,7 +105,7 @@ pub(super) async fn prepare(
     if !is_same_tree && (journal.previous_run.is_some() || is_fork) && !is_helper {
         preparation.name_what_has_stayed();
     }
-    Box::pin(preparation.pin(&journal)).await?;
+    Box::pin(preparation.pin(&journal, &rules)).await?;
     let open = async {
         preparation.install_user_files().await?;
         Box::pin(preparation.open(&mut journal, is_same_tree)).await
@@ -470,33 +473,6 @@ impl Preparation<'_> {
         self.sessions
             .with_downloaded_packs(self.progress, (self.session_dir, &self.plan), checkpoint, restore)
             .await
-    }
-
-    /// Gives a sandbox what the session's files said before they were first in one.
-    async fn pin(&mut self, journal: &Journal) -> Result<(), Error> {
-        let Some(sandbox) = self.plan.sandbox.clone() else { return Ok(()) };
-        let (owner, tree, earlier) =
-            (self.session_dir.owner.clone(), self.plan.start.tree.clone(), journal.pinned.clone());
-        let (session, branch) =
-            (self.session_dir.session.clone(), format!("stratavore/{}", self.plan.start.name));
-        let trusted = self.plan.work.terms.settings_commit.clone();
-        let pin =
-            move || super::sandboxes::pin(&sandbox, (&owner, tree, trusted), earlier, (session, branch));
-        let (mut pinned, is_outdated) = run_blocking(pin).await?;
-        if is_outdated {
-            self.show_and_record_note("the container is the one that the session began with; a changed devcontainer.json or Dockerfile needs a new session".into());
-        }
-        if journal.pinned.as_ref() != Some(&pinned) {
-            self.records.push(Record::Pinned(Box::new(pinned.clone())));
-        }
-        if self.plan.work.publishing.is_some()
-            || self.plan.start.is_guarded
-            || self.plan.helped_session().is_some()
-        {
-            pinned.branch.clear();
-        }
-        self.plan.sandbox.iter_mut().for_each(|sandbox| sandbox.pinned.clone_from(&pinned));
-        Ok(())
     }
 }
 

@@ -2,7 +2,8 @@
 
 use stratavore_proposal::{Destinations, Proposal};
 use stratavore_proto::v1::{self, SandboxChange, SandboxRules, UpdateProjectRequest};
-use stratavore_settings::project::{Settings, Tool};
+use stratavore_settings::project::used_registries::{self, CONDA};
+use stratavore_settings::project::{NAME, Settings, Tool};
 
 use super::files::Draft;
 use super::proof::Prover;
@@ -14,7 +15,7 @@ use crate::term::prompt::Usually;
 use crate::{client, cluster_reads};
 
 const DOCKER: &str = "@docker";
-const CONDA: &str = "@conda";
+const DETECTED: &str = "@detected";
 
 /// Takes from the proposal what no host offers, or the person does not want.
 pub(super) async fn arrange(
@@ -39,7 +40,7 @@ pub(super) async fn arrange(
             proposal.devcontainer = None;
         } else if prover.level == Isolation::Container || args.agrees(app, &question, Usually::Yes)? {
             prover.level = Isolation::Container;
-            ask_for(prover, args, &needs).await?;
+            ask_for(prover, args, draft, &needs).await?;
         } else {
             say(&format!(
                 "note: {file} is not used without your consent, which `stratavore init --yes` gives"
@@ -68,7 +69,7 @@ pub(super) async fn arrange(
         proposal.destinations.insert(CONDA.into(), "installing a language version".into());
     }
     for (entry, source) in &proposal.destinations {
-        ask_for(prover, args, &[(entry.clone(), source.clone())].into()).await?;
+        ask_for(prover, args, draft, &[(entry.clone(), source.clone())].into()).await?;
     }
     Ok(())
 }
@@ -92,7 +93,7 @@ pub(super) async fn provide_docker(
         if !docker::provide(prover.app, feature, &format!("The services of {files} need Docker")).await? {
             Some("no host offers Docker")
         } else {
-            (!ask_for(prover, args, &needs).await?).then_some("the project may not use Docker")
+            (!ask_for(prover, args, draft, &needs).await?).then_some("the project may not use Docker")
         };
     Ok(prover.docker_problem)
 }
@@ -114,9 +115,25 @@ fn covers(rules: &SandboxRules, entry: &str) -> bool {
 }
 
 /// Returns whether the project has all of them afterwards.
-async fn ask_for(prover: &mut Prover<'_>, args: &InitArgs, needs: &Destinations) -> Result<bool> {
+async fn ask_for(
+    prover: &mut Prover<'_>,
+    args: &InitArgs,
+    draft: &Draft,
+    needs: &Destinations,
+) -> Result<bool> {
     let project = cluster_reads::fetch_project_for_launch(prover.app, prover.project).await?;
-    let rules = project.and_then(|project| project.sandbox).unwrap_or_default();
+    let mut rules = project.and_then(|project| project.sandbox).unwrap_or_default();
+    if rules.allowed.iter().any(|entry| entry == DETECTED) {
+        let paths = prover.repository.list_with_git(&[
+            "ls-files",
+            "-z",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+        ])?;
+        let read = |path: &str| if path == NAME { Some(draft.text.clone()) } else { prover.read_file(path) };
+        rules.allowed.extend(used_registries::of_files(&paths, read).into_iter().map(String::from));
+    }
     let missing = Vec::from_iter(needs.keys().filter(|entry| !covers(&rules, entry)).cloned());
     let Some(source) = missing.first().map(|entry| &needs[entry]) else { return Ok(true) };
     let names = missing.iter().map(|entry| if entry == DOCKER { "a Docker engine (@docker)" } else { entry });

@@ -12,11 +12,12 @@ use stratavore_settings::project::{Tool, Version};
 use stratavore_settings::remove::force_remove_dir;
 
 use super::find::search_path;
+use crate::isolation::sandbox::Sandbox;
 use crate::isolation::setup::command::{Output, SetupFailure, run_unannounced};
 use crate::isolation::setup::download_error;
 use crate::isolation::setup::variables::Places;
 use crate::isolation::toolchains::MOUNT_DIR;
-use crate::isolation::{is_executable, say};
+use crate::isolation::{find_program, is_executable, say};
 
 /// The installers that are single files, which a container gets from its host.
 pub(in crate::isolation) const INSTALLERS: [&str; 3] = ["micromamba", "mise", "uv"];
@@ -168,6 +169,13 @@ fn has_program(name: &str) -> bool {
         .into_iter()
         .chain([Path::new(MOUNT_DIR).join("bin")])
         .any(|dir| is_executable(&dir.join(name)))
+}
+
+/// Whether `sandbox` will find the host's micromamba. Call it outside.
+pub(crate) fn has_micromamba(sandbox: &Sandbox) -> bool {
+    find_program(Installer::Micromamba.name()).is_some_and(|file| {
+        sandbox.runtime.is_some() || sandbox.bubblewrap.shows_toolchains || sandbox.bubblewrap.shows(&file)
+    })
 }
 
 /// The installers to try, each with the command that gets it. Those that the host has come first.
