@@ -24,6 +24,8 @@ use crate::{Clocks, Dir, Life, RUNNER_ENDED_MESSAGE, ReadLife, Route, random_byt
 const LIMITS_MAX: usize = 16;
 /// While an answer streams, the ledger lags by fewer output tokens than this.
 const UNWRITTEN_TOKENS_MAX: u64 = 32;
+const UNCOUNTED_MESSAGE: &str = "the request was not sent, because a budget applies and the cost of such a request cannot be \
+    counted; batch, background, image and audio requests need a run without a budget or cost limit";
 
 /// The state that one process of the proxy keeps for a runner.
 #[derive(Debug)]
@@ -70,6 +72,15 @@ pub enum AdmitDecision {
     /// No grant covers the request. It must wait for one.
     AwaitsGrant,
     Refused(String),
+}
+
+/// What happens to a request whose cost cannot be counted.
+#[derive(Debug)]
+pub(crate) enum UncountedDecision {
+    Admitted,
+    /// It is not known yet whether a budget applies.
+    AwaitsTerms,
+    Refused(&'static str),
 }
 
 impl RunnerContext {
@@ -125,16 +136,14 @@ impl PendingRequest {
     ///
     /// This function blocks on file I/O. The caller must sync the returned ledger entry to disk.
     pub fn admit(&self, not_before: u64) -> io::Result<AdmitDecision> {
-        let RunnerContext { name, route, path, dir, read_life, clocks, accounting, .. } = &*self.runner;
+        let RunnerContext { name, path, dir, read_life, clocks, accounting, .. } = &*self.runner;
         let Clocks { boot_ms, unix_ms } = clocks;
         // Nothing is sent for a runner that has ended, however long the request has waited (rule S8 in docs/internals/protocol.md).
         if read_life(dir, name) == Life::Over {
             return Ok(AdmitDecision::Refused(RUNNER_ENDED_MESSAGE.into()));
         }
         let (mut accounting, _lock) = (accounting.lock(), files::lock(path)?);
-        if route.payer.is_some() && !path.join(TERMS).try_exists()? {
-            // The cluster hears of a command that is no session only now, and says which budgets bind it.
-            self.publish_waiting(Waiting::default(), boot_ms())?;
+        if self.ask_for_terms()? {
             return Ok(AdmitDecision::AwaitsGrant);
         }
         let (terms, limits): (Terms, Limits) =
@@ -200,6 +209,30 @@ impl PendingRequest {
             self.clear_waiting();
         }
         Ok(AdmitDecision::Admitted(Box::new(entry)))
+    }
+
+    /// Refuses the request if any budget would have to count it. This function blocks on file I/O.
+    pub(crate) fn admit_uncounted(&self) -> io::Result<UncountedDecision> {
+        if self.ask_for_terms()? {
+            return Ok(UncountedDecision::AwaitsTerms);
+        }
+        self.clear_waiting();
+        let terms: Terms = files::read(&self.runner.path.join(TERMS))?;
+        // A subscription's usage costs no dollars.
+        let is_bound =
+            terms.from_cluster.allowances.iter().any(|allowance| !(allowance.usd && self.item.subscription));
+        Ok(if is_bound { UncountedDecision::Refused(UNCOUNTED_MESSAGE) } else { UncountedDecision::Admitted })
+    }
+
+    /// The cluster hears of a command that is no session only at its first request, and then says which budgets bind it. Returns
+    /// whether the request must wait for that.
+    fn ask_for_terms(&self) -> io::Result<bool> {
+        let RunnerContext { route, path, clocks, .. } = &*self.runner;
+        let must_wait = route.payer.is_some() && !path.join(TERMS).try_exists()?;
+        if must_wait {
+            self.publish_waiting(Waiting::default(), (clocks.boot_ms)())?;
+        }
+        Ok(must_wait)
     }
 
     /// Tells the host agent that this request waits for a usage limit that ends at `until_ms`.

@@ -1,6 +1,6 @@
 //! What a request's path means in each model API, and the URL that it is sent to.
 
-use http::HeaderMap;
+use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
 use stratavore_proto::model_api::ModelApi;
 
@@ -21,6 +21,27 @@ const METERED_OPERATIONS: [&str; 13] = [
     "converse-stream",
 ];
 
+/// The operations that are sent with a body and cost nothing.
+const FREE_OPERATIONS: [&str; 8] = [
+    "count_tokens",
+    "count-tokens",
+    "countTokens",
+    "input_tokens",
+    "tokenize",
+    "moderations",
+    "files",
+    "cancel",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Billing {
+    Free,
+    /// Its response says how many tokens it has cost.
+    Metered,
+    /// It may cost something that the proxy cannot count, as a batch, an image and any unknown operation do.
+    Uncounted,
+}
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) operation: String,
@@ -40,8 +61,17 @@ impl Call {
         Self { operation: operation.into(), model: model.map(Into::into) }
     }
 
-    pub(crate) fn is_metered(&self) -> bool {
-        METERED_OPERATIONS.contains(&self.operation.as_str())
+    /// A request `in_background` is answered before the model has worked, and its work outlasts the connection.
+    pub(crate) fn billing(&self, method: &Method, has_body: bool, in_background: bool) -> Billing {
+        let operation = self.operation.as_str();
+        let creates_nothing = !has_body && (method.is_safe() || method == Method::DELETE);
+        if creates_nothing || FREE_OPERATIONS.contains(&operation) {
+            Billing::Free
+        } else if method == Method::POST && METERED_OPERATIONS.contains(&operation) && !in_background {
+            Billing::Metered
+        } else {
+            Billing::Uncounted
+        }
     }
 }
 
@@ -100,7 +130,40 @@ mod tests {
             (Bedrock, "inference-profiles", None, false),
         ] {
             let call = Call::parse(api, path);
-            assert_eq!((call.model.as_deref(), call.is_metered()), (model, is_metered), "{path}");
+            let billing = call.billing(&Method::POST, true, false);
+            assert_eq!((call.model.as_deref(), billing == Billing::Metered), (model, is_metered), "{path}");
         }
+    }
+
+    #[test]
+    fn only_requests_that_are_known_to_be_free_escape_the_count() {
+        use Billing::{Free, Uncounted};
+        for (method, path, has_body, expected) in [
+            (Method::GET, "v1/models", false, Free),
+            (Method::HEAD, "", false, Free),
+            (Method::GET, "v1/messages/batches/b/results", false, Free),
+            (Method::DELETE, "v1/files/f", false, Free),
+            (Method::POST, "v1/messages/count_tokens", true, Free),
+            (Method::POST, "responses/input_tokens", true, Free),
+            (Method::POST, "v1beta/models/g:countTokens", true, Free),
+            (Method::POST, "model/c/count-tokens", true, Free),
+            (Method::POST, "v1/batches/b/cancel", false, Free),
+            (Method::POST, "v1/messages/batches", true, Uncounted),
+            (Method::POST, "images/generations", true, Uncounted),
+            (Method::POST, "audio/speech", true, Uncounted),
+            (Method::POST, "fine_tuning/jobs/j/resume", false, Uncounted),
+            (Method::POST, "v1beta/models/g:batchGenerateContent", true, Uncounted),
+            (Method::POST, "v1beta/cachedContents", true, Uncounted),
+            (Method::POST, "async-invoke", true, Uncounted),
+            (Method::POST, "v1/novel", true, Uncounted),
+            (Method::GET, "v1/messages", true, Uncounted),
+        ] {
+            assert_eq!(
+                Call::parse(OpenAi, path).billing(&method, has_body, false),
+                expected,
+                "{method} {path}"
+            );
+        }
+        assert_eq!(Call::parse(OpenAi, "responses").billing(&Method::POST, true, true), Uncounted);
     }
 }

@@ -33,8 +33,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use self::answer::UsageLimit;
-use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest};
-use crate::call::{self, Call, provider_url};
+use crate::admit::{AdmitDecision, LedgerEntry, PendingRequest, UncountedDecision};
+use crate::call::{self, Billing, Call, provider_url};
 use crate::respond::{
     EVENT_STREAM_TYPE, PING_INTERVAL, has_content_type, json_response, refusal, respond_with_pings,
 };
@@ -117,7 +117,7 @@ struct Exchange {
     body: Bytes,
     /// Whether the proxy has put the real API key into `headers`. A runner is given its key only in encrypted form.
     inserted_api_key: bool,
-    is_metered: bool,
+    billing: Billing,
     /// See [`call::is_of_conversation`].
     is_of_conversation: bool,
     is_waiting_for_admission: Arc<AtomicBool>,
@@ -181,19 +181,21 @@ pub(crate) async fn handle_request(proxy: Arc<Proxy>, request: Request<Incoming>
         speaks_anthropic: matches!(api, ModelApi::Anthropic | ModelApi::Bedrock),
         is_fast: fields.speed.as_deref() == Some("fast"),
     });
-    let is_metered = head.method == Method::POST && call.is_metered() && pending.runner.route.is_metered();
+    let billing = call.billing(&head.method, !body.is_empty(), fields.background == Some(true));
+    let billing = if pending.runner.route.is_metered() { billing } else { Billing::Free };
     let exchange = Exchange {
         api,
         proxy,
         pending,
         client,
         method: head.method,
-        is_of_conversation: is_metered && call::is_of_conversation(&headers, fields.has_tools()),
+        is_of_conversation: billing == Billing::Metered
+            && call::is_of_conversation(&headers, fields.has_tools()),
         url,
         headers,
         body,
         inserted_api_key,
-        is_metered,
+        billing,
         is_waiting_for_admission: Arc::default(),
     };
     respond(exchange, (fields.stream == Some(true)).then_some(call.operation.as_str())).await
@@ -258,6 +260,10 @@ type Admitted = (Box<LedgerEntry>, JoinHandle<io::Result<()>>);
 impl Exchange {
     fn build_request(&self) -> reqwest::RequestBuilder {
         self.client.request(self.method.clone(), &self.url).headers(self.headers.clone())
+    }
+
+    fn is_metered(&self) -> bool {
+        self.billing == Billing::Metered
     }
 
     fn endpoint(&self) -> &Endpoint {
@@ -336,11 +342,11 @@ impl Exchange {
         let mut was_at_usage_limit = false;
         loop {
             let admitted =
-                if self.is_metered { Some(self.wait_for_admission(not_before).await?) } else { None };
+                if self.is_metered() { Some(self.wait_for_admission(not_before).await?) } else { None };
             self.is_waiting_for_admission.store(false, Ordering::Relaxed);
             let (response, mut entry) = match admitted {
                 None => {
-                    self.wait_until_running().await?;
+                    self.admit_without_ledger().await?;
                     (self.build_request().body(self.body.clone()).send().await?, None)
                 }
                 Some(admitted) => match self.send(admitted).await? {
@@ -359,7 +365,7 @@ impl Exchange {
                     || (overloads <= OVERLOAD_WAITS_MAX && *until <= boot_ms() + OVERLOAD_WAIT_MS_MAX)
             };
             // When fast mode is refused, the program goes on at standard speed.
-            let is_limited = self.is_metered && !self.pending.is_fast && !answer.is_lasting_error();
+            let is_limited = self.is_metered() && !self.pending.is_fast && !answer.is_lasting_error();
             if let Some(limit) = answer.usage_limit().filter(|_| is_limited) {
                 drop(entry);
                 was_at_usage_limit = true;
@@ -396,6 +402,23 @@ impl Exchange {
                 Life::Over => return Err(Failure::Final(Cause::Other, RUNNER_ENDED_MESSAGE.into())),
             }
         }
+    }
+
+    /// Admits a free request, or one whose cost cannot be counted if no budget applies (rule S10).
+    async fn admit_without_ledger(&self) -> Result<(), Failure> {
+        self.wait_until_running().await?;
+        while self.billing == Billing::Uncounted {
+            let pending = Arc::clone(&self.pending);
+            match spawn_blocking(move || pending.admit_uncounted()).await.map_err(io::Error::other)?? {
+                UncountedDecision::Admitted => break,
+                UncountedDecision::AwaitsTerms => sleep(POLL_INTERVAL_MAX).await,
+                UncountedDecision::Refused(message) => {
+                    return Err(Failure::Final(Cause::Other, message.into()));
+                }
+            }
+            self.wait_until_running().await?;
+        }
+        Ok(())
     }
 
     /// Waits until rate limits and budgets admit the request, and at least until the time `not_before`.

@@ -271,6 +271,25 @@ fn s10_a_request_needs_a_grant_that_is_large_enough_unexpired_and_not_returned()
 }
 
 #[test]
+fn s10_a_request_that_cannot_be_counted_is_sent_only_without_a_budget() {
+    let mut host = Host::new();
+    let is_sent = |host: &Host, path| {
+        let program = host.ask_for(path);
+        host.answer("200 OK", "{}");
+        read_until(&program, "{}").starts_with("HTTP/1.0 200")
+    };
+    assert!(is_sent(&host, "messages/batches"));
+    host.grant(1_000_000, u64::MAX, false);
+    for path in ["messages/batches", "images/generations", "audio/speech", "novel"] {
+        let answer = read_until(host.ask_for(path), "\0");
+        assert!(answer.contains(" 402 ") && answer.contains("cannot be counted"), "{answer}");
+        assert!(host.provider.accept().is_err(), "{path}");
+    }
+    assert!(is_sent(&host, "messages/count_tokens"));
+    assert!(host.dir.last_error("one").is_none() && totals(&host.dir, "one").is_empty());
+}
+
+#[test]
 fn a_frozen_proxy_blocks_no_report_and_keeps_the_grants_that_it_may_be_using() {
     let mut host = Host::new();
     host.grant(9999, u64::MAX, true);

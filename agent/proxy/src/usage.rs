@@ -103,6 +103,7 @@ pub(crate) struct RequestFields {
     #[serde(alias = "max_output_tokens", alias = "max_completion_tokens")]
     max_tokens: Option<u64>,
     pub(crate) speed: Option<String>,
+    pub(crate) background: Option<bool>,
     tools: Option<Vec<serde::de::IgnoredAny>>,
 }
 

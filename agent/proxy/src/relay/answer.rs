@@ -133,7 +133,7 @@ impl Exchange {
         let status = answer.response.status();
         match &answer.error {
             Some((error, body)) => self.check_error(status, error, body)?,
-            None if !self.is_metered => {}
+            None if !self.is_metered() => {}
             None if is_proper(&answer.response) => self.proxy.note_answer(&self.endpoint().account),
             None => return Err(self.improper_answer(status)),
         }
@@ -174,7 +174,7 @@ impl Exchange {
                     format!("the provider refuses the key {} (HTTP 401{said}); {advice}", item.account),
                 )
             }
-            _ if !self.is_metered => return Ok(()),
+            _ if !self.is_metered() => return Ok(()),
             (StatusCode::FORBIDDEN, _) if self.inserted_api_key && self.api == ModelApi::Bedrock => {
                 let advice =
                     "check the key and its access to that model, then continue or restart the session";
