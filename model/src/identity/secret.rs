@@ -25,7 +25,7 @@ pub struct SecretRecord {
     pub set_at: Millis,
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_plain: bool,
-    /// Whether it is not combined with another holder's key or endpoint without consent.
+    /// Whether it was stored by release 0.5.0 or later. It decides nothing, but is part of the digest of every released version.
     #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
     pub is_scoped: bool,
     /// Makes this row a provider, not a variable. The value is then its key, which is empty if each person brings their own.

@@ -2,17 +2,43 @@
 //! for the owner, it passes the secret as an environment variable. The API never returns a secret's value.
 
 use stratavore_model::command::SetSecret;
+use stratavore_model::identity::role::UserRole;
 use stratavore_model::identity::secret;
-use stratavore_model::{Command, ProjectName, Rejected, SecretBytes};
+use stratavore_model::{Code, Command, ProjectName, Rejected, SecretBytes, State};
 use stratavore_proto::v1::{
     ListSecretsRequest, ListSecretsResponse, Secret, SetSecretRequest, SetSecretResponse,
 };
 
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::convert::credentials::Run;
+use crate::convert::credentials::{Run, can_redirect_key};
 use crate::convert::{id, provider};
 use crate::error::ApiError;
+
+/// A developer can replace a project's model key, but cannot read it. So they must not choose who receives it either (rule X9).
+fn check_redirection(
+    state: &State,
+    caller: &Authorized<Operate>,
+    project: &ProjectName,
+    name: &str,
+) -> Result<(), Rejected> {
+    // The command itself refuses anybody who is no developer, and audits that.
+    if !caller.is_allowed(state, Some(project))
+        || caller.roles(state).has(UserRole::Operator, Some(project))
+        || !can_redirect_key(name, state.secrets_of(secret::holder_key(caller.actor(), Some(project))))
+    {
+        return Ok(());
+    }
+    Err(Rejected::new(
+        Code::NotAllowed,
+        format!(
+            "{name} decides who receives the model key of project {project}, so setting it needs the role operator"
+        ),
+        format!(
+            "ask an operator, or store an endpoint with its own key: `stratavore providers set API --url URL --project {project}`"
+        ),
+    ))
+}
 
 impl Api {
     pub(crate) async fn set_secret(
@@ -24,14 +50,19 @@ impl Api {
             let message = "that variable is a login, which is always a secret";
             return Err(Rejected::bad_argument("plain", message, "set it without --plain").into());
         }
+        let project: Option<ProjectName> = id::parse_optional("project", &request.project)?;
+        if let Some(project) = project.as_ref().filter(|_| request.value.is_some()) {
+            self.prepare_read(None).await?;
+            self.raft.read(|state| check_redirection(state, &caller, project, &request.name))?;
+        }
         // A request without a value removes the secret.
         let command = Command::SetSecret(SetSecret {
-            project: id::parse_optional("project", &request.project)?,
+            project,
             name: request.name.clone(),
             value: request.value.map(|value| SecretBytes::new(value.into_bytes())),
             is_plain: request.plain,
         });
-        let respond = |state: &stratavore_model::State, _: &_| {
+        let respond = |state: &State, _: &_| {
             let projects = state.projects().filter(|project| caller.is_allowed(state, Some(&project.name)));
             let of_project = |project: &stratavore_model::ProjectRecord| {
                 Run::new(caller.actor(), &project.name).credentials(state).withheld_keys(&request.name)

@@ -40,7 +40,7 @@ impl Requester<'_> {
             Channel::Api => self.person,
             Channel::Forge => &Actor::System,
         };
-        profile::merge(state, (holder, self.project), spec, choices)
+        profile::merge_as(state, holder, (self.person, self.project), spec, choices)
     }
 
     /// Gives the first run of a task its defaults. Returns its choices as they will be with those of its profile.

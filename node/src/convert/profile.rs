@@ -2,11 +2,12 @@
 
 use prost::Message;
 use stratavore_model::command::SetProfile;
+use stratavore_model::identity::secret::holder_key;
 use stratavore_model::profile::{self, CLUSTER, ProfileRecord};
 use stratavore_model::{Actor, Code, ProjectName, Rejected, SecretBytes, State};
 use stratavore_proto::v1;
 
-use crate::convert::id;
+use crate::convert::{credentials, id};
 
 const PERSON: &str = "person";
 const PROJECT: &str = "project";
@@ -57,10 +58,27 @@ pub(crate) fn merge(
     spec: &mut v1::RunnerSpec,
     choices: &mut v1::LaunchChoices,
 ) -> Result<(), Rejected> {
-    if !choices.profile.is_empty() {
-        let found = profile::resolve(state, person, project, &choices.profile)?;
-        choices.profile.clone_from(&found.name);
-        stratavore_launch::with_profile(spec, choices, options_of(found)?);
+    merge_as(state, person, (person, project), spec, choices)
+}
+
+/// Like [`merge`], but with the profiles that `viewer` sees.
+pub(super) fn merge_as(
+    state: &State,
+    viewer: &Actor,
+    (person, project): (&Actor, &ProjectName),
+    spec: &mut v1::RunnerSpec,
+    choices: &mut v1::LaunchChoices,
+) -> Result<(), Rejected> {
+    if choices.profile.is_empty() {
+        return Ok(());
     }
+    let found = profile::resolve(state, viewer, project, &choices.profile)?;
+    let options = options_of(found)?;
+    if found.holder != holder_key(person, None) {
+        let is_used = |shared: &&v1::EnvVar| spec.env.iter().all(|own| own.name != shared.name);
+        credentials::check_shared_variables(state, person, &found.name, options.env.iter().filter(is_used))?;
+    }
+    choices.profile.clone_from(&found.name);
+    stratavore_launch::with_profile(spec, choices, options);
     Ok(())
 }

@@ -104,10 +104,6 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
     if let Some(start) = &mut summary.start {
         start.waits_for = record.start_waits_for(state).unwrap_or_default().into();
         start.notes.extend(owning_runner.and_then(|_| super::cost_limit::late_warning(record, state)));
-        if let Some(runner) = owning_runner {
-            let run = super::credentials::Run::of(&runner.created_by, &runner.project, &runner.spec);
-            start.notes.extend(run.credentials(state).warnings());
-        }
     }
     let task_status = record.status(state);
     let pricing =

@@ -35,13 +35,13 @@ fn x9_each_server_records_only_the_keys_meant_for_it() {
     let scopes = [Some("--project web"), Some(""), None];
     // A row for each scope of the key, and a column for each scope of the endpoint: project, person, launch.
     let variables =
-        [["sent", "withheld", "warned"], ["withheld", "sent", "warned"], ["withheld", "sent", "sent"]];
+        [["sent", "withheld", "withheld"], ["withheld", "sent", "sent"], ["withheld", "sent", "sent"]];
     for (key_scope, row) in scopes.into_iter().zip(variables) {
         for (url_scope, expected) in scopes.into_iter().zip(row) {
             let server = Stub::start().unwrap();
             let values = [
-                ("ANTHROPIC_API_KEY", "the-key".into(), key_scope),
                 ("ANTHROPIC_BASE_URL", server.url(), url_scope),
+                ("ANTHROPIC_API_KEY", "the-key".into(), key_scope),
             ];
             let mut flags = Vec::new();
             for (name, value, scope) in &values {
@@ -52,8 +52,8 @@ fn x9_each_server_records_only_the_keys_meant_for_it() {
             }
             let (key, notes) = ask(&farm, &ann, &flags.join(" "), &server);
             assert_eq!(
-                (key == "the-key", notes.contains("is sent to"), notes.contains("is not sent to")),
-                (expected != "withheld", expected == "warned", expected == "withheld"),
+                (key == "the-key", notes.contains("is not sent to")),
+                (expected != "withheld", expected == "withheld"),
                 "{values:?}: {notes}"
             );
             for (name, _, scope) in values {
@@ -84,6 +84,22 @@ fn x9_each_server_records_only_the_keys_meant_for_it() {
     assert_eq!(other.requests().len(), 2);
     let listed = with_key(&farm, Some(&bob), "providers -o json", "").items("ProviderList");
     assert_eq!(Vec::from_iter(listed.iter().map(|provider| &provider["project"])), ["web"]);
+}
+
+#[test]
+fn x9_only_an_operator_lets_a_projects_key_go_elsewhere() {
+    let farm = farm();
+    farm.cli(&words("new web --path /tmp")).ok();
+    let (ann, other) = (person(&farm, "ann", "--as developer"), Stub::start().unwrap());
+    with_key(&farm, None, "secrets set ANTHROPIC_API_KEY --project web", "of-web").ok();
+    let elsewhere = format!("-e ANTHROPIC_BASE_URL={}", other.url());
+    let allow = format!("providers allow {} --project web", other.url());
+    for line in [allow.as_str(), "secrets set ANTHROPIC_BASE_URL --project web"] {
+        with_key(&farm, Some(&ann), line, &other.url()).says(&["needs the role operator"]);
+    }
+    assert_eq!(ask(&farm, &ann, &elsewhere, &other).0, "none");
+    with_key(&farm, None, &allow, "").ok();
+    assert_eq!(ask(&farm, &ann, &elsewhere, &other).0, "of-web");
 }
 
 #[test]

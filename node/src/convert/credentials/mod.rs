@@ -1,6 +1,7 @@
 //! Decides which stored variables and model keys a runner gets, and where its model requests go (rule X9).
 //! It runs at every start. Launches use it too, to warn beforehand.
 
+mod consent;
 mod pairing;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use stratavore_model::{Actor, ProjectName, RunnerSpec, State};
 use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, Binding, ModelApi};
 use stratavore_proto::v1;
 
+pub(crate) use self::consent::{can_redirect_key, check_shared_variables};
 use self::pairing::{Entry, Pairing, Scope};
 use super::runner::is_for_model_proxy;
 
@@ -152,7 +154,10 @@ impl<'a> Credentials<'a> {
                 && !is_replaced(entry)
                 && entry.provider().is_none()
                 && entry.name != ALLOWED_URLS_VARIABLE
-                && !ModelApi::ALL.iter().any(|api| api.is_login_variable(entry.name))
+                // A host trusts a binding, so only this module may write one.
+                && !ModelApi::ALL
+                    .iter()
+                    .any(|api| api.is_login_variable(entry.name) || entry.name == api.binding_variable())
         });
         Self { run, variables, pairings, is_suspended: false }
     }
@@ -236,7 +241,7 @@ impl<'a> Credentials<'a> {
         let withheld = affected.filter(|pairing| pairing.withholds_personal_key());
         withheld
             .filter_map(|pairing| {
-                Some(v1::WithheldKey { url: pairing.shown_url(), note: pairing.withheld_note(&self.run)? })
+                Some(v1::WithheldKey { url: pairing.url_to_allow(), note: pairing.withheld_note(&self.run)? })
             })
             .collect()
     }
@@ -282,7 +287,7 @@ impl<'a> Credentials<'a> {
         self.pairings
             .iter()
             .rev()
-            .filter(move |pairing| pairing.scope().is_some() && apis.contains(&pairing.api.name()))
+            .filter(move |pairing| pairing.is_redirected() && apis.contains(&pairing.api.name()))
     }
 
     /// OpenCode's `--model API/NAME` selects among them.
@@ -294,7 +299,7 @@ impl<'a> Credentials<'a> {
                 ModelApi::parse(prefix).or_else(|| (prefix == "google").then_some(ModelApi::Gemini))
             },
         );
-        let has_key = |pairing: &&Pairing<'a>| pairing.scope().is_some() || !pairing.keys.is_empty();
+        let has_key = |pairing: &&Pairing<'a>| pairing.is_redirected() || !pairing.keys.is_empty();
         self.pairings
             .iter()
             .filter(has_key)
@@ -326,11 +331,6 @@ impl<'a> Credentials<'a> {
         self.selected()?.refusal(&self.run)
     }
 
-    /// Names the keys that go to an endpoint which their owner did not choose.
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.pairings.iter().flat_map(|pairing| pairing.warnings(&self.run))
-    }
-
     /// Somebody who has set up their own server may not expect the code to go to the agent's official service.
     fn unused_provider_note(&self) -> Option<String> {
         let agent = self.run.agent.filter(|_| self.selected().is_none())?;
@@ -350,7 +350,6 @@ impl<'a> Credentials<'a> {
         let mut notes = Vec::from_iter(self.selected().and_then(|pairing| pairing.description(&self.run)));
         notes.extend(self.pairings.iter().filter_map(|pairing| pairing.withheld_note(&self.run)));
         notes.extend(self.unused_provider_note());
-        notes.extend(self.warnings().map(|warning| format!("warning: {warning}")));
         notes
     }
 }

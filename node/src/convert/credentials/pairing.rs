@@ -2,9 +2,10 @@
 
 use stratavore_model::identity::secret::{ProviderSettings, SecretRecord};
 use stratavore_model::{Actor, Millis};
-use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, Binding, ModelApi};
+use stratavore_proto::model_api::{Binding, ModelApi};
 use url::Url;
 
+use super::consent::{Owner, is_same, origin_of};
 use super::{Run, binding_of};
 
 /// Where a value comes from, from the lowest precedence to the highest.
@@ -26,7 +27,7 @@ impl Scope {
     }
 
     /// The scope whose stored settings speak for a key of this scope.
-    fn holder(self) -> Self {
+    pub(super) fn holder(self) -> Self {
         self.min(Self::Person)
     }
 }
@@ -60,10 +61,6 @@ impl<'a> Entry<'a> {
         self.row.is_some_and(|row| row.is_plain)
     }
 
-    fn is_scoped(&self) -> bool {
-        self.row.is_some_and(|row| row.is_scoped)
-    }
-
     fn rank(&self) -> (Scope, bool) {
         (self.scope, self.provider().is_some())
     }
@@ -74,14 +71,6 @@ impl<'a> Entry<'a> {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Consent {
-    Given,
-    /// The variables were stored before keys were tied to endpoints, so the key still goes there, with a warning.
-    Assumed,
-    Missing,
-}
-
 pub(super) struct Pairing<'a> {
     pub(super) api: ModelApi,
     /// `None` stands for the API's official service.
@@ -89,9 +78,10 @@ pub(super) struct Pairing<'a> {
     /// From the lowest precedence to the highest.
     pub(super) keys: Vec<Entry<'a>>,
     pub(super) binding: Option<Binding>,
-    unconfirmed: Vec<Entry<'a>>,
     /// A key that its owner might expect to be used.
     withheld: Option<Entry<'a>>,
+    /// The HTTP proxy because of which that key is withheld.
+    proxy: Option<Entry<'a>>,
     /// The scope of a stored provider that is not used, because a variable names the endpoint.
     overridden_provider: Option<Scope>,
 }
@@ -115,8 +105,8 @@ impl<'a> Pairing<'a> {
             endpoint,
             keys: Vec::new(),
             binding: None,
-            unconfirmed: Vec::new(),
             withheld: None,
+            proxy: None,
             overridden_provider: providers.map(|entry| entry.scope).max().filter(|_| is_variable),
         };
 
@@ -125,28 +115,27 @@ impl<'a> Pairing<'a> {
         };
         let mut candidates = Vec::from_iter(visible().filter(is_key));
         candidates.sort_by_key(Entry::rank);
-        let mut keys = Vec::from_iter(
-            candidates.iter().copied().filter(|key| pairing.consent(key, entries) != Consent::Missing),
-        );
+        let variables = Vec::from_iter(visible());
+        let mut keys = candidates.clone();
+        keys.retain(|key| {
+            pairing.may_get(key, entries) && pairing.foreign_proxy(key, entries, &variables).is_none()
+        });
         let best = keys.iter().rfind(|key| !key.value.is_empty()).copied();
         // A provider's key stands alone. Variables are merged by name.
         match best.filter(|key| key.provider().is_some()) {
             Some(best) => keys.retain(|key| key.rank() >= best.rank()),
             None => keys.retain(|key| key.provider().is_none()),
         }
-        let is_overridden = |key: &Entry<'_>| {
-            best.is_some_and(|best| best.scope == Scope::Launch && key.scope != Scope::Launch)
-                || keys.iter().any(|other| other.name == key.name && other.scope > key.scope)
-        };
-        pairing.unconfirmed = keys
-            .iter()
-            .copied()
-            .filter(|key| pairing.consent(key, entries) == Consent::Assumed && !is_overridden(key))
-            .collect();
+        // The way to a provider follows the network settings of one owner, so no other owner's key takes it.
+        if let Some(best) = best.filter(|_| pairing.provider().is_some()) {
+            keys.retain(|key| key.scope.holder() >= best.scope.holder());
+        }
         pairing.withheld = candidates.into_iter().rfind(|key| {
             keys.iter().all(|kept| kept.rank() != key.rank() || kept.name != key.name)
                 && best.is_none_or(|best| key.scope >= best.scope)
         });
+        let for_endpoint = pairing.withheld.filter(|key| pairing.may_get(key, entries));
+        pairing.proxy = for_endpoint.and_then(|key| pairing.foreign_proxy(&key, entries, &variables));
         let provider = best.and_then(|key| key.provider()).or_else(|| pairing.provider());
         pairing.binding = provider.zip(best).map(|(provider, key)| {
             binding_of(entries, key.scope.holder(), &provider.url, provider.uses_bearer)
@@ -154,31 +143,35 @@ impl<'a> Pairing<'a> {
         Self { keys, ..pairing }
     }
 
-    fn consent(&self, key: &Entry<'_>, entries: &[Entry<'_>]) -> Consent {
+    /// Whether the key's owner has chosen or allowed the endpoint.
+    fn may_get(&self, key: &Entry<'_>, entries: &[Entry<'_>]) -> bool {
         // An empty variable only switches a stored key off.
-        let Some(endpoint) = self.endpoint.filter(|_| !key.value.is_empty()) else { return Consent::Given };
+        let Some(endpoint) = self.endpoint.filter(|_| !key.value.is_empty()) else { return true };
         if let Some(provider) = key.provider() {
-            return if is_same(&provider.url, self.url()) { Consent::Given } else { Consent::Missing };
+            return is_same(&provider.url, self.url());
         }
-        let setting = |name: &str| {
-            entries
-                .iter()
-                .find(|entry| entry.scope == key.scope.holder() && entry.name == name)
-                .map(|entry| entry.value)
-        };
-        let own_url = setting(self.api.url_variable()).unwrap_or_else(|| self.api.default_url());
-        let mut allowed =
-            setting(ALLOWED_URLS_VARIABLE).unwrap_or_default().split(|c: char| c == ',' || c.is_whitespace());
-        if is_same(own_url, self.url())
-            || allowed.any(|entry| covers(entry, self.url()))
-            || (key.scope == Scope::Launch && endpoint.scope >= Scope::Person)
-        {
-            Consent::Given
-        } else if endpoint.scope == Scope::Launch || !(key.is_scoped() || endpoint.is_scoped()) {
-            Consent::Assumed
-        } else {
-            Consent::Missing
+        let is_persons_choice = key.scope >= Scope::Person
+            && endpoint.scope >= Scope::Person
+            && (key.scope == Scope::Launch || endpoint.scope == Scope::Launch);
+        is_persons_choice || Owner::of(key.scope, entries).allows_endpoint(self.api, self.url())
+    }
+
+    /// A provider is reached by its [`Binding`], which has no such proxy.
+    fn foreign_proxy(
+        &self,
+        key: &Entry<'_>,
+        entries: &[Entry<'_>],
+        visible: &[Entry<'a>],
+    ) -> Option<Entry<'a>> {
+        if key.value.is_empty() || key.provider().is_some() || self.provider().is_some() {
+            return None;
         }
+        Owner::of(key.scope, entries).foreign_proxy(self.url(), visible)
+    }
+
+    /// Whether somebody has chosen an endpoint, or a proxy that a key may not pass.
+    pub(super) const fn is_redirected(&self) -> bool {
+        self.endpoint.is_some() || self.proxy.is_some()
     }
 
     pub(super) fn provider(&self) -> Option<&'a ProviderSettings> {
@@ -221,21 +214,43 @@ impl<'a> Pairing<'a> {
         self.shown_url() + &chooser.unwrap_or_default()
     }
 
-    fn allow_command(&self, key: &Entry<'_>, run: &Run<'_>) -> String {
-        let project = (key.scope == Scope::Project).then(|| format!(" --project {}", run.project));
-        format!("`stratavore providers allow {}{}`", self.url_argument(), project.unwrap_or_default())
+    /// The URL that the owner of the withheld key would have to allow.
+    pub(super) fn url_to_allow(&self) -> String {
+        match self.proxy {
+            Some(proxy) => origin_of(proxy.value).unwrap_or_else(|| "an invalid URL".into()),
+            None => self.shown_url(),
+        }
+    }
+
+    /// Who would have received the withheld key.
+    fn recipient(&self, run: &Run<'_>) -> String {
+        let Some(proxy) = self.proxy else { return self.destination(run) };
+        format!(
+            "{}, the {} of {}, which could read it",
+            self.url_to_allow(),
+            proxy.name,
+            proxy.scope.describe(run)
+        )
+    }
+
+    fn allow_advice(&self, key: &Entry<'_>, run: &Run<'_>) -> String {
+        let command = format!("stratavore providers allow {}", self.url_argument());
+        match key.scope {
+            Scope::Project => format!("have an operator allow it with `{command} --project {}`", run.project),
+            Scope::Person | Scope::Launch => format!("allow it with `{command}`"),
+        }
     }
 
     /// Somebody else has written the URL, and the reader may paste it into a shell.
     fn url_argument(&self) -> String {
-        stratavore_adapter::shell::quote(&self.shown_url())
+        stratavore_adapter::shell::quote(&self.url_to_allow())
     }
 
     pub(super) fn refusal(&self, run: &Run<'_>) -> Option<(String, String)> {
         if self.keys.iter().any(|key| !key.value.is_empty()) {
             return None;
         }
-        let destination = self.destination(run);
+        let destination = self.recipient(run);
         let model = self
             .provider()
             .and_then(|provider| provider.model.as_deref())
@@ -254,23 +269,12 @@ impl<'a> Pairing<'a> {
             );
             return self.provider().map(|_| (format!("you have no key for {destination}"), next));
         };
-        let next = match key.provider() {
-            Some(_) => store,
-            None => format!("allow it with {}, or {store}", self.allow_command(&key, run)),
+        let next = match (key.provider(), self.proxy) {
+            (Some(_), _) => store,
+            (None, Some(proxy)) => format!("{}, or do without {}", self.allow_advice(&key, run), proxy.name),
+            (None, None) => format!("{}, or {store}", self.allow_advice(&key, run)),
         };
         Some((format!("{} is not allowed to go to {destination}", key.describe_key(run)), next))
-    }
-
-    pub(super) fn warnings(&self, run: &Run<'_>) -> Vec<String> {
-        let warning = |key: &Entry<'_>| {
-            format!(
-                "{} is sent to {}; if that is intended, confirm it with {}",
-                key.describe_key(run),
-                self.destination(run),
-                self.allow_command(key, run)
-            )
-        };
-        self.unconfirmed.iter().map(warning).collect()
     }
 
     /// Whether the person's consent would give the endpoint a key, where it has none now.
@@ -282,7 +286,7 @@ impl<'a> Pairing<'a> {
     pub(super) fn withheld_note(&self, run: &Run<'_>) -> Option<String> {
         let key = self.withheld?.describe_key(run);
         let instead = self.keys.last().map(|used| format!("; it gets {}", used.describe_key(run)));
-        Some(format!("{key} is not sent to {}{}", self.destination(run), instead.unwrap_or_default()))
+        Some(format!("{key} is not sent to {}{}", self.recipient(run), instead.unwrap_or_default()))
     }
 
     pub(super) fn description(&self, run: &Run<'_>) -> Option<String> {
@@ -300,16 +304,4 @@ impl<'a> Pairing<'a> {
         let model = self.provider()?.model.as_ref().map(|model| format!("; its default model is {model}"));
         Some(format!("model requests go to {}{}", self.destination(run), model.unwrap_or_default()))
     }
-}
-
-fn is_same(one: &str, other: &str) -> bool {
-    one.trim().trim_end_matches('/') == other.trim().trim_end_matches('/')
-}
-
-/// Whether `url` is `allowed` or a path below it.
-fn covers(allowed: &str, url: &str) -> bool {
-    let (Ok(allowed), Ok(url)) = (Url::parse(allowed), Url::parse(url)) else { return false };
-    let rest = url.path().strip_prefix(allowed.path().trim_end_matches('/').trim_end_matches("/v1"));
-    allowed.origin() == url.origin()
-        && rest.is_some_and(|rest| rest.is_empty() || (rest.starts_with('/') && !rest.contains('%')))
 }

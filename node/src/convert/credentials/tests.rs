@@ -81,12 +81,33 @@ const CASES: &str = "
     key=P allow=http://u  | url=http://u                    |                    | http://u | P |
     ANTHROPIC_AUTH_TOKEN=P | url=http://u key=U             |                    | http://u | U |
                           | url=http://u                    | key=L              | http://u | L |
-    key=P                 |                                 | url=http://l       | http://l | P | of project web is sent to http://l
-    key=P                 | key=U                           | url=http://l       | http://l | U | of user ann is sent to http://l
+    key=P                 |                                 | url=http://l       | http://l |   | allow http://l --project web
+    old:key=P             |                                 | url=http://l       | http://l |   | is not allowed
+    key=P                 | allow=http://l                  | url=http://l allow=http://l | http://l | | is not allowed
+    key=P allow=http://l  |                                 | url=http://l       | http://l | P |
+    key=P                 | key=U                           | url=http://l       | http://l | U |
     key=P                 | key=U                           | url=http://l key=L | http://l | L |
-    old:url=http://p old:key=P | old:key=U                  |                    | http://p | U | of user ann is sent to http://p
-    old:key=P             | old:url=http://u                |                    | http://u | P | of project web is sent to http://u
-    old:url=http://p      |                                 | key=L              | http://p | L | of the launch is sent to
+    old:url=http://p old:key=P | old:key=U                  |                    | http://p | P | of user ann is not sent to http://p
+    old:key=P             | old:url=http://u                |                    | http://u |   | of project web is not allowed
+    old:url=http://p      |                                 | key=L              | http://p |   | of the launch is not allowed
+    url=http://p key=P    |                     | HTTP_PROXY=me:pw@x:1 | http://p |   | allow http://x:1 --project web
+    url=http://p key=P    |                     | all_proxy=socks5://x | http://p |   | the all_proxy of the launch
+    url=http://p key=P    |                     | HTTPS_PROXY=x        | http://p | P |
+    url=http://p key=P    |                     | url=HTTP://p HTTPS_PROXY=x | HTTP://p | | is not allowed
+    url=http://p key=P allow=http://p |         | url=HTTP://p HTTPS_PROXY=x | HTTP://p | | could read it
+    url=http://p key=P allow=http://x |         | HTTP_PROXY=x         | http://p | P |
+    url=http://p key=P HTTP_PROXY=x   |         | http_proxy=x         | http://p | P |
+    key=P                 |                     | HTTPS_PROXY=x        |          | P |
+    key=P                 |                     | SSL_CERT_FILE=c      |          | P |
+    key=P SSL_CERT_FILE=c |                     | HTTPS_PROXY=x        |          | P |
+    key=P                 |       | HTTPS_PROXY=x NODE_EXTRA_CA_CERTS=c |         |   | could read it
+    key=P                 | key=U | HTTPS_PROXY=x NODE_EXTRA_CA_CERTS=c |         | U |
+    HTTPS_PROXY=x SSL_CERT_FILE=c       | key=U                |               |  |   | providers allow http://x`
+    HTTPS_PROXY=x SSL_CERT_FILE=c       |                      | key=L         |  |   | the HTTPS_PROXY of project web
+    HTTPS_PROXY=x SSL_CERT_FILE=c key=P | key=U                |               |  | P | of user ann is not sent to http://x
+    HTTPS_PROXY=x SSL_CERT_FILE=c       | key=U allow=http://x |               |  | U |
+    HTTPS_PROXY=x SSL_CERT_FILE=c       | key=U                | HTTPS_PROXY=  |  | U |
+    anthropic@http://p= ANTHROPIC_AUTH_TOKEN=P allow=http://p | key=U allow=http://p | | http://p | U | requests go to
     url=http://p          | old:key=U                       |                    | http://p |   | is not allowed
     old:url=http://p      | key=U                           |                    | http://p |   | is not allowed
     anthropic@http://p=P  | old:key=U                       |                    | http://p | P | is not sent
@@ -134,6 +155,53 @@ fn x9_nobody_else_redirects_a_providers_key_with_a_proxy_or_a_ca() {
         for scopes in [[project, others, ""], [project, "", others]] {
             assert_eq!(decide(scopes, false).env["STRATAVORE_ANTHROPIC_BINDING"], expected, "{scopes:?}");
         }
+    }
+}
+
+#[test]
+fn x9_no_variable_can_pose_as_a_binding() {
+    let forged = "STRATAVORE_ANTHROPIC_BINDING=HTTP_PROXY=other";
+    for scopes in [["key=P", "", forged], ["key=P", forged, ""], [forged, "key=U", ""]] {
+        assert_eq!(
+            Vec::from_iter(decide(scopes, false).env.into_keys()),
+            ["ANTHROPIC_API_KEY"],
+            "{scopes:?}"
+        );
+    }
+}
+
+#[test]
+fn x9_the_variables_that_can_redirect_a_stored_key_are_known() {
+    for (stored, name, expected) in [
+        ("key=P", "ANTHROPIC_BASE_URL", true),
+        ("ANTHROPIC_API_KEY__A=P", ALLOWED_URLS_VARIABLE, true),
+        ("key=P", "https_proxy", true),
+        ("openai@http://o=P", "SSL_CERT_FILE", true),
+        ("key=P", "OPENAI_BASE_URL", false),
+        ("key=P", "ANTHROPIC_API_KEY", false),
+        ("anthropic@http://p=P", "ANTHROPIC_BASE_URL", false),
+        ("anthropic@http://p= GIT_TOKEN=P", "HTTPS_PROXY", false),
+    ] {
+        assert_eq!(can_redirect_key(name, rows(stored).iter()), expected, "{name} beside {stored}");
+    }
+}
+
+#[test]
+fn x9_a_shared_profile_needs_the_persons_consent_for_an_endpoint_or_a_proxy() {
+    for (of_person, name, value, expected) in [
+        ("", "ANTHROPIC_BASE_URL", "http://p", true),
+        ("url=http://p", "OPENAI_BASE_URL", "http://p", true),
+        ("", "https_proxy", "x:1", true),
+        ("allow=http://p", "OPENAI_BASE_URL", "http://p/v1", false),
+        ("url=http://p", "ANTHROPIC_BASE_URL", "http://p/", false),
+        ("allow=http://x:1", "https_proxy", "x:1", false),
+        ("", "HTTPS_PROXY", "", false),
+        ("", "DATABASE_URL", "http://p", false),
+    ] {
+        let rows = rows(of_person);
+        let entries = Vec::from_iter(rows.iter().map(|row| Entry::stored(Scope::Person, row)));
+        let owner = consent::Owner::of(Scope::Person, &entries);
+        assert_eq!(consent::needs_consent(owner, name, value), expected, "{name}={value} with {of_person}");
     }
 }
 
