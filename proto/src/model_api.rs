@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 pub const SUBSCRIPTION_VARIABLE: &str = "CLAUDE_CODE_OAUTH_TOKEN";
 /// The variable in which a person or a project lists further URLs that their keys may go to.
 pub const ALLOWED_URLS_VARIABLE: &str = "STRATAVORE_ALLOWED_MODEL_URLS";
+/// The feature of a host that is configured with `agent.model_proxy: off`.
+pub const PROXY_OFF_FEATURE: &str = "model-proxy:off";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelApi {

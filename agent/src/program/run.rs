@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use stratavore_certs::{Credentials, Identity as CertificateIdentity};
+use stratavore_proto::model_api::PROXY_OFF_FEATURE;
 use stratavore_proto::{IS_UNOPTIMISED, UNOPTIMISED_FEATURE};
 use stratavore_settings::{dirs, format_error_chain};
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
-use crate::config::AgentConfig;
+use crate::config::{AgentConfig, ModelProxy};
 use crate::data_dir::ledger::RunnerLedger;
 use crate::data_dir::membership::{JOIN_ADVICE, Membership, TrustBundle};
 use crate::data_dir::sockets::{build_launcher, socket_dir};
@@ -211,6 +212,7 @@ async fn build_event_loop_parts(
             pacing,
             session_features.clone(),
             Vec::from_iter(IS_UNOPTIMISED.then(|| UNOPTIMISED_FEATURE.into())),
+            Vec::from_iter((config.agent.model_proxy == ModelProxy::Off).then(|| PROXY_OFF_FEATURE.into())),
         ]
         .concat(),
         containment.default_kill_mechanism(),

@@ -84,6 +84,7 @@ impl Contribution {
         let report = &mut self.notes.report;
         report.session.clone_from(&session.name);
         report.minutes = session.minutes;
+        report.limit_warning.clone_from(&session.limit_warning);
         report.has_preview = session.has_preview;
         if self.status.title.is_empty() {
             self.status.title = text::plain(&session.title);

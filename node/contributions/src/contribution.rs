@@ -214,6 +214,9 @@ pub(crate) struct Report {
     /// The same for the contribution's own pull request.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) told_reviewers: BTreeSet<String>,
+    /// See [`crate::Session::limit_warning`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) limit_warning: Option<String>,
     /// See [`crate::Session::minutes`].
     pub(crate) minutes: u64,
     pub(crate) cost: Cost,

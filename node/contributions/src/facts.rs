@@ -95,6 +95,8 @@ pub struct Session {
     /// Of all the contribution's sessions, as far as the cluster still has their meters.
     pub cost: Cost,
     pub budget: Budget,
+    /// Why its cost limit may not hold.
+    pub limit_warning: Option<String>,
     /// That budget allows no further request.
     pub is_out_of_budget: bool,
     /// One of its budgets, or of its project or person, would refuse or delay the next request.

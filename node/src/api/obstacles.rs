@@ -168,7 +168,7 @@ impl Needs<'_> {
     }
 }
 
-/// What the person who launched `runner` should know about its keys.
+/// What the person who launched `runner` should know about its keys, and about a limit that they escape.
 pub(super) fn login_notes(state: &State, runner: &RunnerRecord) -> Vec<String> {
     if runner.spec.session.as_ref().is_some_and(|spec| spec.starts_without_model(state)) {
         return Vec::new();
@@ -177,6 +177,9 @@ pub(super) fn login_notes(state: &State, runner: &RunnerRecord) -> Vec<String> {
     let mut notes = credentials.launch_notes();
     if credentials.refusal().is_none() {
         notes.extend(login_warning(state, runner, &credentials));
+        let session = runner.spec.session.as_ref().and_then(|spec| state.session(spec.id));
+        let of_limit = session.and_then(|session| crate::convert::cost_limit::late_warning(session, state));
+        notes.extend(of_limit.map(|warning| format!("warning: {warning}")));
     }
     notes
 }

@@ -80,6 +80,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             runner: session.runner,
             turns: session.summary.turns,
             budget: Budget { tokens: total(Unit::Tokens), micro_usd: total(Unit::MicroUsd) },
+            limit_warning: crate::convert::cost_limit::warning(session, state),
             is_out_of_budget: spending::budgets(state, Some(&scope)).any(spending::Budget::has_stopped_work),
             question: open_question(state, session),
             is_relayed_answered: contribution

@@ -120,6 +120,16 @@ fn a_task_without_a_limit_says_so_and_a_limit_that_cannot_hold_is_refused() {
 }
 
 #[test]
+fn a_launch_warns_of_a_host_whose_model_proxy_is_off() {
+    let mut farm = SessionFarm::start(plan(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__MODEL_PROXY".into(), "off".into()));
+    farm.add_host();
+    farm.repository();
+    let line = "run -d --max-cost 5 --isolation process hello";
+    farm.cli(&words(line)).ok().says(&["the cost limit may not hold", "model_proxy off"]);
+}
+
+#[test]
 fn a_hanging_request_or_tool_appears_in_the_inbox_until_it_returns() {
     let mut farm = SessionFarm::start(plan().programs(&Binaries::of_this_build()), 0);
     // A long test run would otherwise wait for a quarter of an hour.

@@ -172,7 +172,9 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> String {
         }
         _ => format!("Session {session} is waiting for CI and reviews."),
     };
-    format!("{} {}", text.trim_end(), request.unwrap_or_default()).trim_end().into()
+    let warning = contribution.notes.report.limit_warning.as_deref().filter(|_| contribution.is_open());
+    let parts = [Some(text.trim_end().to_owned()), request, warning.map(sentence)];
+    Vec::from_iter(parts.into_iter().flatten()).join(" ")
 }
 
 /// Of a new pull request.

@@ -40,6 +40,14 @@ fn an_answer_is_posted_although_the_next_request_waits() {
 }
 
 #[test]
+fn the_status_says_when_the_cost_limit_may_not_hold() {
+    let mut scene = Scene::labelled();
+    scene.session().limit_warning = Some("the cost limit may not hold".into());
+    scene.step();
+    assert!(for_forge::status(&scene.row, &scene.setting).contains("The cost limit may not hold."));
+}
+
+#[test]
 fn a_spent_budget_is_named_and_a_raised_one_lets_the_work_go_on() {
     let mut scene = Scene::labelled();
     scene.session().minutes = 20;
