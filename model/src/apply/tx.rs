@@ -52,6 +52,8 @@ pub(crate) struct Tx<'a> {
     pub(crate) position: LogPosition,
     /// The leader's timestamp on the entry (rule P4). It can be earlier than [`Self::now`], which never goes back.
     pub(crate) entry_timestamp: Millis,
+    /// The cluster time before this entry.
+    pub(crate) previous_time: Millis,
     pub(crate) actor: &'a Actor,
     pub(crate) request_id: Option<Uuid>,
     command: &'a Command,
@@ -78,6 +80,7 @@ impl<'a> Tx<'a> {
         counters: Counters,
     ) -> Self {
         let mut tx = Self {
+            previous_time: state.now(),
             state,
             position,
             entry_timestamp: time,

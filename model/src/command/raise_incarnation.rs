@@ -13,9 +13,11 @@ use crate::apply::tx::Tx;
 use crate::cluster::ClusterRecord;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
 use crate::event::EventKind;
+use crate::host::recovery::LostPeriod;
 use crate::host::{HostRecord, HostState};
 use crate::id::Incarnation;
 use crate::identity::token::{TokenRecord, TokenState};
+use crate::migration::OldRule;
 use crate::runner::lifecycle::reset_to_pending;
 use crate::runner::{RunnerRecord, RunnerState, Want};
 use crate::state::row::Row;
@@ -47,16 +49,19 @@ impl CommandHandler for RaiseIncarnation {
             return Err(Rejected::new(Code::OlderIncarnation, message, "start this node on its own data"));
         }
         let raised_at_index = tx.position.index;
+        let lost_period = (!tx.state().has_old_rule(OldRule::RestoresForgetTasks))
+            .then(|| LostPeriod { since: tx.previous_time, until: tx.now() });
         tx.put(Row::Cluster(Arc::new(ClusterRecord {
             incarnation: Incarnation { n: self.n, nonce: self.nonce },
             raised_at_index,
+            lost_period,
             ..cluster
         })));
         tx.emit_event(EventKind::ClusterRecovered, &self.reason);
         revoke_unused_tokens(tx);
         requeue_starting_runners(tx);
         end_host_epochs(tx);
-        crate::session::restored::warn_unfinished(tx);
+        crate::session::restored::warn_of_lost_orders(tx);
         Ok(Success::done(Reply::Done))
     }
 }

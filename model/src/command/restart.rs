@@ -43,6 +43,7 @@ impl CommandHandler for Restart {
         let runner = super::pause_runner::unpause(tx, runner);
         let id = runner.id;
         check_command_line_is_known(tx, &runner)?;
+        check_keys_are_known(tx, &runner)?;
         // `retry` is the state of automatic restarts: how many were made in a row, and the *back-off*, the wait before the next
         // one. A manual restart resets both.
         let retry = runner.retry.clone().map(Retry::reset_counts);
@@ -104,6 +105,17 @@ fn check_command_line_is_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(),
         format!("the cluster does not know what runner {} ({}) was started with", runner.name, runner.id);
     let next = format!("run `stratavore kill {}`, then launch the same command as a new runner", runner.id);
     Err(Rejected::new(Code::NotSupportedYet, message, next).with_field("runner"))
+}
+
+/// Refuses a session that a restore has brought back without the values of its variables (rule S17).
+fn check_keys_are_known(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {
+    let applies = runner.spec.session.is_some() && !tx.state().has_old_rule(OldRule::RestoresForgetTasks);
+    let Some(lack) = crate::session::restored::Lack::of_keys(&runner.spec).filter(|_| applies) else {
+        return Ok(());
+    };
+    let message = format!("{} cannot start again as it was, because {}", runner.name, lack.why);
+    let next = format!("once it has ended, run `stratavore resume {} -e NAME=VALUE`", runner.name);
+    Err(Rejected::bad_argument("runner", message, next))
 }
 
 fn check_restartable(tx: &Tx<'_>, runner: &RunnerRecord) -> Result<(), Rejected> {

@@ -7,14 +7,42 @@
 //! `raised_at_index` is the log index at which the incarnation was last raised, or 0 if there was no recovery. After a recovery,
 //! the cluster waits for each host to send the full list of its runners.
 
+use serde::Serialize;
+
 use crate::host::{HostRecord, HostState};
 use crate::id::HostId;
 use crate::identity::SpkiHash;
 use crate::limits::{FORGOTTEN_HOSTS_MAX, HOSTS_MAX};
 use crate::runner::RunnerRecord;
 use crate::state::State;
+use crate::time::Millis;
+
+/// The time from which a recovery may have lost entries (rule S17).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+pub struct LostPeriod {
+    /// The cluster time of the recovered state.
+    pub since: Millis,
+    /// The time of the recovery.
+    pub until: Millis,
+}
 
 impl State {
+    /// That of the last recovery. `None` if there was none, or if the recovered state had a cluster version below 11.
+    #[must_use]
+    pub fn lost_period(&self) -> Option<LostPeriod> {
+        self.cluster()?.lost_period
+    }
+
+    /// The hosts that have not listed their runners since the last recovery, even if the cluster has given up on them.
+    pub fn hosts_unheard_since(&self, period: LostPeriod) -> impl Iterator<Item = &HostRecord> {
+        self.hosts().filter(move |host| {
+            let was_member = host.state != HostState::Removed || host.since >= period.until;
+            let last_epoch = host.host_epoch.or(host.ended_host_epoch);
+            let is_unheard = last_epoch.is_some_and(|epoch| epoch.incarnation < self.incarnation());
+            host.is_runner_list_missing || self.is_forgotten(host) || (was_member && is_unheard)
+        })
+    }
+
     /// Whether a pending runner might date from before the last recovery. If so, it might already be running, because the
     /// recovery might have lost the log entry that placed it on a host.
     #[must_use]

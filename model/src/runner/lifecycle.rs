@@ -59,6 +59,11 @@ pub(crate) fn end_epoch(tx: &mut Tx<'_>, runner: RunnerRecord, mut ending: Epoch
         (decision, ending.reason) =
             (EndDecision::StaysEnded, crate::session::losses::LOST_THREE_HOSTS.into());
     }
+    if matches!(decision, EndDecision::Restarts { .. })
+        && let Some(reason) = crate::session::restored::halt_if_lacking(tx, &runner)
+    {
+        (decision, ending.reason) = (EndDecision::StaysEnded, reason.into());
+    }
     if decision == EndDecision::GaveUp {
         (ending.state, ending.reason) = (RunnerState::Failed, RESTART_LIMIT.into());
     }

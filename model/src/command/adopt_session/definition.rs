@@ -8,13 +8,11 @@ use crate::apply::tx::Tx;
 use crate::command::DropSessions;
 use crate::forge::publishing;
 use crate::host::lease::hold_at_placement;
-use crate::identity::role::{Roles, UserRole};
-use crate::identity::secret::HIDDEN;
 use crate::migration::OldRule;
 use crate::runner::end::{self, Cause, EndDecision};
 use crate::runner::lifecycle::{self, EpochEnd, KILLED};
 use crate::session::ResumePoint;
-use crate::session::restored::Loss;
+use crate::session::restored::{Lack, Loss};
 use crate::session::result::Outcome;
 use crate::session::task::Kind;
 use crate::spending::{Budget, cost_limit};
@@ -284,14 +282,8 @@ impl AdoptSession {
 
     /// Why an interrupted task must not start without a person.
     fn obstacle(&self, state: &State, session: &SessionRecord) -> Option<String> {
-        let person = launcher(session);
-        let hidden =
-            session.spec.env.iter().filter(|(_, value)| value == HIDDEN).map(|(name, _)| name.as_str());
-        let hidden = Vec::from_iter(hidden).join(", ");
-        if !Roles::of(state, person).has(UserRole::Developer, Some(&session.project)) {
-            Some(format!("{person} may not start tasks in this project"))
-        } else if !hidden.is_empty() {
-            Some(format!("its journal does not keep the values of {hidden:.200}; give them again with -e"))
+        if let Some(lack) = Lack::find(state, session, launcher(session)) {
+            Some(lack.why)
         } else if state.contribution_of(session).is_some_and(|pull| !pull.is_continued_by(session.id)) {
             Some("its pull request has ended, or another session has it".into())
         } else if state.now().since(last_activity(&self.session)) >= CONTINUES_WITHIN_MS {

@@ -1,9 +1,10 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::command::{AdoptRunner, Command, Observation, RaiseIncarnation};
+use crate::command::{AdoptRunner, Command, Observation, RaiseIncarnation, Restart, RestoreBudgets};
 use crate::lab::{Lab, admin, lab_at_cluster_version};
 use crate::session::ResumePoint;
+use crate::spending::{Action, Budget, Period, Unit, Window, cost_limit};
 use crate::{Epoch, Millis, RunnerId, RunnerState, SessionSpec};
 
 /// Restores the cluster and lets a host list a runner that is newer than the backup. Returns it with what its journal says.
@@ -208,4 +209,89 @@ fn a_definition_has_no_effect_before_version_11() {
     lab.apply_as_system(Command::AdoptSession(Box::new(adoption))).unwrap();
     let session = lab.state.session(id).unwrap();
     assert!(session.owning_runner(&lab.state).is_none() && session.task.late_warnings.is_empty());
+}
+
+#[test]
+fn s17_a_task_that_is_killed_after_its_adoption_starts_again_only_with_its_keys_and_access() {
+    type Edit = fn(&mut SessionRecord);
+    let hide_key: Edit = |it| Arc::make_mut(&mut it.spec).env = vec![("KEY".into(), HIDDEN.into())];
+    let of_stranger: Edit = |it| it.created_by = Actor::User("stranger".parse().unwrap());
+    let cases: [(Edit, _); 3] = [
+        (|_| {}, None),
+        (hide_key, Some(("keys lost in restore", "values of KEY"))),
+        (of_stranger, Some(("access lost in restore", "may not start tasks"))),
+    ];
+    for (edit, halt) in cases {
+        let mut lab = Lab::new();
+        let (id, mut session) = restore_with_orphan_that_stops_after(&mut lab, 60_000);
+        Arc::make_mut(&mut session.spec).on_disconnect = OnDisconnect::Stop;
+        edit(&mut session);
+        let ResumePoint { host, epoch, .. } = adopt(&mut lab, &session).resume_point.unwrap();
+        let exit = crate::Exit { reason: "lease_expired".into(), ..crate::Exit::default() };
+        let ended = lab.build_observation(id, epoch, 4, RunnerState::Terminated);
+        lab.connect(host, "boot-a", 3, vec![Observation { exit: Some(exit), ..ended }]);
+
+        let session = lab.state.session(session.id).unwrap().clone();
+        assert_eq!(session.owning_runner(&lab.state).is_none(), halt.is_some(), "{halt:?}");
+        let Some((reason, warning)) = halt else { continue };
+        let result = session.result(&lab.state).unwrap();
+        assert!(result.reason.as_ref().unwrap().contains(reason), "{result:?}");
+        assert!(format!("{:?}", session.open_warnings(&lab.state)).contains(warning), "{warning}");
+        let restarted = lab.apply_as_admin(Command::Restart(Restart { runner: id.to_string() }));
+        assert_eq!(restarted.is_err(), reason.starts_with("keys"), "{reason}");
+    }
+}
+
+#[test]
+fn s17_a_recovery_records_its_lost_period_and_warns_on_the_tasks_that_can_have_had_a_follow_up() {
+    use crate::session::task::Kind;
+    for (kind, is_archived, is_warned) in
+        [(Kind::Task, false, true), (Kind::Task, true, false), (Kind::Other, false, false)]
+    {
+        let mut lab = Lab::new();
+        let (_, mut session) = restore_with_orphan(&mut lab);
+        (session.runner, session.resume_point) = (None, None);
+        (session.task.kind, session.task.is_archived) = (kind, is_archived);
+        adopt(&mut lab, &session);
+        let since = lab.state.now();
+        lab.advance_clock(60_000);
+        let raise = RaiseIncarnation { n: 3, nonce: [8; 16], reason: "restore".into() };
+        lab.apply_as_system(Command::RaiseIncarnation(raise)).unwrap();
+
+        let period = lab.state.lost_period().unwrap();
+        assert_eq!((period.since, period.until), (since, lab.state.now()));
+        assert!(period.until.since(since) >= 60_000);
+        assert_eq!(lab.state.hosts_unheard_since(period).count(), 2);
+        let session = lab.state.session(session.id).unwrap();
+        assert_eq!(format!("{:?}", session.open_warnings(&lab.state)).contains("a follow-up"), is_warned);
+        assert!(!session.needs_look_after_restore(&lab.state));
+    }
+}
+
+#[test]
+fn s17_a_limit_is_restored_only_for_the_newest_run() {
+    let mut lab = Lab::new();
+    let (_, session) = restore_with_orphan(&mut lab);
+    let epoch = adopt(&mut lab, &session).resume_point.unwrap().epoch;
+    for (epoch, amount, expected) in [(epoch, 5, 5), (epoch, 2, 2), (Epoch { index: 899, ..epoch }, 9, 2)] {
+        let budget = Budget {
+            scope: format!("session:{}", session.id),
+            period: Period::Total,
+            unit: Unit::MicroUsd,
+            amount,
+            action: Action::Park,
+            time_zone: "UTC".into(),
+            window: Window::TOTAL,
+            opened: epoch,
+            spent: 0,
+            granted: 0,
+            wanted: 0,
+            warned: 0,
+            increment: Some(5),
+        };
+        let restore = RestoreBudgets { session: session.id, epoch, budgets: vec![budget] };
+        lab.apply_as_system(Command::RestoreBudgets(restore)).unwrap();
+        let budget = cost_limit::budget(&lab.state, session.id).unwrap();
+        assert_eq!((budget.amount, budget.increment), (expected, Some(5)));
+    }
 }
