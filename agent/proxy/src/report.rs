@@ -111,6 +111,7 @@ impl Reporter {
         let (terms, now): (Terms, _) = (files::read(&self.runner_dir.join(TERMS))?, (self.clocks.boot_ms)());
         let (waiting, revision) =
             (files::read_waiting(&self.runner_dir, now).unwrap_or_default(), terms.from_cluster.revision);
+        let signed_budgets = terms.from_cluster.signed_budgets.clone();
         let (mut returns_grants, mut waiting_request) = (terms.returned, waiting.request_number);
         if !returns_grants && self.should_return_grants(&terms, &waiting, now) {
             if let Some(lock) = files::try_lock(&self.runner_dir)? {
@@ -153,6 +154,7 @@ impl Reporter {
                 .collect(),
             closed: runner_has_ended && in_flight_cost.is_none(),
             payer: self.route.payer.clone(),
+            signed_budgets,
         };
         // An empty estimate lets a spent budget act before the first answer, which can be all that a task needs.
         if self.route.is_bypassed() && report.totals.is_empty() {

@@ -35,10 +35,26 @@ impl Signer {
         Self::with_secret(state.cluster().map_or(&[][..], |cluster| cluster.first_ca().1.reveal()))
     }
 
-    fn with_secret(secret: &[u8]) -> Self {
+    pub(super) fn with_secret(secret: &[u8]) -> Self {
         let mut key = [0; BLOCK_BYTES];
         key[..32].copy_from_slice(&Sha256::new().chain_update(PURPOSE).chain_update(secret).finalize());
         Self(Hmac::new(&key.into()))
+    }
+
+    /// Appends a signature to a JSON object, which no signature of a definition can cover.
+    pub(super) fn seal(&self, mut object: Vec<u8>) -> Vec<u8> {
+        let mut mac = self.0.clone();
+        mac.update(&object);
+        object.extend_from_slice(&mac.finalize().into_bytes());
+        object
+    }
+
+    /// What a node of this cluster has given to [`Self::seal`].
+    pub(super) fn unseal<'a>(&self, sealed: &'a [u8]) -> Option<&'a [u8]> {
+        let (object, signature) = sealed.split_last_chunk::<32>()?;
+        let mut mac = self.0.clone();
+        mac.update(object);
+        mac.verify_slice(signature).ok().map(|()| object)
     }
 
     /// The command and the variables can be long, so only `begin` has them.

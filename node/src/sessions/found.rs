@@ -101,6 +101,16 @@ impl Sessions {
         Ok(ids)
     }
 
+    /// The found sessions whose newest run began at `time` or later, in the order of their ids.
+    pub(super) async fn found_since(&self, time: Millis) -> Result<Vec<Uuid>, ApiError> {
+        let mut unread = Vec::from_iter(self.current_index().await?.lock().unread.iter().copied());
+        unread.retain(|id| self.has_no_row(id));
+        Box::pin(self.read_headings(unread)).await?;
+        let index = self.found.index.lock();
+        let recent = index.headings.iter().filter(|(_, heading)| heading.began_at_ms >= time.0);
+        Ok(recent.map(|(id, _)| *id).filter(|id| self.has_no_row(id)).collect())
+    }
+
     pub(super) async fn projects_with_shares(&self) -> Result<BTreeSet<ProjectName>, ApiError> {
         Ok(self.current_index().await?.lock().projects.clone())
     }

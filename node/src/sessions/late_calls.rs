@@ -1,24 +1,65 @@
 //! Names the tool calls that a cut-off host made after the end of the conversation, once its journal has arrived (rule S15 in
 //! docs/internals/protocol.md).
 
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 use stratavore_adapter::{Kind, Reader};
 use stratavore_journal::conversation::{self, Records};
 use stratavore_journal::{Point, Record, names};
-use stratavore_model::HostId;
-use stratavore_model::command::SessionNote;
-use stratavore_model::session::change::Warning;
+use stratavore_model::command::{RecordSessionSummaries, SessionNote};
+use stratavore_model::session::Summary;
+use stratavore_model::session::change::{Change, Warning};
+use stratavore_model::{Actor, Command, HostId, HostState, State};
 use tracing::warn;
+use uuid::Uuid;
 
 use super::Sessions;
+use super::restored::QUIET;
 use crate::convert::id;
 use crate::error::ApiError;
 
 /// The cluster keeps 800 bytes of a warning.
 const NAMED_MAX: usize = 8;
 const NAME_CHARS_MAX: usize = 60;
+/// The pause before a session's journals are read again doubles this often. A host that sends more of them starts the count anew.
+const RETRIES_MAX: u32 = 10;
 
 const UNREADABLE_TEXT: &str = "an earlier host has reported late, and its journal could not be read, so tool calls may have run \
     twice; run `stratavore salvage list` to see them";
+
+/// The sessions whose journals from before a recovery are to be searched for late calls (rule S17). A host reports a replaced run only
+/// once, and the cluster that heard it may be lost, or the restored one may not have known of the later run yet.
+#[derive(Default)]
+pub(super) struct LateJournals(Mutex<BTreeMap<Uuid, Search>>);
+
+#[derive(Clone, Copy)]
+struct Search {
+    due: Instant,
+    failures: u32,
+}
+
+impl LateJournals {
+    /// The search waits until this has not been called for a while, because a host may still be sending the journal.
+    pub(super) fn queue(&self, session: Uuid) {
+        self.0.lock().insert(session, Search { due: Instant::now() + QUIET, failures: 0 });
+    }
+
+    fn take_due(&self, now: Instant) -> Vec<(Uuid, Search)> {
+        self.0.lock().extract_if(.., |_, search| search.due <= now).collect()
+    }
+
+    /// Returns false if the search has failed too often.
+    fn retry(&self, session: Uuid, failed: Search, now: Instant) -> bool {
+        let may_retry = failed.failures < RETRIES_MAX;
+        if may_retry {
+            let due = now + Duration::from_secs(1 << failed.failures);
+            self.0.lock().entry(session).or_insert(Search { due, failures: failed.failures + 1 });
+        }
+        may_retry
+    }
+}
 
 /// Folds the records that follow a resume point.
 struct LateCalls {
@@ -100,16 +141,85 @@ impl Sessions {
         let ends = conversation::journal_ends(self, scope).await?;
         let Some(end) = ends.iter().copied().find(|end| end.epoch == journal) else { return Ok(None) };
         let parts = conversation::parts(self, scope, resumed_from).await?;
-        let kept = parts.iter().find(|part| part.epoch == journal).map_or(0, |part| part.offset);
+        let late = self.read_beyond(scope, end, &parts).await?;
+        Ok(late.filter(|(writer, _)| *writer == host).map(|(_, text)| text))
+    }
+
+    /// Describes the calls in the journal that ends at `end` which the conversation of `parts` lacks. Also returns the host that made them.
+    async fn read_beyond(
+        &self,
+        scope: &str,
+        end: Point,
+        parts: &[Point],
+    ) -> Result<Option<(HostId, String)>, ApiError> {
+        let kept = parts.iter().find(|part| part.epoch == end.epoch).map_or(0, |part| part.offset);
+        if kept >= end.offset {
+            return Ok(None);
+        }
         let begin = conversation::read_begin_record(self, scope, end).await?;
-        let is_late = kept < end.offset && begin.host == host.as_str();
-        let Some(kind) = Kind::parse(&begin.agent).filter(|_| is_late) else { return Ok(None) };
+        let (Some(kind), Ok(host)) = (Kind::parse(&begin.agent), begin.host.parse::<HostId>()) else {
+            return Ok(None);
+        };
         let mut calls = LateCalls::new(kind);
         let mut records = Records::from_parts(scope, vec![end]).skipping(kept);
         while let Some(record) = records.next(self).await? {
             calls.see(record);
         }
-        Ok(calls.describe())
+        Ok(calls.describe().map(|text| (host, text)))
+    }
+
+    /// Carries out the searches of [`LateJournals`].
+    pub(super) async fn search_late_journals(&self) {
+        loop {
+            tokio::time::sleep(QUIET / 3).await;
+            for (session, search) in self.late_journals.take_due(Instant::now()) {
+                if let Err(error) = Box::pin(self.name_earlier_calls(session)).await
+                    && !self.late_journals.retry(session, search, Instant::now())
+                {
+                    warn!(%session, %error, "the journals from before the restore cannot be searched for repeated tool calls");
+                }
+            }
+        }
+    }
+
+    /// Gives the session the warnings about the late calls of all its replaced runs from before a recovery.
+    async fn name_earlier_calls(&self, session: Uuid) -> Result<(), ApiError> {
+        let row = self.raft.read(|state| {
+            let row = state.session(session).filter(|row| !row.deleted)?;
+            Some((row.resume_point?, row.task.late_warnings.clone()))
+        });
+        let Some((newest, known)) = row else { return Ok(()) };
+        let (scope, incarnation) = (session.to_string(), self.raft.read(State::incarnation));
+        let epoch_of = |end: &Point| id::epoch_from_proto(names::unpack_epoch(end.epoch));
+        let mut ends = conversation::journal_ends(self, &scope).await?;
+        // Journal 0 belongs to no run.
+        ends.retain(|end| {
+            end.epoch > 0 && epoch_of(end) < newest.epoch && epoch_of(end).incarnation < incarnation
+        });
+        if ends.is_empty() {
+            return Ok(());
+        }
+        let resumed_from = newest.after.map(|after| Point { epoch: after.epoch, offset: after.offset });
+        let parts = conversation::parts(self, &scope, resumed_from).await?;
+        for end in ends {
+            let Some((writer, text)) = self.read_beyond(&scope, end, &parts).await? else { continue };
+            let warning = Warning::about_late_calls(end.epoch, text);
+            if known.contains(&warning) {
+                continue;
+            }
+            // The note is not closed, because only its host can say that the run is stored.
+            let change = Change { warnings: vec![warning], ..Change::default() };
+            let summary = Summary { change: Some(Box::new(change)), ..Summary::default() };
+            let notes = vec![SessionNote { session, epoch: epoch_of(&end), summary }];
+            // A removed host can report nothing.
+            let is_member = self
+                .raft
+                .read(|state| state.host(writer).is_some_and(|host| host.state != HostState::Removed));
+            let host = if is_member { writer } else { newest.host };
+            let command = Command::RecordSessionSummaries(RecordSessionSummaries { host, notes });
+            self.propose(Actor::Host(host), command).await?;
+        }
+        Ok(())
     }
 }
 
@@ -136,6 +246,20 @@ mod tests {
     fn result(step: u32, text: &str) -> Record {
         let id = step.to_string();
         line("user", &json!({"type": "tool_result", "tool_use_id": id, "content": text, "is_error": true}))
+    }
+
+    #[test]
+    fn s17_journals_are_searched_once_they_are_quiet_and_again_after_an_error() {
+        let (journals, session) = (LateJournals::default(), Uuid::max());
+        let mut now = Instant::now();
+        journals.queue(session);
+        assert!(journals.take_due(now).is_empty());
+        for attempt in 0..=RETRIES_MAX {
+            now += Duration::from_hours(1);
+            let [(_, search)] = journals.take_due(now)[..] else { panic!("no search at attempt {attempt}") };
+            assert_eq!(journals.retry(session, search, now), attempt < RETRIES_MAX);
+            assert!(journals.take_due(now).is_empty());
+        }
     }
 
     #[test]

@@ -29,9 +29,7 @@ use crate::error::ApiError;
 const JOURNAL_WAIT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A host that has not used the store for a run for this long has sent all that it has.
-const QUIET: Duration = Duration::from_secs(3);
-/// How many sessions the alarm names.
-const NAMED_MAX: usize = 50;
+pub(super) const QUIET: Duration = Duration::from_secs(3);
 
 /// Why a node reads a run's journal.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,7 +108,7 @@ impl EarlierRuns {
     }
 }
 
-fn newest_epoch(row: &SessionRecord) -> Option<Epoch> {
+pub(super) fn newest_epoch(row: &SessionRecord) -> Option<Epoch> {
     row.resume_point.map(|point| point.epoch)
 }
 
@@ -159,9 +157,10 @@ impl Sessions {
             }
             Some(Call::Question(_)) => (vec![(run, None)], true),
             Some(Call::Store(_)) => (vec![(run, None)], false),
-            // Without its budgets, a run would be allowed to spend without limit.
+            // The run gets no new grants until its row is back.
             Some(Call::Usage(usage)) => {
-                let runs = usage.reports.iter().filter(|report| !report.closed).filter_map(|report| {
+                let living = usage.reports.iter().filter(|report| !report.closed && report.payer.is_none());
+                let runs = living.filter_map(|report| {
                     let (session, epoch) =
                         (report.session.parse().ok()?, id::epoch_from_proto(report.epoch?));
                     let run = SessionRun { session, epoch, ..run };
@@ -169,12 +168,24 @@ impl Sessions {
                 });
                 (runs.collect(), false)
             }
+            Some(Call::Open(_)) => {
+                let previous = self.raft.read(|state| state.session(run.session).and_then(newest_epoch));
+                if previous.is_some_and(|epoch| epoch.incarnation < incarnation) {
+                    self.late_journals.queue(run.session);
+                }
+                return;
+            }
             _ => return,
         };
         runs.retain(|(run, _)| {
             run.epoch.incarnation < incarnation
                 && self.raft.read(|state| may_be_behind(state, *run) || is_superseded(state, *run))
         });
+        for (run, _) in &runs {
+            if self.raft.read(|state| is_superseded(state, *run)) {
+                self.late_journals.queue(run.session);
+            }
+        }
         let mut mentions: Vec<_> = runs
             .into_iter()
             .map(|(run, activity)| self.earlier_runs.mention(run, activity, is_report))
@@ -215,7 +226,7 @@ impl Sessions {
 
     async fn follow(
         &self,
-        Mention { run, at, activity, activity_since, is_reported, read_with_owner, .. }: Mention,
+        Mention { run, at, activity, activity_since, is_reported, has_timed_out, read_with_owner }: Mention,
     ) -> Result<(), ApiError> {
         // A host that returns first sends what it saw before, although a turn might have begun since.
         let activity = activity.filter(|_| activity_since.elapsed() >= QUIET);
@@ -230,6 +241,9 @@ impl Sessions {
         if !may_be_behind || stays_found {
             stopped?;
             self.earlier_runs.lock().retain(|session, mention| *session != run.session || !is_same(mention));
+        } else if has_timed_out && is_unknown && at.elapsed() < QUIET {
+            // No call waits for the journal any more, and the host of a living run is never quiet.
+            Box::pin(self.adopt_from_journal(run.session, Some(run.epoch), Occasion::Call)).await?;
         } else if at.elapsed() >= QUIET
             && read_with_owner != Some(has_owner)
             && (is_unknown || !has_row || !is_reported)
@@ -268,6 +282,7 @@ impl Sessions {
         let Some(stored) = Box::pin(self.read_stored_session(session)).await? else { return Ok(None) };
         let adoption = Box::new(stored.adoption);
         Box::pin(self.charge_lost_usage(&adoption, stored.usage)).await?;
+        self.late_journals.queue(session);
         Ok(Some(adoption))
     }
 
@@ -327,6 +342,7 @@ impl Sessions {
             && Trees { scope: &scope, project: &project }.has(self, &stored.packs).await?;
         Box::pin(self.charge_lost_usage(&stored.adoption, stored.usage.take())).await?;
         self.propose(Actor::System, Command::AdoptSession(Box::new(stored.adoption))).await?;
+        self.late_journals.queue(id);
         Ok(if takes_end { Progress::Ended } else { Progress::Read })
     }
 
@@ -362,21 +378,4 @@ impl Sessions {
             .await?;
         Ok(())
     }
-}
-
-/// The alarm that names the sessions of which a restore may have lost something, as far as `may_see` allows.
-pub(crate) fn alarm(state: &State, may_see: impl Fn(&SessionRecord) -> bool) -> Option<String> {
-    if state.incarnation() <= 1 {
-        return None;
-    }
-    let concerned = state.sessions().filter(|row| row.needs_look_after_restore(state) && may_see(row));
-    let mut names = Vec::from_iter(concerned.map(|row| row.name.to_string()));
-    names.sort();
-    if names.len() > NAMED_MAX {
-        let more = names.split_off(NAMED_MAX).len();
-        names.push(format!("and {more} more"));
-    }
-    (!names.is_empty()).then(|| {
-        format!("restore: messages, stops, comments or settings may be lost for {}", names.join(", "))
-    })
 }

@@ -25,6 +25,7 @@ use uuid::Uuid;
 
 use super::Sessions;
 use super::definition::Signer;
+use super::signed_budgets::SignedBudgets;
 use crate::convert::id;
 use crate::error::ApiError;
 
@@ -146,7 +147,16 @@ impl Sessions {
         };
         let (mut definition, mut usage) = (None, None);
         if let Some(defined) = defined {
-            let (defined, budgets) = *defined;
+            let (defined, mut budgets) = *defined;
+            usage = tail.usage();
+            let is_own = |report: &&v1::UsageReport| {
+                report.session == scope && report.epoch.map(names::pack_epoch) == Some(journal_end.epoch)
+            };
+            if let Some(report) = usage.as_ref().filter(is_own)
+                && let Some(newer) = SignedBudgets::of_report(&self.raft.read(Signer::of), report)
+            {
+                newer.update(&mut budgets);
+            }
             // Without the host's summary, an exit code does not tell whether the task has succeeded.
             let has_summary = tail.complete(&mut row.summary).is_some();
             let end = tail.exit().filter(|_| has_summary);
@@ -154,7 +164,6 @@ impl Sessions {
                 end.as_ref().is_some_and(|exit| exit.reason == "exited" && exit.code == Some(0));
             row = SessionRecord { summary: row.summary, active_at: row.active_at, has_succeeded, ..defined };
             definition = Some(Box::new(RunDefinition { budgets, end, ..RunDefinition::default() }));
-            usage = tail.usage();
         }
         let Tail { change, checkpoint, has_last_checkpoint, .. } = *tail;
         // An uploaded journal could claim any result.

@@ -58,6 +58,8 @@ impl Sessions {
             () = Box::pin(self.sweep_diffs()) => {}
             () = Box::pin(self.gate.opened().then(|_| self.watch_overlaps())) => {}
             () = Box::pin(self.follow_earlier_runs()) => {}
+            () = Box::pin(self.search_late_journals()) => {}
+            () = Box::pin(self.follow_unreported_tasks()) => {}
             () = Box::pin(self.follow_found_names()) => {}
         }
     }

@@ -146,7 +146,7 @@ fn tasks_stay_whole(runners: Runners) {
         }
     }
     assert_eq!(night.result("green", "succeeded")["answer"], "It is written.");
-    assert!(!warnings(&night, "untouched").contains("restored"));
+    assert!(warnings(&night, "untouched").contains("a follow-up"));
     let mut names = cases.map(|(name, ..)| name);
     names.sort_unstable();
     assert_eq!(named_by_doctor(&night), names);
@@ -177,12 +177,14 @@ fn s17_a_task_does_not_spend_its_cost_limit_again() {
         let mut night = start(runners);
         back_up(&night);
         night.farm.stub.teach_task("Spend.", &expensive(&night, 5));
-        night.run("a", "--max-cost 5", "Spend.");
-        night.farm.await_question("a", "limit of $5.00");
+        night.run("a", "--max-cost 1", "Spend.");
+        let question = night.farm.await_question("a", "cost limit of $1.00");
+        night.farm.cli(&["inbox", "answer", &question, "--text", "$5"]).ok();
+        night.farm.await_question("a", "cost limit of $5.00");
         let requests = night.farm.stub.requests().len();
         restore(&mut night, runners, |_| {});
         await_row(&night, "a");
-        night.farm.await_question("a", "limit of $5.00");
+        night.farm.await_question("a", "cost limit of $5.00");
         assert_eq!(night.farm.stub.requests().len(), requests);
     }
 }
@@ -217,4 +219,29 @@ fn s17_a_task_without_a_valid_definition_neither_continues_nor_passes_as_checked
         assert!(ran.code != Some(0) && reason.contains("are unknown"), "{reason}\n{ran}");
     }
     assert_eq!(named_by_doctor(&night), ["altered", "earlier"]);
+}
+
+#[test]
+fn s17_doctor_names_the_lost_period_and_a_task_whose_host_never_returns() {
+    let mut night = start(Runners::End);
+    night.run("older", "", TASK);
+    night.result("older", "succeeded");
+    back_up(&night);
+    night.run("newer", "", &gated_task(&night, "newer"));
+    night.server.await_request("newer");
+    night.farm.kill_node();
+    night.farm.destroy(0);
+    // The store of the lost node is saved, so it has more than the backup, as an archive would.
+    let data = night.farm.node_data();
+    night
+        .farm
+        .laptop(&format!("find {} -mindepth 1 -maxdepth 1 ! -name store -exec rm -r {{}} +", data.display()));
+    night.farm.try_restore(&night.farm.path("backup"), &[]).ok();
+    night.farm.start_node();
+    eventually_true("doctor to name all", TIMEOUT, || {
+        let checks = night.farm.cli(&words("doctor -o json")).stdout;
+        ["has left no trace", "may be unknown: host-0", "do not continue: newer\""]
+            .iter()
+            .all(|text| checks.contains(text))
+    });
 }
