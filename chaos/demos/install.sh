@@ -128,7 +128,7 @@ power_off_all
 rm -rf "$own"/node-? "$own"/big-?
 boot node-4 6 admin
 until_so "node-4 answers" answers node-4
-typed stratavore cluster restore node-4 --from "$own/farm.backup"
+typed stratavore cluster restore node-4 --from "$own/farm.backup" --keep-logins
 held "All five are lost with their disks. The cluster runs again on a new system, at a new address."
 typed stratavore sessions show shop-1 --transcript
 conversation | diff "$own/conversation" - || fail "the conversation is not back"

@@ -126,10 +126,18 @@ impl LocalFarm {
         command
     }
 
-    /// Runs `stratavored restore` with the first node's directory and ports, without checking that it succeeds.
+    /// Runs `stratavored restore` with the first node's directory and ports, without checking that it succeeds. The backup's logins
+    /// are kept even if the revocations are unknown.
     #[must_use]
     #[track_caller]
     pub fn try_restore(&self, file: &std::path::Path, more: &[&str]) -> Ran {
+        self.try_restore_undecided(file, &[&["--keep-logins"], more].concat())
+    }
+
+    /// Like [`Self::try_restore`], without a decision about the logins.
+    #[must_use]
+    #[track_caller]
+    pub fn try_restore_undecided(&self, file: &std::path::Path, more: &[&str]) -> Ran {
         let mut command = self.node_command(0, "restore");
         let address = self.nodes[0].address.to_string();
         command.arg("--from").arg(file).args(["--advertise", &address]).args(more);

@@ -195,7 +195,7 @@ impl Machines {
     /// Restores a backup on the node in slot 0, whose address the hosts know.
     pub(super) fn node_restore(&self, backup: &Path) -> Command {
         let mut command = self.node_set_up(0, "restore");
-        command.arg("--from").arg(backup);
+        command.args(["--keep-logins", "--from"]).arg(backup);
         command
     }
 

@@ -136,13 +136,26 @@ fn a_restore_takes_the_newest_backup_and_keeps_a_removed_host_out() {
     fs::remove_file(await_file(shelf.path(), ".backup")).unwrap();
     farm.start_node();
     await_known_backup(&farm, 0);
+    let snapshot = farm.path("snapshot");
+    farm.cli_until_ok(&["cluster", "snapshot", &snapshot.to_string_lossy()]);
+    let list = await_file(shelf.path(), ".removed-keys");
+    let size_without_removals = fs::metadata(&list).unwrap().len();
     farm.cli_until_ok(&["hosts", "remove", "host-0"]);
-    await_file(shelf.path(), ".removed-keys");
+    eventually_true("the list to grow", SOON, || fs::metadata(&list).unwrap().len() > size_without_removals);
     farm.kill_node();
 
     fs::remove_dir_all(farm.node_data()).unwrap();
-    let restored = farm.try_restore(Path::new("newest"), &[]).ok();
-    assert!(!restored.stdout.contains("removed keys: 0"), "{restored}");
+    let (newest, intact) = (Path::new("newest"), fs::read(&list).unwrap());
+    fs::remove_file(&list).unwrap();
+    farm.try_restore_undecided(newest, &[]).refused(2, &["no list", "host/host-0"]);
+    fs::write(&list, "user/nobody removed\n").unwrap();
+    farm.try_restore_undecided(newest, &[]).refused(2, &["cannot decrypt", "host/host-0"]);
+    fs::write(&list, intact).unwrap();
+    for backup in [snapshot.as_path(), newest] {
+        fs::remove_dir_all(farm.node_data()).unwrap();
+        let restored = farm.try_restore_undecided(backup, &[]).ok();
+        assert!(restored.stdout.contains("locked out: host/host-0"), "{restored}");
+    }
     assert_eq!(files(farm.node_data(), ""), Vec::<PathBuf>::new(), "nothing decrypted is left");
     farm.start_node();
     assert!(farm.cli_until_ok(&["projects"]).stdout.contains("web"));

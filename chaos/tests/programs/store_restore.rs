@@ -15,7 +15,7 @@ fn back_up(farm: &SessionFarm) {
 fn restore(farm: &mut SessionFarm) {
     farm.kill_node();
     fs::remove_dir_all(farm.node_data()).unwrap();
-    run(farm.node_command(0, "restore").arg("--from").arg(farm.path("backup"))).ok();
+    run(farm.node_command(0, "restore").args(["--keep-logins", "--from"]).arg(farm.path("backup"))).ok();
     farm.start_node();
 }
 

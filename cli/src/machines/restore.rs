@@ -47,9 +47,15 @@ pub(crate) struct RestoreArgs {
     /// The password of a scheduled backup, unless the settings have it.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// An old node's list of removed keys, which then stay locked out.
+    /// An old node's `removed-keys` file, which says who lost access after the backup.
     #[arg(long, value_name = "FILE")]
     removed_keys: Option<PathBuf>,
+    /// Let the backup's logins work even if it is unknown who lost access after the backup.
+    #[arg(long)]
+    keep_logins: bool,
+    /// Lock out one of the backup's logins: user/NAME, host/NAME or device/ID.
+    #[arg(long, value_name = "LOGIN")]
+    revoke: Vec<String>,
     /// The lowest incarnation, as for `stratavored restore`.
     #[arg(long, value_name = "N")]
     incarnation: Option<u64>,
@@ -129,6 +135,8 @@ fn check_free(machine: &Machine) -> Result<()> {
 async fn options_and_inputs(args: &RestoreArgs) -> Result<(Vec<String>, Vec<Payload>)> {
     let mut options = Vec::from_iter(args.trial.then(|| "--trial".to_owned()));
     options.extend(args.accept_loss.then(|| "--accept-loss".to_owned()));
+    options.extend(args.keep_logins.then(|| "--keep-logins".to_owned()));
+    options.extend(args.revoke.iter().map(|login| format!("--revoke={login}")));
     options.extend(args.incarnation.map(|number| format!("--incarnation={number}")));
     let backup = local_backup(&args.from)?;
     if backup.is_none() {
@@ -148,7 +156,7 @@ async fn options_and_inputs(args: &RestoreArgs) -> Result<(Vec<String>, Vec<Payl
     ] {
         let Some(path) = path else { continue };
         // A file is read twice, for its checksum and for the copy, which a pipe does not allow.
-        if !path.is_file() && path != Path::new("/dev/null") {
+        if !path.is_file() {
             return Err(Failure::new(Exit::NotFound, format!("cannot send {}", path.display()))
                 .cause("there is no regular file of that name here")
                 .advise("name a file on this machine"));

@@ -54,7 +54,7 @@ impl Heartbeat {
         self.shelf.put(self.cluster.as_str(), &path).await
     }
 
-    pub(super) async fn read(&self) -> Result<Option<Millis>, Error> {
+    pub(crate) async fn read(&self) -> Result<Option<Millis>, Error> {
         if self.shelf.list().await?.iter().all(|(name, _)| name != self.cluster.as_str()) {
             return Ok(None);
         }

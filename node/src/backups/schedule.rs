@@ -1,12 +1,12 @@
-//! The loop in which the leader takes backups, deletes old ones, and keeps the list of removed keys beside them.
+//! The loop in which the leader takes backups, deletes old ones, and keeps the list of revocations beside them.
 
-use std::collections::BTreeMap;
 use std::error::Error;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use stratavore_model::Actor;
 use stratavore_model::command::NodeNote;
 use stratavore_raft::{Handle, ReservedNode, Role};
@@ -22,18 +22,24 @@ use crate::backups::scratch::Scratch;
 use crate::backups::status::BackupStatus;
 use crate::config::Config;
 use crate::config::secret::Secret;
+use crate::convert::id;
 use crate::data_dir::saved_ports;
 use crate::gate::Shut;
 use crate::health::clock::Clock;
 use crate::health::notes::NodeNotes;
 use crate::health::quarantine::Quarantine;
-use crate::identity::removed_keys::{self, RemovedKey};
+use crate::identity::removed_keys;
+use crate::identity::revocations::{Stamp, keys_removed_in, standings};
 use crate::sessions::Sessions;
 use crate::tasks::{TaskKind, Tasks};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The longest pause after a failure, and how often the shelf is listed while nothing is due.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// How often the list of revocations is stored although it has not changed, so that a restore can tell it from an outdated one.
+pub(crate) const LIST_RENEWAL: Duration = Duration::from_secs(300);
+/// The longest pause after the list could not be stored.
+const LIST_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// How often the log repeats an alarm that stays.
 const REMINDER_PERIOD: Duration = Duration::from_secs(3600);
 const NO_PASSWORD: &str = "backup.password is not set; set STRATAVORE_BACKUP__PASSWORD in \
@@ -68,6 +74,7 @@ pub(crate) fn start(
         alarm_after_ms,
         keep: backup.keep as usize,
         data_dir: data_dir.to_owned(),
+        list_error: Mutex::default(),
     };
     let stop = tasks.cancellation_token().clone();
     tasks.spawn_infallible(TaskKind::Backups, async move {
@@ -87,6 +94,8 @@ struct Schedule {
     alarm_after_ms: u64,
     keep: usize,
     data_dir: PathBuf,
+    /// Why the list of revocations could not be stored at the last attempt.
+    list_error: Mutex<Option<String>>,
 }
 
 /// What the loop remembers between rounds.
@@ -94,8 +103,6 @@ struct Schedule {
 struct Progress {
     /// When the shelf was last listed in a round that succeeded.
     listed_at: Option<Instant>,
-    /// How many removed keys the state had when their list was last stored.
-    removed_count: usize,
     /// The identity of a backup that failed. The next attempt takes it, because each reservation revokes the oldest one, and a
     /// night of failures would revoke those of all good backups.
     unused: Option<ReservedNode>,
@@ -114,6 +121,7 @@ impl Schedule {
                 progress = Progress { unused: progress.unused.take(), ..Progress::default() };
                 tokio::select! {
                     () = Box::pin(self.work(&mut progress)) => {}
+                    () = Box::pin(self.keep_list()) => {}
                     () = self.log_alarms_during(term) => {}
                 }
                 self.status.set(None);
@@ -169,23 +177,52 @@ impl Schedule {
                 backoff.reset();
                 TICK
             };
+            let error = error.or_else(|| self.list_error.lock().clone());
             self.status.update(|knowledge| knowledge.error = error);
             tokio::time::sleep(pause).await;
         }
     }
 
+    /// Keeps the list of revocations up to date, also while a backup fails or takes long. Never returns.
+    async fn keep_list(&self) {
+        let mut backoff = Backoff::new(TICK, LIST_PAUSE_MAX);
+        let (mut stored, mut stored_at) = (None, Instant::now());
+        loop {
+            // Each pooled machine leaves a key, so the keys are only counted here.
+            let present = Some(self.raft.read(|state| (state.removed_key_count(), standings(state))));
+            let mut pause = TICK;
+            if (present != stored || stored_at.elapsed() >= LIST_RENEWAL)
+                && let Some(series) = self.series()
+            {
+                let error = self
+                    .store_list(series.removed_keys_name())
+                    .await
+                    .err()
+                    .map(|error| format_error_chain(&*error));
+                if error.is_some() {
+                    pause = backoff.next_pause();
+                } else {
+                    backoff.reset();
+                    (stored, stored_at) = (present, Instant::now());
+                }
+                *self.list_error.lock() = error.map(|error| format!("cannot store the revocations: {error}"));
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    fn series(&self) -> Option<Series> {
+        self.raft.read(|state| {
+            let cluster = state.cluster()?;
+            Some(Series { cluster: cluster.id.to_string(), incarnation: cluster.incarnation.n })
+        })
+    }
+
     async fn round(&self, progress: &mut Progress) -> Outcome {
-        let (series, removed_count) = self.raft.read(|state| {
-            let series = state.cluster().map(|cluster| Series {
-                cluster: cluster.id.to_string(),
-                incarnation: cluster.incarnation.n,
-            });
-            (series, state.removed_key_count())
-        });
-        let Some(series) = series else { return Ok(()) };
+        let Some(series) = self.series() else { return Ok(()) };
         let is_due = || policy::is_due(self.status.newest(), self.clock.now().0, self.every_ms);
         let is_fresh = progress.listed_at.is_some_and(|at| at.elapsed() < PAUSE_MAX);
-        if is_fresh && !is_due() && removed_count == progress.removed_count {
+        if is_fresh && !is_due() {
             return Ok(());
         }
         progress.listed_at = None;
@@ -195,14 +232,9 @@ impl Schedule {
         if self.password.is_empty() {
             return Err(NO_PASSWORD.into());
         }
-        let list = series.removed_keys_name();
         if is_due() {
             Box::pin(self.take_backup(series, newest, progress)).await?;
         }
-        if removed_count > 0 && (removed_count != progress.removed_count || !files.contains(&list)) {
-            self.store_removed_keys(&list).await?;
-        }
-        progress.removed_count = removed_count;
         if let Some(checked) = &progress.unpruned {
             for name in policy::expired(&files, checked, self.keep) {
                 self.writable_shelf()?.remove(&name).await?;
@@ -291,17 +323,20 @@ impl Schedule {
         Ok(self.segments(&scratch)?.sweep(&newest.series.sessions_name(), &kept, newest.at_ms / 1000).await?)
     }
 
-    /// A backup still admits the keys that were removed after it, so a restore reads this list too.
-    async fn store_removed_keys(&self, name: &str) -> Outcome {
+    /// An empty list is stored too, since it tells a restore that nothing was revoked.
+    async fn store_list(&self, name: String) -> Outcome {
+        if self.password.is_empty() {
+            return Err(NO_PASSWORD.into());
+        }
         // The node's file also has keys that a restore was given, and of which the state has no record.
-        let recorded = removed_keys::read(&self.data_dir.join(removed_keys::FILE_NAME)).unwrap_or_default();
-        let mut keys: BTreeMap<_, _> = recorded.into_iter().collect();
+        let mut list = removed_keys::read(&self.data_dir.join(removed_keys::FILE_NAME)).unwrap_or_default();
+        list.stamp = Some(Stamp { file_name: name.clone(), at_ms: id::now().0 });
         self.raft.read(|state| {
-            keys.extend(state.keys().filter(|key| key.removed).map(|key| (key.spki, key.identity.clone())));
+            list.keys.extend(keys_removed_in(state));
+            list.users.extend(standings(state));
         });
-        let keys: Vec<RemovedKey> = keys.into_iter().collect();
         let scratch = Scratch::create_in(&self.data_dir)?;
-        self.store(name, io::Cursor::new(removed_keys::format_lines(&keys)), &scratch).await
+        self.store(&name, io::Cursor::new(list.to_string()), &scratch).await
     }
 
     async fn store(&self, name: &str, plain: impl Read + Send + 'static, scratch: &Scratch) -> Outcome {

@@ -7,3 +7,4 @@ pub(crate) mod issuer;
 pub(crate) mod own_certificate;
 pub(crate) mod removal;
 pub(crate) mod removed_keys;
+pub(crate) mod revocations;

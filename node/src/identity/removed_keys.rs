@@ -1,25 +1,18 @@
-//! Maintains `removed-keys`, an append-only file in the data directory. The file has one line for every public key that was
-//! removed from the cluster. The owner of a removed key (a user, host or node) can no longer authenticate with it.
-//!
-//! A key that is removed after a backup was taken is still valid in that backup. The operator therefore passes this file to
-//! `stratavored restore`, so that such keys stay removed (rule P30 in docs/internals/protocol.md).
-//!
-//! A line holds the hash of the public key in hex, a space, and the key's former owner. The code calls the hash `spki`, after the
-//! key's encoding (SubjectPublicKeyInfo).
+//! Maintains `removed-keys`, an append-only file in the data directory with the cluster's [revocations](super::revocations). Without
+//! scheduled backups, it is their only record outside the replicated state, and the operator passes it to `stratavored restore`.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use stratavore_model::{Actor, SpkiHash};
 use stratavore_raft::Handle;
 use tokio_util::sync::CancellationToken;
 
 use crate::changes;
 use crate::exit::{Code, Failure};
+use crate::identity::revocations::{Revocations, keys_removed_in, standings};
 use crate::tasks::{TaskKind, Tasks};
 
 /// The file's name in the data directory.
@@ -28,10 +21,7 @@ pub(crate) const FILE_NAME: &str = "removed-keys";
 /// The maximum number of bytes that [`read`] reads. A line has about a hundred bytes, so no real file comes near this limit.
 const FILE_BYTES_MAX: u64 = 256 << 20;
 
-/// The hash of a removed public key, and its former owner.
-pub(crate) type RemovedKey = (SpkiHash, Actor);
-
-/// Starts the task that appends each newly removed key to the file.
+/// Starts the task that appends each new revocation to the file.
 pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), Failure> {
     let recorder = Recorder::open(raft, data_dir)
         .map_err(|error| Failure::generic("cannot read the list of removed keys", &error))?;
@@ -39,23 +29,26 @@ pub(crate) fn start(tasks: &Tasks, raft: Handle, data_dir: &Path) -> Result<(), 
     Ok(())
 }
 
-/// Copies removed keys from the replicated state to the file.
+/// Copies revocations from the replicated state to the file.
 struct Recorder {
     raft: Handle,
     path: PathBuf,
-    /// The keys that the file already has.
-    written: BTreeSet<SpkiHash>,
+    /// What the file already has.
+    written: Revocations,
 }
 
 impl Recorder {
-    /// Reads the file in `data_dir`, if it exists. Damaged lines are skipped, so [`Self::run`] writes their keys again.
+    /// Reads the file in `data_dir`, if it exists. Damaged lines are skipped, so [`Self::run`] writes them again.
     fn open(raft: Handle, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(FILE_NAME);
         let text = match std::fs::read_to_string(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             result => result?,
         };
-        let written = complete_lines(&text).lines().filter_map(parse_line).map(|(spki, _)| spki).collect();
+        let mut written = Revocations::default();
+        for line in complete_lines(&text).lines() {
+            written.add_line(line);
+        }
         Ok(Self { raft, path, written })
     }
 
@@ -67,22 +60,25 @@ impl Recorder {
         let mut recorded_count = 0;
         loop {
             let (count, unwritten) = self.raft.read(|state| {
-                let keys =
-                    (state.removed_key_count() != recorded_count).then(|| state.keys()).into_iter().flatten();
-                let removed = keys.filter(|key| key.removed && !self.written.contains(&key.spki));
-                (
-                    state.removed_key_count(),
-                    removed.map(|key| (key.spki, key.identity.clone())).collect::<Vec<_>>(),
-                )
+                let mut unwritten = Revocations { users: standings(state), ..Revocations::default() };
+                unwritten.users.retain(|name, standing| self.written.users.get(name) != Some(&*standing));
+                if state.removed_key_count() != recorded_count {
+                    let removed = keys_removed_in(state);
+                    unwritten.keys.extend(removed.filter(|(spki, _)| !self.written.keys.contains_key(spki)));
+                }
+                (state.removed_key_count(), unwritten)
             });
             if unwritten.is_empty() {
                 recorded_count = count;
             } else {
-                let (path, text) = (self.path.clone(), format_lines(&unwritten));
+                let (path, text) = (self.path.clone(), unwritten.to_string());
                 let appended = tokio::task::spawn_blocking(move || append(&path, &text));
                 match appended.await.map_err(io::Error::other).flatten() {
-                    Ok(()) => self.written.extend(unwritten.into_iter().map(|(spki, _)| spki)),
-                    Err(error) => tracing::warn!(%error, "a removed key could not be recorded; retrying"),
+                    Ok(()) => {
+                        self.written.keys.extend(unwritten.keys);
+                        self.written.users.extend(unwritten.users);
+                    }
+                    Err(error) => tracing::warn!(%error, "a revocation could not be recorded; retrying"),
                 }
             }
             // This call sleeps briefly before it waits for a change of the replicated state. Because of that delay, a key that is
@@ -94,12 +90,12 @@ impl Recorder {
     }
 }
 
-/// Reads the distinct keys from a `removed-keys` file. An incomplete last line is ignored.
+/// Reads a `removed-keys` file. An incomplete last line is ignored.
 ///
 /// # Errors
 /// The file cannot be read, or a complete line is malformed. Malformed lines are not skipped, because an unrelated file would
 /// then look like an empty list.
-pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
+pub(crate) fn read(path: &Path) -> Result<Revocations, Failure> {
     let read_failure = |error: &io::Error| {
         Failure::from_message(
             Code::Usage,
@@ -110,44 +106,29 @@ pub(crate) fn read(path: &Path) -> Result<Vec<RemovedKey>, Failure> {
     let mut text = String::new();
     let file = File::open(path).map_err(|error| read_failure(&error))?;
     file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| read_failure(&error))?;
-    let mut seen = BTreeSet::new();
-    let mut keys = Vec::new();
-    for (line_number, line) in (1..).zip(complete_lines(&text).lines()).filter(|(_, line)| !line.is_empty()) {
-        let Some((spki, identity)) = parse_line(line) else {
+    let mut list = Revocations::default();
+    for (line_number, line) in (1..).zip(complete_lines(&text).lines()) {
+        if list.add_line(line).is_none() {
             return Err(Failure::from_message(
                 Code::Usage,
                 format!(
-                    "{} is not a removed-keys file: line {line_number} is not `KEY IDENTITY`",
+                    "{} is not a removed-keys file: line {line_number} names no removed key or user",
                     path.display()
                 ),
                 format!(
                     "name the `{FILE_NAME}` file of a node of the old cluster, or leave --removed-keys out"
                 ),
             ));
-        };
-        if seen.insert(spki) {
-            keys.push((spki, identity));
         }
     }
-    Ok(keys)
+    Ok(list)
 }
 
-/// Creates the file in a restored data directory. `keys` are the removed keys that the operator passed to `stratavored restore`.
-/// They are written here so that the next restore has them too.
-pub(crate) fn create(data_dir: &Path, keys: &[RemovedKey]) -> io::Result<()> {
-    append(&data_dir.join(FILE_NAME), &format_lines(keys))
-}
-
-pub(crate) fn format_lines(keys: &[RemovedKey]) -> String {
-    let format_line =
-        |(spki, identity): &RemovedKey| format!("{} {identity}\n", data_encoding::HEXLOWER.encode(spki));
-    keys.iter().map(format_line).collect()
-}
-
-fn parse_line(line: &str) -> Option<RemovedKey> {
-    let (spki, identity) = line.split_once(' ')?;
-    let spki = data_encoding::HEXLOWER.decode(spki.as_bytes()).ok()?;
-    Some((spki.try_into().ok()?, identity.parse().ok()?))
+/// Creates the file in a restored data directory, so that the next restore has the keys of `known` too. Its users are left out: the
+/// restored state has those that matter, and may give the names of the others to new users.
+pub(crate) fn create(data_dir: &Path, known: &Revocations) -> io::Result<()> {
+    let keys = Revocations { keys: known.keys.clone(), ..Revocations::default() };
+    append(&data_dir.join(FILE_NAME), &keys.to_string())
 }
 
 /// `text` up to and including its last newline.
@@ -171,22 +152,25 @@ fn append(path: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use stratavore_model::Actor;
+
     use super::*;
 
-    fn key(n: u8) -> RemovedKey {
-        ([n; 32], Actor::Host(format!("{n:0>10}").parse().unwrap()))
+    fn keys(numbers: &[u8]) -> Revocations {
+        let key = |n: &u8| ([*n; 32], Actor::Host(format!("{n:0>10}").parse().unwrap()));
+        Revocations { keys: numbers.iter().map(key).collect(), ..Revocations::default() }
     }
 
     #[test]
     fn p30_appended_keys_are_read_and_an_incomplete_last_line_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE_NAME);
-        create(dir.path(), &[key(1), key(2)]).unwrap();
-        append(&path, &format_lines(&[key(2), key(3)])).unwrap();
+        create(dir.path(), &keys(&[1, 2])).unwrap();
+        append(&path, &keys(&[2, 3]).to_string()).unwrap();
         append(&path, "0404").unwrap();
-        assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3)]);
-        append(&path, &format_lines(&[key(4)])).unwrap();
-        assert_eq!(read(&path).unwrap(), [key(1), key(2), key(3), key(4)], "the incomplete line is cut off");
+        assert_eq!(read(&path).unwrap(), keys(&[1, 2, 3]));
+        append(&path, &keys(&[4]).to_string()).unwrap();
+        assert_eq!(read(&path).unwrap(), keys(&[1, 2, 3, 4]), "the incomplete line is cut off");
         append(&path, "0505\n").unwrap();
         let failure = read(&path).unwrap_err();
         assert!(failure.message().contains("line 6"), "{failure}");

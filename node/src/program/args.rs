@@ -136,7 +136,7 @@ pub enum Command {
     },
     /// Create a one-node cluster from a backup; the old nodes are not members of it
     #[command(after_help = "Example:\n  \
-        stratavored restore --data-dir /var/lib/stratavore --from farm.backup")]
+        stratavored restore --data-dir /var/lib/stratavore --from farm.backup --removed-keys removed-keys")]
     Restore {
         /// Directory for the restored node: a new one, or an empty one
         #[arg(long, value_name = "D")]
@@ -150,10 +150,16 @@ pub enum Command {
         /// Host name or address that others reach this node at [default: that of the node that made the backup]
         #[arg(long, value_name = "HOST[:PORT]")]
         advertise: Option<Advertise>,
-        /// The `removed-keys` file from an old node's data directory; with it, the people, hosts and nodes that were removed after
-        /// the backup stay locked out
+        /// The `removed-keys` file from an old node's data directory, which says who lost access after the backup [default: the
+        /// list beside the scheduled backups]
         #[arg(long, value_name = "FILE")]
         removed_keys: Option<PathBuf>,
+        /// Let the backup's logins work even if it is unknown who lost access after the backup
+        #[arg(long)]
+        keep_logins: bool,
+        /// Lock out one of the backup's logins: user/NAME, host/NAME or device/ID. Can be repeated
+        #[arg(long, value_name = "LOGIN")]
+        revoke: Vec<String>,
         /// Lowest incarnation to give the new cluster. The incarnation is a number that each `restore` or `recover` raises. Use
         /// this option if the old cluster's incarnation was raised after the backup
         #[arg(long, value_name = "N", default_value_t = 0)]

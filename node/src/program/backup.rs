@@ -12,6 +12,7 @@ use crate::exit::{Code, Failure};
 use crate::program::args::BackupCommand;
 use crate::program::build_runtime;
 use crate::program::fetch::{self, Fetched, Source};
+use crate::program::logins::Choices;
 use crate::program::read_back::read_back;
 use crate::program::restore::{self, Purpose, Request};
 
@@ -28,6 +29,7 @@ pub(super) fn run(command: BackupCommand, config: Config) -> Result<String, Fail
                 file: backup,
                 advertise: None,
                 removed_keys,
+                logins: Choices::default(),
                 incarnation_min: 0,
                 purpose: Purpose::Trial,
                 segments: None,
@@ -89,18 +91,21 @@ async fn verify(request: Request, config: &Config, scratch: &Scratch) -> Result<
         Some(source) => Box::pin(fetch::fetch(source, request, config, scratch)).await?,
         None => Fetched { notes: format!("backup: {}\n", request.file.display()), request },
     };
-    // A trial contacts nothing.
-    let (data_dir, no_servers) = (scratch.join("node"), Config::default());
+    // Only the backups and the archive are read.
+    let no_servers =
+        Config { backup: config.backup.clone(), sessions: config.sessions.clone(), ..Config::default() };
+    let data_dir = scratch.join("node");
     let restored = Box::pin(restore::restore(&data_dir, request, &no_servers)).await?;
 
     let sessions = read_back(&data_dir, config, scratch).await?;
     Ok(format!(
-        "{notes}taken: {}, of cluster {}, at Raft index {}\nholds: {}\n{sessions}\n\
+        "{notes}taken: {}, of cluster {}, at Raft index {}\nholds: {}\n{}\n{sessions}\n\
          the backup is good: it was restored in a temporary directory, which is deleted\n",
         timestamp(restored.taken_at_ms),
         restored.cluster_id,
         restored.index,
-        restored.contents
+        restored.contents,
+        restored.revocations
     ))
 }
 

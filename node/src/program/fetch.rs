@@ -1,4 +1,4 @@
-//! Finds the backup that `restore` or `backup verify` names, and decrypts it together with the removed keys that lie beside it.
+//! Finds the backup that `restore` or `backup verify` names, and decrypts it.
 
 use std::cmp::Reverse;
 use std::fs::File;
@@ -8,11 +8,10 @@ use stratavore_store::Shelf;
 use stratavore_store::backup::Segments;
 use stratavore_store::sealed::{self, OpenError};
 
-use crate::backups::name::{BackupName, Series};
+use crate::backups::name::BackupName;
 use crate::backups::scratch::Scratch;
 use crate::config::Config;
 use crate::exit::{Code, Failure};
-use crate::identity::removed_keys;
 use crate::program::restore::Request;
 
 const NEWEST: &str = "newest";
@@ -42,7 +41,7 @@ impl Source {
 /// A backup that is ready to be restored.
 pub(super) struct Fetched {
     pub(super) request: Request,
-    /// Lines that say which backup it is, and which removed keys were found.
+    /// A line that says which backup it is.
     pub(super) notes: String,
 }
 
@@ -118,57 +117,22 @@ pub(super) async fn fetch(
     let own = backups_among(&files).into_iter().filter(|(name, _)| name.series.cluster == cluster);
     let unused = own.map(|(name, _)| name.series.incarnation.saturating_add(1)).max();
     request.incarnation_min = request.incarnation_min.max(unused.unwrap_or(0));
-
-    let mut notes = format!("backup: {name}\n");
-    let given = request.removed_keys.as_deref().map(removed_keys::read).transpose()?;
-    let has_own_list = given.is_some();
-    let mut keys = given.unwrap_or_default();
-    let lists = files.iter().filter_map(|(name, _)| Series::of_removed_keys(name));
-    let lists: Vec<_> = lists
-        .filter(|series| series.cluster == cluster && series.incarnation >= header.incarnation)
-        .collect();
-    for series in lists {
-        match read_removed_keys(&shelf, series.removed_keys_name(), config, scratch).await {
-            Ok(more) => keys.extend(more),
-            Err(failure) if has_own_list => notes.push_str(&format!("warning: {}\n", failure.message())),
-            Err(failure) => {
-                let next = "without this list, removed people and hosts could come back; pass a node's `removed-keys` \
-                            file with --removed-keys, or /dev/null to go on without one";
-                return Err(Failure { next: next.to_owned(), ..failure });
-            }
-        }
-    }
-    keys.sort();
-    keys.dedup();
-    notes.push_str(&format!("removed keys: {} stay locked out\n", keys.len()));
-    let merged = scratch.join("all-removed-keys");
-    std::fs::write(&merged, removed_keys::format_lines(&keys))
-        .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
-    request.removed_keys = Some(merged);
     let password = config.backup.password.reveal().to_owned();
     request.segments = Some(Segments { shelf, password, scratch_file: scratch.join("download") });
-    Ok(Fetched { request, notes })
+    Ok(Fetched { request, notes: format!("backup: {name}\n") })
 }
 
-async fn read_removed_keys(
+pub(super) async fn download(
     shelf: &Shelf,
     name: String,
-    config: &Config,
     scratch: &Scratch,
-) -> Result<Vec<removed_keys::RemovedKey>, Failure> {
-    let (name, encrypted) = download(shelf, name, scratch).await?;
-    let plain = scratch.join(removed_keys::FILE_NAME);
-    decrypt(&name, &encrypted, &plain, config)?;
-    removed_keys::read(&plain)
-}
-
-async fn download(shelf: &Shelf, name: String, scratch: &Scratch) -> Result<(String, PathBuf), Failure> {
+) -> Result<(String, PathBuf), Failure> {
     let path = scratch.join("download");
     shelf.get(&name, &path).await.map_err(|error| shelf_failure(&format!("cannot fetch {name}"), &error))?;
     Ok((name, path))
 }
 
-fn decrypt(name: &str, from: &Path, to: &Path, config: &Config) -> Result<(), Failure> {
+pub(super) fn decrypt(name: &str, from: &Path, to: &Path, config: &Config) -> Result<(), Failure> {
     let what = format!("cannot decrypt {name}");
     let password = &config.backup.password;
     if password.is_empty() {

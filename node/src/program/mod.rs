@@ -8,8 +8,10 @@ pub mod args;
 mod backup;
 mod env_file;
 mod fetch;
+mod find_revocations;
 pub mod init;
 pub mod join;
+pub mod logins;
 pub(crate) mod lost_quorum_check;
 mod read_back;
 pub mod recover;
@@ -114,7 +116,7 @@ fn execute(args: Args) -> Result<(), Failure> {
             warn_if_loopback(&config, &advertise.host);
             let created = build_runtime()?.block_on(init::init(&data_dir, &advertise, &config))?;
             print(&format!(
-                "cluster {} is ready\nrun: {}\nadmin context: {}\n",
+                "cluster {} is ready\nrun: {}\nadmin context: {}\nthat file has the admin's private key, and the data directory has all secrets\n",
                 created.cluster_id,
                 stratavore_settings::dirs::start_command("stratavored", &data_dir),
                 created.admin_file.display()
@@ -154,17 +156,19 @@ fn execute(args: Args) -> Result<(), Failure> {
             password_file,
             advertise,
             removed_keys,
+            keep_logins,
+            revoke,
             incarnation,
             trial,
             accept_loss,
         }) => {
             let config = backup::with_password(load_config(&shared)?, password_file.as_deref())?;
             let purpose = if trial { restore::Purpose::Trial } else { restore::Purpose::Replacement };
-            // `removed_keys` is a file that lists the keys of users, hosts and nodes that were removed after the backup.
             let request = restore::Request {
                 file: from,
                 advertise,
                 removed_keys,
+                logins: logins::Choices { keep: keep_logins, revoke },
                 incarnation_min: incarnation,
                 purpose,
                 accept_loss,

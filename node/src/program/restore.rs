@@ -12,9 +12,7 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 use stratavore_certs::{Ca, Credentials, Identity, KeyPair, Validity};
-use stratavore_model::command::{
-    CreateToken, Joiner, REVOKE_KEYS_MAX, RedeemToken, RemoveNode, RevokeKeys, SetNodeAddress,
-};
+use stratavore_model::command::{CreateToken, Joiner, RedeemToken, RemoveNode, SetNodeAddress};
 use stratavore_model::{
     Actor, ClusterId, Command, Entry, HostState, NEWEST_CLUSTER_VERSION, NodeAddresses, NodeId, Role, State,
     TokenId, UserName,
@@ -33,8 +31,10 @@ use crate::data_dir::{DataDir, NodeFile, Ports};
 use crate::exit::{Code, Failure};
 use crate::gate::{Life, Original, Shut};
 use crate::identity::issuer::server_names;
-use crate::identity::removed_keys::{self, RemovedKey};
+use crate::identity::removed_keys;
+use crate::program::find_revocations;
 use crate::program::init::{ADMIN_FILE, generate_credentials, refuse_port_zero};
+use crate::program::logins::{Choices, Lockout, Logins};
 use crate::program::restored::Restored;
 use crate::program::restored_sessions::{self, NewStore};
 use crate::sessions::has_stored_work;
@@ -64,9 +64,9 @@ pub struct Request {
     pub accept_loss: bool,
     /// The address at which others reach the new node. `None` means the address of the node that made the backup.
     pub advertise: Option<Advertise>,
-    /// An old node's `removed-keys` file, which lists the public keys that were revoked. With it, keys that were revoked after
-    /// the backup stay revoked (rule P30).
+    /// An old node's `removed-keys` file, in addition to the lists beside the scheduled backups.
     pub removed_keys: Option<PathBuf>,
+    pub logins: Choices,
     /// The lowest incarnation to use, or 0 for no minimum. It is needed if the old cluster's incarnation was raised after the
     /// backup was made.
     pub incarnation_min: u64,
@@ -76,20 +76,16 @@ pub struct Request {
 ///
 /// # Errors
 /// [`Code::Conflict`] for a directory in use, [`Code::Corrupt`] for a damaged backup, [`Code::Usage`] for a backup that this
-/// version of `stratavored` cannot use.
+/// version of `stratavored` cannot use, or whose logins need the operator's decision.
 pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Result<Restored, Failure> {
-    let Request {
-        file,
-        advertise,
-        removed_keys: removed_file,
-        incarnation_min,
-        purpose,
-        segments,
-        accept_loss,
-    } = request;
+    let Request { file, advertise, incarnation_min, purpose, segments, accept_loss, .. } = request;
     let header = stratavore_raft::read_backup_header(&file).map_err(|error| backup_failure(&error))?;
-    let removed = removed_file.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
+    let given = request.removed_keys.as_deref().map(removed_keys::read).transpose()?.unwrap_or_default();
     let dir = DataDir::create(data_dir).map_err(|failure| add_backup_cluster_id(failure, &header))?;
+    let beside = segments.as_ref().map(|segments| &segments.shelf);
+    let (known, coverage) = Box::pin(find_revocations::find(&header, given, beside, config, data_dir)).await;
+    let logins = Arc::new(Logins { known, coverage, choices: request.logins, purpose });
+    Box::pin(require_decision(&logins, &file, &dir)).await?;
     let new_store = NewStore::at(data_dir);
     let imported = Box::pin(new_store.fill(&file, segments.as_ref(), accept_loss)).await?;
     let nonce = id::random().map_err(|error| Failure::generic("cannot restore", &error))?;
@@ -108,9 +104,9 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         advertise,
         nonce,
         incarnation_min,
-        removed: removed.clone(),
+        logins: logins.clone(),
     };
-    let (restored, identities) =
+    let (restored, (identities, lockouts)) =
         stratavore_raft::restore_from_file(&file, dir.path(), move |header, state| {
             plan.prepare(header, state)
         })
@@ -118,7 +114,7 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         .map_err(|error| backup_failure(&error))?;
     new_store.keep();
     dir.save_credentials(&identities.node)?;
-    removed_keys::create(dir.path(), &removed)
+    removed_keys::create(dir.path(), &logins.known)
         .map_err(|error| Failure::generic("cannot save the list of removed keys", &error))?;
     let admin_file = data_dir.join(ADMIN_FILE);
     identities.save_admin(&admin_file)?;
@@ -141,7 +137,6 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
     dir.write_node_file(&NodeFile::new(identities.cluster, identities.node_id, &nonce, host_name, ports))?;
     Ok(Restored {
         sessions: restored_sessions::describe(&imported, &identities.sessions, config),
-
         gate,
         cluster_id: identities.cluster.to_string(),
         data_dir: data_dir.to_owned(),
@@ -158,7 +153,23 @@ pub async fn restore(data_dir: &Path, request: Request, config: &Config) -> Resu
         admin: identities.admin_name.to_string(),
         admin_file,
         addresses,
-        has_removed_keys: removed_file.is_some(),
+        revocations: logins.describe_coverage(),
+        lockouts,
+    })
+}
+
+/// Refuses a restore whose logins need a decision, before its sessions are unpacked. The state is read only to list the logins.
+async fn require_decision(logins: &Arc<Logins>, file: &Path, dir: &DataDir) -> Result<(), Failure> {
+    if !logins.needs_decision() {
+        return Ok(());
+    }
+    let to_list = Arc::clone(logins);
+    let read = stratavore_raft::restore_from_file::<_, ()>(file, dir.path(), move |_, state| {
+        Err(to_list.list(state, id::now()))
+    });
+    read.await.map(drop).map_err(|error| match error {
+        BackupError::Refused(listed) => logins.refusal(&listed),
+        error => backup_failure(&error),
     })
 }
 
@@ -171,7 +182,7 @@ struct RestorePlan {
     /// bytes tell the two resulting clusters apart.
     nonce: [u8; 16],
     incarnation_min: u64,
-    removed: Vec<RemovedKey>,
+    logins: Arc<Logins>,
 }
 
 /// The ids, keys and certificates of the new node and the new admin, and other facts that `restore` needs once the data is
@@ -195,8 +206,13 @@ struct NewIdentities {
 impl RestorePlan {
     /// Chooses the restored cluster's node and admin. The node gets the id and key that the backup reserved
     /// for it, or else the next id and a new key. The admin is a new user, because the credentials of the
-    /// existing users may be lost.
-    fn prepare(self, header: &BackupHeader, state: &State) -> Result<(RestoreParams, NewIdentities), String> {
+    /// existing users may be lost. The lines say who loses access again.
+    fn prepare(
+        self,
+        header: &BackupHeader,
+        state: &State,
+    ) -> Result<(RestoreParams, (NewIdentities, Vec<String>)), String> {
+        let lockout = self.logins.lockout(state, id::now())?;
         let identities =
             self.create_identities(header, state).map_err(|error| format_error_chain(&*error))?;
         let params = RestoreParams {
@@ -206,11 +222,10 @@ impl RestorePlan {
             nonce: self.nonce,
             incarnation_min: self.incarnation_min,
             now: id::now(),
-            follow_up_entries: self
-                .follow_up_entries(state, &identities)
+            follow_up_entries: Self::follow_up_entries(state, &identities, &lockout)
                 .map_err(|error| format_error_chain(&*error))?,
         };
-        Ok((params, identities))
+        Ok((params, (identities, lockout.report)))
     }
 
     /// Chooses the new node's host name and ports. Agents dial the addresses that they already know, so old addresses are reused.
@@ -253,7 +268,7 @@ impl RestorePlan {
         let now_s = id::now().0 / 1000;
         let location = self.choose_location(header, state)?;
         // The cluster revokes a reserved key once there are enough newer backups, and a revoked key cannot join.
-        let is_revoked = |node| self.removed.iter().any(|(_, owner)| *owner == Actor::Node(node));
+        let is_revoked = |node| self.logins.known.keys.values().any(|owner| *owner == Actor::Node(node));
         // No host is to trust a trial.
         let reserved = header.reserved.as_ref().filter(|_| self.purpose == Purpose::Replacement);
         let (id, key) = match reserved.filter(|reserved| !is_revoked(reserved.node)) {
@@ -293,16 +308,16 @@ impl RestorePlan {
     }
 
     /// The Raft log entries to apply after the incarnation is raised. They revoke the removed keys, replace the old nodes with
-    /// the new one, and add the admin.
+    /// the new one, add the admin, and remove or demote users again.
     ///
     /// The last old node can be removed only after the new node has joined. But a join is refused if it would mix nodes that have
     /// loopback addresses with nodes that do not. To pass that check, the last old node is first given the new node's address.
-    fn follow_up_entries(&self, state: &State, identities: &NewIdentities) -> Result<Vec<Entry>, AnyError> {
-        let mut commands: Vec<Command> = self
-            .removed
-            .chunks(REVOKE_KEYS_MAX)
-            .map(|keys| Command::RevokeKeys(RevokeKeys { keys: keys.to_vec() }))
-            .collect();
+    fn follow_up_entries(
+        state: &State,
+        identities: &NewIdentities,
+        lockout: &Lockout,
+    ) -> Result<Vec<Entry>, AnyError> {
+        let mut commands = lockout.of_keys.clone();
         let mut old_nodes: Vec<NodeId> =
             state.nodes().filter(|node| !node.removed).map(|node| node.id).collect();
         let last_old_node = old_nodes.pop().ok_or("the backup holds no node")?;
@@ -322,6 +337,7 @@ impl RestorePlan {
         commands.push(remove(last_old_node));
         let user = Joiner::User { name: Some(identities.admin_name.clone()) };
         commands.extend(join_commands(Role::User, identities.admin.spki().0, user)?);
+        commands.extend(lockout.of_users.iter().cloned());
         let at = id::now();
         let entry = |command| Entry { actor: Actor::System, request_id: None, at, term: None, command };
         Ok(commands.into_iter().map(entry).collect())
@@ -448,9 +464,11 @@ pub(super) fn backup_failure(error: &BackupError) -> Failure {
             "install the version that made the backup; after `stratavore cluster finalize` has ended an upgrade, older versions cannot read new backups",
         ),
         BackupError::Open(error) => storage::open_failure(error),
-        BackupError::OtherCluster { .. } | BackupError::Refused(_) => {
-            Failure::from_message(Code::Usage, message, "nothing was restored; name another backup")
-        }
+        BackupError::OtherCluster { .. } | BackupError::Refused(_) => Failure::from_message(
+            Code::Usage,
+            message,
+            "nothing was restored; correct the options, or name another backup",
+        ),
         BackupError::Read(_) => Failure::from_message(Code::Generic, message, ""),
         BackupError::Io { .. } => Failure::from_message(
             Code::Usage,

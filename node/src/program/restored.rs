@@ -29,8 +29,10 @@ pub struct Restored {
     /// The file with the new admin's credentials and the node's address.
     pub admin_file: PathBuf,
     pub addresses: NodeAddresses,
-    /// Whether the restore knew which keys were removed after the backup.
-    pub has_removed_keys: bool,
+    /// A line that says how far the revocations after the backup are known.
+    pub revocations: String,
+    /// Lines that say who has lost access again.
+    pub lockouts: Vec<String>,
     pub(crate) gate: Shut,
     /// Lines that say which conversations are back.
     pub(crate) sessions: Vec<String>,
@@ -45,7 +47,9 @@ impl fmt::Display for Restored {
         )?;
         writeln!(f, "run: {}", stratavore_settings::dirs::start_command("stratavored", &self.data_dir))?;
         writeln!(f, "admin context: {} (user {admin})", self.admin_file.display())?;
-        self.sessions.iter().try_for_each(|line| writeln!(f, "{line}"))?;
+        writeln!(f, "that file has the admin's private key, and the data directory has all secrets")?;
+        writeln!(f, "{}", self.revocations)?;
+        self.lockouts.iter().chain(&self.sessions).try_for_each(|line| writeln!(f, "{line}"))?;
         match &self.gate {
             Shut::Trial => {
                 writeln!(f, "gate: {}", self.gate)?;
@@ -65,13 +69,6 @@ impl fmt::Display for Restored {
             "users: their saved logins (contexts) still work; if the node's address has changed, pass `--cluster {}`",
             addresses.grpc
         )?;
-        if !self.has_removed_keys {
-            writeln!(
-                f,
-                "warning: without --removed-keys, users and hosts that were removed after the backup can connect again; \
-                 check `stratavore users` and `stratavore hosts`, and remove them with `users remove NAME` and `hosts remove NAME`"
-            )?;
-        }
         writeln!(
             f,
             "secrets: {admin} is a new user, so it has none of the other users' personal secrets and providers"

@@ -4,14 +4,17 @@
 
 use std::path::Path;
 
-use stratavore_model::command::{Finalize, RemoveHost, SetNodeAddress};
+use stratavore_certs::Role;
+use stratavore_model::command::{Finalize, RemoveHost, RemoveUser, SetNodeAddress, SetRoles};
+use stratavore_model::identity::role::UserRole;
 use stratavore_model::{Actor, Command, Entry, HostState, Millis, NEWEST_CLUSTER_VERSION, NodeId, Reply};
 use stratavore_node::exit::{Code, Failure};
+use stratavore_node::program::logins::Choices;
 use stratavore_node::program::restore::{self, Purpose, Request};
 use stratavore_node::program::restored::Restored;
 use stratavore_node::server::Server;
 
-use crate::client::Client;
+use crate::client::{Client, joined};
 use crate::fake_agent::Host;
 use crate::harness::{Node, eventually, options};
 
@@ -25,17 +28,114 @@ async fn proposed(node: &Node, command: Command) -> Reply {
     node.raft().propose(entry(command)).await.unwrap().reply
 }
 
-async fn restored(node: &Node, file: &Path, dir: &Path, removed: Option<&Path>) -> Result<Restored, Failure> {
-    let request = Request {
+fn request(file: &Path) -> Request {
+    Request {
         file: file.to_owned(),
         advertise: None,
-        removed_keys: removed.map(Path::to_owned),
+        removed_keys: None,
+        logins: Choices::default(),
         incarnation_min: 0,
         purpose: Purpose::Replacement,
         segments: None,
         accept_loss: false,
+    }
+}
+
+async fn restored(node: &Node, file: &Path, dir: &Path, removed: Option<&Path>) -> Result<Restored, Failure> {
+    let request = Request { removed_keys: removed.map(Path::to_owned), ..request(file) };
+    Box::pin(restore::restore(dir, request, &node.config)).await
+}
+
+/// A node with the users ada and bob, who are admins, the project web and the host h1, and its backup in `file`.
+async fn backed_up_team(file: &Path) -> Node {
+    let node = Node::start().await;
+    for user in ["ada", "bob"] {
+        joined(&node, Role::User, user).await;
+        set_role(&node, user, UserRole::Admin, &[]).await;
+    }
+    Host::join(&node, "h1").await;
+    Client::admin(&node).await.project("web").await;
+    node.raft().snapshot_to_file(file, None).await.unwrap();
+    node
+}
+
+async fn set_role(node: &Node, user: &str, role: UserRole, projects: &[&str]) {
+    let projects = projects.iter().map(|name| name.parse().unwrap()).collect();
+    let set = SetRoles { user: user.parse().unwrap(), role: Some(role), projects, keeps_others: false };
+    assert!(proposed(node, Command::SetRoles(set)).await.rejected().is_none());
+}
+
+/// Starts the node that was restored in `dir`, and lists who can connect to it.
+async fn members_after_start(node: &mut Node, dir: tempfile::TempDir) -> Vec<String> {
+    node.dir = dir;
+    node.start_again().await;
+    Client::admin(node).await.status().await;
+    node.raft().read(|state| {
+        let users = state.users().filter(|user| user.can_connect(state));
+        let hosts = state.hosts().filter(|host| host.state != HostState::Removed);
+        let users = users.map(|user| format!("{}: {}", user.name, user.roles()));
+        users.chain(hosts.map(|host| host.name.to_string())).collect()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p30_users_who_were_removed_or_demoted_after_the_backup_stay_so() {
+    let (scratch, fresh) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = scratch.path().join("backup");
+    let mut node = Box::pin(backed_up_team(&file)).await;
+    set_role(&node, "ada", UserRole::Developer, &["web"]).await;
+    proposed(&node, Command::RemoveUser(RemoveUser { user: "bob".parse().unwrap() })).await;
+    let list = node.dir.path().join("removed-keys");
+    eventually("the update of the removed-keys file", || async {
+        std::fs::read_to_string(&list).ok().filter(|text| text.contains("user/bob removed"))
+    })
+    .await;
+    node.stop().await;
+
+    let outcome = restored(&node, &file, fresh.path(), Some(&list)).await.unwrap();
+    assert_eq!(
+        outcome.lockouts,
+        ["locked out: user/bob", "roles: ada had admin, and now has developer in web"]
+    );
+    let members = Box::pin(members_after_start(&mut node, fresh)).await;
+    assert_eq!(members, ["ada: developer in web", "admin: admin", "admin-2: admin", "h1"]);
+    assert!(node.raft().read(|state| state.user(&"bob".parse().unwrap()).unwrap().removed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p30_without_revocations_no_login_of_the_backup_works_until_the_operator_decides() {
+    let (scratch, fresh) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (file, empty) = (scratch.path().join("backup"), scratch.path().join("empty"));
+    let mut node = Box::pin(backed_up_team(&file)).await;
+    node.stop().await;
+    std::fs::write(&empty, "").unwrap();
+    for list in [None, Some(empty.as_path())] {
+        let refused = restored(&node, &file, fresh.path(), list).await.unwrap_err();
+        assert_eq!(refused.code, Code::Usage);
+        let listed = "user/ada (admin), user/admin (admin), user/bob (admin), host/h1";
+        assert!(refused.cause.ends_with(listed) && refused.next.contains("--keep-logins"), "{refused}");
+    }
+    let keeping_all_but = |names: &[&str]| Request {
+        logins: Choices { keep: true, revoke: names.iter().map(|name| (*name).to_owned()).collect() },
+        ..request(&file)
     };
-    restore::restore(dir, request, &node.config).await
+    let mistyped =
+        Box::pin(restore::restore(fresh.path(), keeping_all_but(&["user/bib"]), &node.config)).await;
+    assert_eq!(mistyped.unwrap_err().error, "cannot revoke user/bib");
+    let decided = keeping_all_but(&["user/bob", "user/admin", "host/h1"]);
+    Box::pin(restore::restore(fresh.path(), decided, &node.config)).await.unwrap();
+    assert_eq!(Box::pin(members_after_start(&mut node, fresh)).await, ["ada: admin", "admin-2: admin"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p30_without_revocations_a_trial_admits_only_its_new_admin() {
+    let (scratch, fresh) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let file = scratch.path().join("backup");
+    let mut node = Box::pin(backed_up_team(&file)).await;
+    node.stop().await;
+    let trial = Request { purpose: Purpose::Trial, ..request(&file) };
+    Box::pin(restore::restore(fresh.path(), trial, &node.config)).await.unwrap();
+    assert_eq!(Box::pin(members_after_start(&mut node, fresh)).await, ["admin-2: admin", "h1"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

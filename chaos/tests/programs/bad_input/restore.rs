@@ -21,7 +21,7 @@ fn farm_with_backup() -> LocalFarm {
 
 fn restore(farm: &LocalFarm, file: &Path, data: &Path, more: &[&str]) -> Ran {
     let mut command = farm.command(&farm.binaries().node());
-    command.arg("restore").arg("--from").arg(file).arg("--data-dir").arg(data);
+    command.args(["restore", "--keep-logins", "--from"]).arg(file).arg("--data-dir").arg(data);
     run(command.args(more))
 }
 

@@ -248,11 +248,12 @@ fn one_up_replaces_the_hosts_of_a_restored_cluster() {
     let farm = LocalFarm::empty();
     farm.up(&["--agents", "2"]).ok();
     let backup = farm.path("farm.backup");
-    farm.bare(&["cluster", "snapshot", &backup.to_string_lossy()]).ok();
+    farm.bare(&["cluster", "snapshot", &backup.to_string_lossy()]).ok().says(&["not encrypted"]);
     farm.bare(&["down", "--purge"]).ok();
     let mut restore = farm.command(&farm.binaries().node());
     restore.arg("restore").arg("--from").arg(backup).arg("--data-dir").arg(state(&farm).join("node-1"));
-    assert!(stratavore_chaos::ran::run(&mut restore).ok().stdout.contains("warning: without --removed-keys"));
+    stratavore_chaos::ran::run(&mut restore).refused(2, &["host/agent-1", "--keep-logins"]);
+    stratavore_chaos::ran::run(restore.arg("--keep-logins")).ok();
     farm.up(&[]).ok().says(&[
         "removed the earlier host agent-1",
         "removed the earlier host agent-2",

@@ -29,7 +29,7 @@ impl Restored {
     }
 
     fn plain(farm: &LocalFarm, more_configuration: &str) -> Self {
-        let mut flags = vec!["--advertise".to_owned(), "127.0.0.1".to_owned()];
+        let mut flags = Vec::from(["--keep-logins", "--advertise", "127.0.0.1"].map(str::to_owned));
         flags.extend(Ports::free().flags());
         Self::start(farm, "plain", more_configuration, &flags)
     }

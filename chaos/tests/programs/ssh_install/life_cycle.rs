@@ -117,7 +117,10 @@ fn a_backup_is_restored_at_a_new_address() {
     restore(&["--from", "newest", "--trial"]).exits(1);
     assert!(machines.read("new", "commands").contains(" --trial "));
 
-    let ran = restore(&["--from", &backup, "-o", "json"]).ok().says(&["is restored", "as admin (context"]);
+    restore(&["--from", &backup]).exits(1).says(&["user/admin", "--keep-logins"]);
+    let ran = restore(&["--from", &backup, "--keep-logins", "-o", "json"])
+        .ok()
+        .says(&["is restored", "as admin (context"]);
     assert_eq!(results(&ran), ["new restored"]);
     assert!(machines.bare(&["projects"]).ok().stdout.contains("kept"));
     assert_eq!(results(&machines.bare(&["cluster", "create", "new", "-o", "json"]).ok()), ["new unchanged"]);
