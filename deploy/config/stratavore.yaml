@@ -42,8 +42,9 @@ database:
     database: stratavore_state
     user: stratavore
     password: ${STRATAVORE_DB_PASSWORD:-}
-    tls: prefer             # off, require (checks the issuer if ca_file is set), verify (checks issuer and name)
-    ca_file: null           # for require and verify, when no public authority issued the server's certificate
+    tls: auto               # verify (checks issuer and name), require (checks the issuer if ca_file is set), off; auto is verify
+                            # for a server on another machine
+    ca_file: null           # when no public authority issued the server's certificate
 
 # stratavored: publishes events to RabbitMQ when `host` is set. Bind your queues to the durable topic exchange. RabbitMQ drops a message
 # that matches no queue; `stratavore history replay` can send it again later.
@@ -55,7 +56,7 @@ messaging:
     user: stratavore
     password: ${STRATAVORE_RABBITMQ_PASSWORD:-}
     exchange: stratavore.events
-    tls: false
+    tls: null               # true or false; null is true for a broker on another machine
     ca_file: null           # with tls, when no public authority issued the server's certificate
     publisher_confirms: true
     heartbeats: false       # publish runner.heartbeat.RUNNER with every load report of a host, without confirms

@@ -3,6 +3,8 @@ x-node: &node
   networks: [default, postgres]
   environment:
     STRATAVORE_DATABASE__POSTGRESQL__HOST: postgres
+    # The connection stays on this machine, in a network of the nodes and the server.
+    STRATAVORE_DATABASE__POSTGRESQL__TLS: "off"
     STRATAVORE_DB_PASSWORD: ${STRATAVORE_DB_PASSWORD:?Postgres needs a password, so set it in the file .env}
 
 services:

@@ -3,6 +3,8 @@ x-node: &node
   networks: [default, rabbitmq]
   environment:
     STRATAVORE_MESSAGING__RABBITMQ__HOST: rabbitmq
+    # The connection stays on this machine, in a network of the nodes and the broker.
+    STRATAVORE_MESSAGING__RABBITMQ__TLS: "false"
     STRATAVORE_RABBITMQ_PASSWORD: ${STRATAVORE_RABBITMQ_PASSWORD:?RabbitMQ needs a password, so set it in the file .env}
 
 services:

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::config::Problem;
+use crate::config::database::is_other_machine;
 use crate::config::secret::Secret;
 
 /// The longest exchange name that AMQP 0-9-1 allows.
@@ -30,8 +31,8 @@ pub struct Rabbitmq {
     pub password: Secret,
     /// The name of the durable topic exchange that receives the events. The node creates the exchange if it is missing.
     pub exchange: String,
-    /// Whether the connection uses TLS.
-    pub tls: bool,
+    /// Whether the connection uses TLS, which always verifies the broker. `None` means only with a broker on another machine.
+    pub tls: Option<bool>,
     /// A file of CA certificates that are trusted in addition to the public ones.
     pub ca_file: Option<String>,
     /// Whether the broker confirms each event. Without confirmations an event could be lost, so only `true` is accepted.
@@ -51,7 +52,7 @@ impl Default for Rabbitmq {
             user: "stratavore".to_owned(),
             password: Secret::default(),
             exchange: "stratavore.events".to_owned(),
-            tls: false,
+            tls: None,
             ca_file: None,
             publisher_confirms: true,
             heartbeats: false,
@@ -66,10 +67,14 @@ impl Rabbitmq {
         self.host.is_some()
     }
 
+    pub(crate) fn uses_tls(&self) -> bool {
+        self.tls.unwrap_or_else(|| self.host.as_deref().is_some_and(is_other_machine))
+    }
+
     /// The ports to try, in order. If TLS is on and `port` has its default value (5672), the standard TLS port (5671) is tried
     /// first. Port 5672 is tried next, because a broker may offer TLS there.
     pub(crate) fn ports(&self) -> Vec<u16> {
-        if self.tls && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
+        if self.uses_tls() && self.port == AMQP_PORT { vec![AMQPS_PORT, AMQP_PORT] } else { vec![self.port] }
     }
 
     pub(crate) fn validate(&self) -> Vec<Problem> {
@@ -85,7 +90,7 @@ impl Rabbitmq {
         check("messaging.rabbitmq.user", !self.user.is_empty(), "it is empty");
         check(
             "messaging.rabbitmq.ca_file",
-            self.tls || self.ca_file.is_none(),
+            self.uses_tls() || self.ca_file.is_none(),
             "it has no effect without `tls: true`",
         );
         let exchange = &self.exchange;
@@ -110,8 +115,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_broker_on_another_machine_gets_tls_unless_the_operator_says_otherwise() {
+        for (host, tls, uses_tls) in [
+            ("mq.example", None, true),
+            ("10.0.0.1", None, true),
+            ("mq.example", Some(false), false),
+            ("localhost", None, false),
+            ("127.0.0.1", None, false),
+            ("127.0.0.1", Some(true), true),
+        ] {
+            let settings = Rabbitmq { host: Some(host.into()), tls, ..Rabbitmq::default() };
+            assert_eq!(settings.uses_tls(), uses_tls, "{host} with {tls:?}");
+        }
+    }
+
+    #[test]
     fn tls_tries_the_standard_tls_port_first_unless_another_port_is_configured() {
-        let tls = Rabbitmq { tls: true, ..Rabbitmq::default() };
+        let tls = Rabbitmq { tls: Some(true), ..Rabbitmq::default() };
         assert_eq!(Rabbitmq::default().ports(), [5672]);
         assert_eq!(tls.ports(), [5671, 5672]);
         assert_eq!(Rabbitmq { port: 443, ..tls }.ports(), [443]);

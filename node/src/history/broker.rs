@@ -348,7 +348,7 @@ async fn open_port(
 
 fn uri(settings: &Rabbitmq) -> AMQPUri {
     AMQPUri {
-        scheme: if settings.tls { AMQPScheme::AMQPS } else { AMQPScheme::AMQP },
+        scheme: if settings.uses_tls() { AMQPScheme::AMQPS } else { AMQPScheme::AMQP },
         authority: AMQPAuthority {
             userinfo: AMQPUserInfo {
                 username: settings.user.clone(),
@@ -367,10 +367,13 @@ fn host_port(settings: &Rabbitmq) -> String {
 }
 
 fn unreachable_error(settings: &Rabbitmq, why: &str) -> HistoryError {
-    HistoryError::new(
-        format!("no RabbitMQ broker at {}: {why}", host_port(settings)),
-        "start it, or correct messaging.rabbitmq.host, .port and .tls; messages wait until then",
-    )
+    let next = if settings.tls.is_none() && settings.uses_tls() {
+        "start it with TLS, which a broker on another machine needs unless messaging.rabbitmq.tls is false, or correct .host and \
+         .port; messages wait until then"
+    } else {
+        "start it, or correct messaging.rabbitmq.host, .port and .tls; messages wait until then"
+    };
+    HistoryError::new(format!("no RabbitMQ broker at {}: {why}", host_port(settings)), next)
 }
 
 /// Turns an error from lapin or the broker into a message and a next step for the operator.

@@ -45,7 +45,7 @@ pub(crate) struct Database {
     begin_sql: String,
     /// The quoted names in the search path.
     schemas: Vec<String>,
-    /// Set if the TLS handshake failed and the connection fell back to plaintext, as the setting `tls: prefer` allows.
+    /// Set if the TLS handshake failed and the connection fell back to plaintext, as the default allows on this machine.
     pub(crate) tls_error: Option<HistoryError>,
 }
 
@@ -75,7 +75,7 @@ impl Database {
     ) -> Result<(Self, bool), sqlx::Error> {
         static WARNED: Once = Once::new();
         let (connection, tls_error) = match PgConnection::connect_with(&options).await {
-            Err(error) if settings.tls == Tls::Prefer && is_tls_error(&error) => {
+            Err(error) if settings.tls_mode() == Tls::Auto && is_tls_error(&error) => {
                 let tls_error = explain(&error, settings);
                 let plaintext = PgConnection::connect_with(&options.ssl_mode(PgSslMode::Disable)).await;
                 // If the server refuses plaintext (code 28000), report the TLS error, because that is what the operator must fix.
@@ -83,7 +83,7 @@ impl Database {
                     if has_code(&plaintext_error, "28000") { error } else { plaintext_error }
                 })?;
                 WARNED.call_once(|| {
-                    tracing::warn!("going on without TLS, as `tls: prefer` allows: {tls_error}")
+                    tracing::warn!("going on without TLS, as the server is on this machine: {tls_error}")
                 });
                 (plaintext, Some(tls_error))
             }
@@ -188,8 +188,8 @@ pub(crate) fn permission_error(settings: &Postgresql, reason: &str) -> HistoryEr
 async fn connect_options(settings: &Postgresql) -> Result<PgConnectOptions, HistoryError> {
     let host = settings.host.as_deref().unwrap_or_default();
     endpoint::check_host(CONFIG_SECTION, host)?;
-    let (mode, ca_file) = match (settings.tls, &settings.ca_file) {
-        (Tls::Prefer, _) => (PgSslMode::Prefer, None),
+    let (mode, ca_file) = match (settings.tls_mode(), &settings.ca_file) {
+        (Tls::Auto, _) => (PgSslMode::Prefer, None),
         (Tls::Off, _) => (PgSslMode::Disable, None),
         (Tls::Require, None) => (PgSslMode::Require, None),
         // As in libpq: if a CA file is configured, `require` also verifies the server's certificate against it.
@@ -253,7 +253,7 @@ pub(crate) fn explain(error: &sqlx::Error, settings: &Postgresql) -> HistoryErro
                 || {
                     HistoryError::new(
                         format!("no TLS with {server}: {error}"),
-                        "correct database.postgresql.tls and .ca_file",
+                        "turn TLS on in the server, or set database.postgresql.tls: off to send the password and events in plain text",
                     )
                 },
             )

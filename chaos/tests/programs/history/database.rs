@@ -48,6 +48,10 @@ fn certificates_are_checked_according_to_the_tls_mode_and_x509_v1_is_reported() 
     let (mut postgres, ours, other) = (Postgres::start(), Authority::create(), Authority::create());
     let base = postgres.configuration();
     let check = |mode: &str, ca: &str| config_check(&format!("{base}    tls: {mode}\n{ca}"));
+    // The resolver takes this for 127.0.0.1, and the node for the name of another machine.
+    let elsewhere = base.replace("127.0.0.1", "'127.1'");
+    config_check(&elsewhere).exits(2).says(&["no tls with postgres", "database.postgresql.tls: off"]);
+    config_check(&format!("{elsewhere}    tls: off\n")).ok();
     postgres.offer_tls(&ours, "v3.crt");
     check("require", "").ok();
     for mode in ["require", "verify"] {
@@ -63,7 +67,7 @@ fn certificates_are_checked_according_to_the_tls_mode_and_x509_v1_is_reported() 
     assert_eq!(log(&farm).matches("going on without TLS").count(), 1);
     postgres.demand_tls();
     eventually_true("the error to mention the certificate", SOON, || {
-        check("prefer", "").stderr.contains("X.509 v1")
+        check("auto", "").stderr.contains("X.509 v1")
     });
 }
 

@@ -17,6 +17,10 @@ use stratavore_chaos::services::{Consumer, Postgres, Rabbitmq};
 const FIRST_COMMANDS: &str = "attach audit cluster completion context contexts describe doctor down events explain health help history \
     host hosts kill launch login logs new project projects ps quotas restart runners screen send status test token up version wait watch";
 
+/// Defaults that were unsafe. The changelog has the upgrade step for each.
+const WITHDRAWN: [&str; 2] =
+    [r#"configuration: database.postgresql.tls = "prefer""#, "configuration: messaging.rabbitmq.tls = false"];
+
 #[test]
 fn everything_that_a_release_has_promised_is_there() {
     let (postgres, rabbitmq) = (Postgres::start(), Rabbitmq::start());
@@ -35,7 +39,8 @@ fn everything_that_a_release_has_promised_is_there() {
 pub(super) fn assert_promises_kept(record: &Path, today: &Promises) {
     let promised = Promises::load(record);
     assert!(!promised.0.is_empty(), "{} has no record of the interface", record.display());
-    let broken = promised.broken(today);
+    let mut broken = promised.broken(today);
+    broken.retain(|line| !WITHDRAWN.contains(&line.as_str()));
     assert!(
         broken.is_empty(),
         "{} promised, and today's programs lack:\n{}",
