@@ -105,7 +105,16 @@ fn admin_commands_print_json_or_text_and_refuse_with_three_lines() {
     farm.project("demo");
     farm.cli(&["cluster", "remove", "1"]).refused(5, &["last"]);
     farm.cli(&["cluster", "remove", "9"]).refused(3, &["9"]);
-    let version = farm.cli(&["cluster", "finalize", "-o", "json"]).ok().json();
+    let backups = farm.path("home/.config/stratavore/backups");
+    let left = backups.join(format!("{}-before-upgrade.backup", farm.admin_context().cluster_id));
+    std::fs::create_dir_all(&backups).unwrap();
+    for file in [&left, &backups.join("another-before-upgrade.backup")] {
+        std::fs::write(file, "").unwrap();
+    }
+    let finalized =
+        farm.cli(&["cluster", "finalize", "-o", "json"]).ok().says(&["not encrypted", "run: rm "]);
+    assert!(left.exists() && finalized.stderr.matches("run: rm ").count() == 1, "{finalized}");
+    let version = finalized.json();
     assert_eq!(version["kind"], "ClusterVersion", "{version}");
     farm.cli(&["cluster", "finalize", "--version", "1"]).refused(2, &["older"]);
     farm.cli(&["cluster", "finalize", "--version", "4000000"]).refused(5, &["4000000"]);

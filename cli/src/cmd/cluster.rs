@@ -26,6 +26,7 @@ use crate::machines::create::{self, CreateArgs};
 use crate::machines::restore::{self, RestoreArgs};
 use crate::machines::uninstall::{self, UninstallArgs};
 use crate::machines::upgrade::{Upgrade, UpgradeArgs};
+use crate::machines::upgrade_backup;
 use crate::view;
 use crate::view::cluster::ClusterOutcome;
 
@@ -56,7 +57,9 @@ pub(crate) enum ClusterCommand {
     #[command(after_help = "Example:\n  stratavore cluster upgrade --release ./release")]
     Upgrade(UpgradeArgs),
     /// Restore a backup on a machine over ssh, and log in to it.
-    #[command(after_help = "Example:\n  stratavore cluster restore node-4 --from farm.backup")]
+    #[command(
+        after_help = "Example:\n  stratavore cluster restore node-4 --from farm.backup --removed-keys removed-keys"
+    )]
     Restore(Box<RestoreArgs>),
     /// Remove the services and programs from machines over ssh.
     #[command(after_help = "Example:\n  stratavore cluster uninstall big-1 --delete-data")]
@@ -184,12 +187,18 @@ pub(crate) async fn run(app: &App, args: ClusterArgs) -> Result<ExitCode> {
         ClusterCommand::Prune { dry_run } => return prune(app, dry_run).await,
         ClusterCommand::TransferLeader { node } => transfer_leader(app, node).await?,
         ClusterCommand::Snapshot { file, state_only } => {
-            snapshot::save(app, &file, if state_only { Extent::StateOnly } else { Extent::WithSessions })
-                .await?
+            let extent = if state_only { Extent::StateOnly } else { Extent::WithSessions };
+            let saved = snapshot::save(app, &file, extent).await?;
+            view::print_message("the file is not encrypted, and has the CA's key and all secrets");
+            saved
         }
         ClusterCommand::OpenGate => open_gate(app).await?,
         ClusterCommand::Export { at } => return export::run(app, at).await,
-        ClusterCommand::Finalize { version, request } => finalize(app, version, request.request_id).await?,
+        ClusterCommand::Finalize { version, request } => {
+            view::cluster::print_outcome(app.output(), &finalize(app, version, request.request_id).await?)?;
+            upgrade_backup::offer_removal(app)?;
+            return OK;
+        }
         // With `--end` there is no length, and a length of zero ends the maintenance.
         ClusterCommand::Maintenance { length, end: _, request } => {
             set_maintenance(app, length.unwrap_or_default(), request.request_id).await?
@@ -215,6 +224,7 @@ async fn upgrade(app: &App, args: UpgradeArgs) -> Result<ExitCode> {
         if let ClusterOutcome::Version { version } = finalize(app, None, None).await? {
             view::print_message(&format!("finalized: the cluster version is {version}"));
         }
+        upgrade_backup::offer_removal(app)?;
     } else if is_complete {
         view::print_message("next, once you do not want to go back: stratavore cluster finalize");
     }

@@ -65,6 +65,11 @@ pub(crate) async fn run(app: &App, args: DownArgs) -> Result<ExitCode> {
     if args.purge {
         stop::purge(&app.globals, &layout)?;
         view::print_message("the local cluster's data and its context (the saved login) have been removed");
+    } else {
+        view::print_message(&format!(
+            "its data, keys and secrets stay in {}; `stratavore down --purge` deletes them",
+            layout.root().display()
+        ));
     }
     drop(lock);
     OK

@@ -59,7 +59,7 @@ pub(crate) async fn save(app: &App, file: &Path, extent: Extent) -> Result<Clust
             format!("{} is written, but is not complete", file.display()),
         )
         .cause(summary.notes.join("; "))
-        .advise("keep it, and the earlier backups too"));
+        .advise("keep it, and the earlier backups too; it is not encrypted, and has all secrets"));
     }
     summary.notes.iter().for_each(|note| view::print_message(note));
     Ok(ClusterOutcome::Snapshot {

@@ -67,7 +67,16 @@ pub(super) async fn log_in(
     let preferred = |name: &String| (wanted == Some(name), saved.current_context.as_ref() == Some(name));
     let (name, mut context) = match (logins.max_by_key(|(name, _)| preferred(name)), node) {
         (Some((name, context)), _) => (name.clone(), context.clone()),
-        (None, Some((node, _))) => (default_name(cluster), fetch_admin(node).await?),
+        (None, Some((node, _))) => {
+            let admin = fetch_admin(node).await?;
+            view::print_message(&format!(
+                "the admin's private key is in {}/admin.yaml on {}, and is copied to {}",
+                node.facts.data_directory(Role::Node),
+                node.name(),
+                contexts_file(&app.globals)?.display()
+            ));
+            (default_name(cluster), admin)
+        }
         (None, None) => {
             return Err(Failure::new(Exit::Generic, format!("cannot log in to cluster {cluster}"))
                 .cause("its first node has failed, and there is no context for it")

@@ -1,4 +1,5 @@
-//! Where an upgrade keeps its backup. The file has all secrets, so by default each upgrade replaces the last one's.
+//! Where an upgrade keeps its backup. The file has all secrets, so by default each upgrade replaces the last one's, and
+//! `cluster finalize` offers to delete it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,6 +9,7 @@ use tempfile::TempDir;
 use crate::app::App;
 use crate::context::contexts_file;
 use crate::errors::{Exit, Failure, Result};
+use crate::term::prompt::{Usually, offer};
 use crate::view;
 
 #[derive(Debug)]
@@ -33,7 +35,7 @@ impl Backup {
         if let Some(file) = named {
             return Ok(Self::Named(file.to_owned()));
         }
-        let directory = contexts_file(&app.globals)?.with_file_name("backups");
+        let directory = directory(app)?;
         let staging = std::fs::create_dir_all(&directory)
             .and_then(|()| tempfile::tempdir_in(&directory))
             .map_err(|error| unwritable(&directory, &error))?;
@@ -60,15 +62,12 @@ impl Backup {
         let (Self::Named(target) | Self::Latest { target, .. }) = &self;
         std::fs::rename(self.file(), target).map_err(|error| unwritable(target, &error))?;
         view::print_message(&format!(
-            "backup: {}; it contains the cluster's private CA key",
+            "backup: {}; it is not encrypted, and has the CA's key and all secrets",
             target.display()
         ));
         if let Self::Latest { cluster, .. } = &self {
             view::print_message("each upgrade replaces that file; --backup FILE keeps one");
-            let mut entries = target.with_file_name("").read_dir().into_iter().flatten().flatten();
-            if entries.any(|entry| {
-                entry.path() != *target && entry.file_name().to_string_lossy().starts_with(cluster)
-            }) {
+            if backups_in(&target.with_file_name(""), cluster).iter().any(|file| file != target) {
                 view::print_message(
                     "earlier backups beside it are not encrypted either; delete those that you do not need",
                 );
@@ -76,6 +75,38 @@ impl Backup {
         }
         Ok(())
     }
+}
+
+fn directory(app: &App) -> Result<PathBuf> {
+    Ok(contexts_file(&app.globals)?.with_file_name("backups"))
+}
+
+fn backups_in(directory: &Path, cluster: &str) -> Vec<PathBuf> {
+    let is_backup = |name: &str| name.starts_with(&format!("{cluster}-")) && name.ends_with(".backup");
+    let entries = directory.read_dir().into_iter().flatten().flatten();
+    let backups = entries.filter(|entry| is_backup(&entry.file_name().to_string_lossy()));
+    let mut files = Vec::from_iter(backups.map(|entry| entry.path()));
+    files.sort();
+    files
+}
+
+/// Offers to delete the backups that upgrades of the selected cluster have left, and says how to delete those that stay.
+pub(crate) fn offer_removal(app: &App) -> Result<()> {
+    // Without a place for contexts, no upgrade has left a backup.
+    let Ok(directory) = directory(app) else { return Ok(()) };
+    for file in backups_in(&directory, &app.target()?.context.cluster_id) {
+        let name = file.to_string_lossy();
+        view::print_message(&format!(
+            "the upgrade's backup {name} is not encrypted, and has the CA's key and all secrets"
+        ));
+        if !offer(app, "Delete it? It is the only way back to the earlier release.", Usually::No)? {
+            let quoted = shlex::try_quote(&name).unwrap_or_default();
+            view::print_message(&format!("to delete it, run: rm {quoted}"));
+        } else if let Err(error) = std::fs::remove_file(&file) {
+            view::print_message(&format!("warning: it cannot be deleted: {error}"));
+        }
+    }
+    Ok(())
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {

@@ -84,7 +84,10 @@ pub(crate) async fn run(app: &App, mut args: LoginArgs) -> Result<ExitCode> {
         Ok(response) => response,
         Err(failure) => {
             // Keep the key only if the reply might have been lost. After any other failure, a repeated login does not need it.
-            if !matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout) {
+            if matches!(failure.exit_status(), Exit::Unreachable | Exit::Timeout) {
+                let file = key_file.display();
+                view::print_message(&format!("the new private key stays in {file}, for the next attempt"));
+            } else {
                 std::fs::remove_file(&key_file).ok();
             }
             return Err(failure);
@@ -114,6 +117,7 @@ fn save_context(contexts_path: &Path, name: &str, context: Context) -> Result<()
         Failure::new(Exit::Generic, "cannot write the context").cause(format_error_chain(&error))
     })?;
     view::print_message(&message);
+    view::print_message(&format!("its private key is in {}", contexts_path.display()));
     view::print_message("next: stratavore status");
     Ok(())
 }

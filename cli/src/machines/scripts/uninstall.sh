@@ -72,7 +72,7 @@ if [ -n "$was_installed" ]; then
   rmdir "$records" 2>/dev/null || :
   must "systemd does not read the units" control daemon-reload
   for kept in "$settings/stratavore.yaml" "$settings/stratavored.env" "$units/$program.service.d"; do
-    [ ! -e "$kept" ] || say note "kept: the settings in $kept"
+    [ ! -e "$kept" ] || say note "kept: the settings in $kept, which can hold passwords"
   done
 fi
 if [ -n "$deletes_data" ]; then
