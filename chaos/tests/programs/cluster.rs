@@ -106,7 +106,8 @@ fn admin_commands_print_json_or_text_and_refuse_with_three_lines() {
     farm.cli(&["cluster", "remove", "1"]).refused(5, &["last"]);
     farm.cli(&["cluster", "remove", "9"]).refused(3, &["9"]);
     let backups = farm.path("home/.config/stratavore/backups");
-    let left = backups.join(format!("{}-before-upgrade.backup", farm.admin_context().cluster_id));
+    let state = farm.cli(&["cluster", "export"]).ok().json();
+    let left = backups.join(format!("{}-before-upgrade.backup", state["cluster_id"].as_str().unwrap()));
     std::fs::create_dir_all(&backups).unwrap();
     for file in [&left, &backups.join("another-before-upgrade.backup")] {
         std::fs::write(file, "").unwrap();
