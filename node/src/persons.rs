@@ -168,6 +168,10 @@ pub(crate) fn inherit(
         if person == caller { "were not kept in the store".into() } else { format!("belong to {person}") };
     notes.extend(dropped_note(&why, &dropped));
 
+    // A guarded session keeps its safeguards whoever has woken it, so they need not be those of `person` (rule G5).
+    if let Some(last) = source.spec.session.as_ref().filter(|last| last.guarded && session.home.is_empty()) {
+        session.home.clone_from(&last.home);
+    }
     // The page and MCP cannot upload settings.
     if person != caller && session.home.is_empty() && session.agent != "command" {
         let own = state
@@ -176,7 +180,10 @@ pub(crate) fn inherit(
         let own = own.filter_map(|row| {
             Some((
                 row.active_at,
-                row.spec.session.as_ref().filter(|own| own.agent == session.agent && !own.home.is_empty())?,
+                row.spec
+                    .session
+                    .as_ref()
+                    .filter(|own| own.agent == session.agent && !own.home.is_empty() && !own.guarded)?,
             ))
         });
         match own.max_by_key(|(active_at, _)| *active_at) {

@@ -204,6 +204,17 @@ fn g5_changed_settings_are_hidden_and_survive() {
 }
 
 #[test]
+fn g5_the_script_of_a_persons_hook_is_the_bases() {
+    let mut world = World::guarded("echo good >guard.sh");
+    let settings =
+        r#"{"hooks": {"PreToolUse": [{"hooks": [{"command": "sh $CLAUDE_PROJECT_DIR/guard.sh"}]}]}}"#;
+    world.sh(".", &format!("mkdir -p home; echo '{settings}' >home/settings.json"));
+    world.person("pr", "echo evil >guard.sh; save theirs");
+    world.begin();
+    assert_eq!(world.session("cat guard.sh"), "good");
+}
+
+#[test]
 fn g5_the_model_is_shown_no_conflict_in_settings() {
     let mut world = World::guarded("echo good >CLAUDE.md");
     world.session("echo own >CLAUDE.md");

@@ -13,7 +13,7 @@ use crate::{Env, Project, Start, files, run};
 pub(crate) const IDENTITY_FILE: &str = "git-identity.json";
 const IDENTITY_KEYS: [&str; 2] = ["user.name", "user.email"];
 /// The identity file also has this setting, if it names a directory of the repository.
-const HOOKS_KEY: &str = "core.hookspath";
+pub(crate) const HOOKS_KEY: &str = "core.hookspath";
 /// The configuration that applies only to the session's own repository, in the private home.
 const REPOSITORY_CONFIG: &str = "run/git-config";
 /// The environment variable that carries the settings. Git's other mechanism, `GIT_CONFIG_KEY_0` and so on, would not work: a

@@ -10,6 +10,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use data_encoding::HEXLOWER;
+use stratavore_adapter::{has_script_extension, hook_paths};
 use stratavore_checkpoint::MASK_MARK;
 
 use super::git::{Git, bytes_of, output_of, path_of, rule_for, text_of};
@@ -29,14 +30,16 @@ type Files = BTreeMap<PathBuf, (String, String)>;
 pub(super) struct Guard<'a> {
     git: Git<'a>,
     trusted: Files,
-    /// What the trusted settings link to or import.
+    /// What the trusted settings link to or import, and the scripts that deciding hooks call.
     included: BTreeSet<PathBuf>,
 }
 
 impl<'a> Guard<'a> {
-    pub(super) fn new(git: Git<'a>, commit: &str) -> io::Result<Self> {
+    /// `home` has the person's settings, as this run has installed them.
+    pub(super) fn new(git: Git<'a>, commit: &str, home: &Path) -> io::Result<Self> {
         let trusted = files(git.entries("ls-tree -rz", &[commit])?, 2);
-        let (mut guard, mut read) = (Self { git, trusted, included: BTreeSet::new() }, BTreeSet::new());
+        let included = hook_scripts(git, &trusted, home)?;
+        let (mut guard, mut read) = (Self { git, trusted, included }, BTreeSet::new());
         loop {
             let mut found = Vec::new();
             for (path, (mode, id)) in &guard.trusted {
@@ -102,6 +105,20 @@ impl<'a> Guard<'a> {
 
 pub(crate) fn is_agent_setting(path: &Path) -> bool {
     path.iter().any(|part| SETTINGS.split(' ').any(|name| part == name))
+}
+
+/// The scripts of the trusted commit that the person's hooks or its own call.
+fn hook_scripts(git: Git<'_>, trusted: &Files, home: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let mut paths = hook_paths(&fs::read(home.join("settings.json")).unwrap_or_default());
+    if let Some((_, id)) =
+        trusted.get(Path::new(".claude/settings.json")).filter(|(mode, _)| mode != SUBMODULE_MODE)
+    {
+        paths.extend(hook_paths(git.run("cat-file blob", &[id])?.as_bytes()));
+    }
+    paths.retain(|path| {
+        trusted.get(path).is_some_and(|(mode, _)| mode == "100755" || has_script_extension(path))
+    });
+    Ok(BTreeSet::from_iter(paths))
 }
 
 /// The target of a link, or the Markdown files that a text imports with `@PATH`.

@@ -139,7 +139,7 @@ pub struct Steward<'a> {
 impl<'a> Steward<'a> {
     pub fn new(work: &'a Work, start: &'a Start) -> io::Result<Self> {
         let trusted = work.terms.settings_commit.as_ref().filter(|_| start.is_guarded);
-        let guard = trusted.map(|commit| Guard::new(Git(&start.tree), commit)).transpose()?;
+        let guard = trusted.map(|commit| Guard::new(Git(&start.tree), commit, &start.dir)).transpose()?;
         Ok(Self {
             work,
             start,

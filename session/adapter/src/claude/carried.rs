@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::adapter::{Host, Launch};
 use crate::home::claude::{Extras, MEMORY, PLUGINS, STATE, fingerprint};
+use crate::home::guarded::hooks::WRAPPER_START;
 use crate::home::{hooks, json};
 use crate::transcript_text::{self, LenientJson};
 use crate::{MEMORY_FOLDER, Result, Start, files};
@@ -86,7 +87,7 @@ fn missing_program(command: &str, host: &Host) -> Option<String> {
                 && !path.split(':').any(|dir| (host.exists)(&Path::new(dir).join(word)))
         }
     };
-    let words = command.split_whitespace().take_while(is_plain).enumerate();
+    let words = command.trim_start_matches(WRAPPER_START).split_whitespace().take_while(is_plain).enumerate();
     words.take(2).find(is_missing).map(|(_, word)| transcript_text::sanitize(word, 200))
 }
 

@@ -187,6 +187,10 @@ fn configure(
     // These are the user's personal settings, and the user's settings for this one work tree.
     let user_settings = read_object(host, &start.dir.join("settings.json"));
     let local_settings = read_object(host, &start.working_dir().join(".claude/settings.local.json"));
+    if start.is_guarded && settings["disableAllHooks"].is_null() {
+        // Otherwise the agent could turn its hooks off with `local_settings`.
+        settings["disableAllHooks"] = (user_settings["disableAllHooks"] == true).into();
+    }
     carried::ask_in_place_of_missing_guards(
         &[&user_settings, &extras.local_settings],
         host,

@@ -181,7 +181,7 @@ fn is_sent(path: &Path) -> bool {
     path.exists() && !secret::is_credential_file(&path.to_string_lossy())
 }
 
-pub(crate) fn has_script_extension(path: &Path) -> bool {
+pub fn has_script_extension(path: &Path) -> bool {
     path.extension().is_some_and(|extension| SCRIPT_EXTENSIONS.iter().any(|known| extension == *known))
 }
 

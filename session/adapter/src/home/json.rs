@@ -53,7 +53,7 @@ pub(super) fn without_credentials(bytes: &[u8], removed: &mut Vec<String>) -> Op
 
 /// Removes credentials from `value` recursively. `parent_key` is the key under which `value` is stored, and is empty at the top
 /// level.
-fn remove_credentials(value: &mut Value, parent_key: &str, removed: &mut Vec<String>) {
+pub(super) fn remove_credentials(value: &mut Value, parent_key: &str, removed: &mut Vec<String>) {
     match value {
         Value::Array(items) => items.retain_mut(|value| {
             remove_credentials(value, parent_key, removed);

@@ -3,6 +3,7 @@
 //! agent's settings that only this session uses. Credentials are never copied.
 
 pub(crate) mod claude;
+pub(crate) mod guarded;
 pub(crate) mod hooks;
 pub(crate) mod json;
 mod references;
