@@ -11,7 +11,7 @@ use stratavore_forge::{
 use stratavore_journal::publishing::image_extension;
 
 use crate::contribution::Contribution;
-use crate::events::trust::{Trust, speakers, text_digest};
+use crate::events::trust::{Author, Trust, speakers, text_digest};
 use crate::facts::Setting;
 use crate::messages::{file_name, for_model, job_name, paragraphs};
 
@@ -179,9 +179,13 @@ impl<S: Sink> Collector<'_, S> {
         let reference = self.dialect.reference(thread.id);
         let mut parts = Vec::new();
         if let Some(until) = self.admitted_until(thread) {
-            parts.push(for_model::opening(thread, self.dialect));
+            let author = self.trust.author(&thread.author);
+            parts.push(for_model::opening(thread, author, self.dialect));
             if !self.trust.is_self(&thread.author.login) || thread.pull_request.is_none() {
-                self.search(Post { thread: thread.id, kind: PostKind::Opening }, &thread.body, until).await?;
+                let admitted = (author == Author::Reader).then(|| text::admitted(&thread.body).markdown);
+                let shown = admitted.as_deref().unwrap_or(&thread.body);
+                let post = Post { thread: thread.id, kind: PostKind::Opening };
+                self.search(post, &thread.body, shown, until).await?;
             }
         } else {
             parts.push(format!(
@@ -196,7 +200,7 @@ impl<S: Sink> Collector<'_, S> {
             ))
         }));
         let mut events = Vec::from_iter(thread.events.iter().filter(|event| self.trust.admits(&event.by)));
-        parts.extend(events.iter().copied().filter_map(for_model::event));
+        parts.extend(events.iter().filter_map(|event| for_model::event(event, self.trust.author(&event.by))));
         parts.extend(for_model::withheld(self.trust.withheld(thread)));
         parts.extend(for_model::internal_notes(thread));
         // The model must not have anything fetched by writing about it.
@@ -207,7 +211,7 @@ impl<S: Sink> Collector<'_, S> {
             format!("Attachments of the first {} comments of {reference} are left out.", older.len())
         }));
         for &(kind, text) in newer {
-            self.search(Post { thread: thread.id, kind }, text, Time::MAX).await?;
+            self.search(Post { thread: thread.id, kind }, text, text, Time::MAX).await?;
         }
         self.add(
             format!("thread-{}.md", self.dialect.key(thread.id)),
@@ -217,8 +221,8 @@ impl<S: Sink> Collector<'_, S> {
         .await
     }
 
-    /// Notes what an admitted text shows or refers to.
-    async fn search(&mut self, post: Post, markdown: &str, until: Time) -> Result<()> {
+    /// Notes what an admitted text shows or refers to. `markdown` is the part of `original` that counts.
+    async fn search(&mut self, post: Post, original: &str, markdown: &str, until: Time) -> Result<()> {
         self.references.extend(text::references(markdown, &self.trust.forge.login.repository));
         let mut listed = match self.forge.attachments(post).await {
             Err(Error::Gone(_)) => Vec::new(),
@@ -231,6 +235,11 @@ impl<S: Sink> Collector<'_, S> {
             ))
             .await?;
         }
+        // A page does not list a file that the text embeds, even in a collapsed block.
+        listed.retain(|file| {
+            let id = file.url.rsplit('/').next().unwrap_or_default();
+            markdown.contains(id) || !original.contains(id)
+        });
         // A reader can rename a file at any time.
         let listed = listed
             .into_iter()

@@ -33,6 +33,8 @@ pub use thread::{
 
 /// Seconds since 1970 on the forge's clock.
 pub type Time = i64;
+/// An edit this shortly before a request may not have been seen by the requester, or may really have come after it.
+const EDIT_MARGIN: Time = 2;
 pub type Result<T> = std::result::Result<T, Error>;
 pub type Call<'a, T> = BoxFuture<'a, Result<T>>;
 
@@ -217,7 +219,7 @@ pub trait Forge: Send + Sync {
     fn attachment_url(&self, link: &str) -> Option<String>;
     /// Refuses what [`Self::attachment_url`] does not know, and what is larger than `bytes_max`.
     fn download<'a>(&'a self, link: &'a str, bytes_max: usize) -> Call<'a, Vec<u8>>;
-    /// Whether the title or body has been edited after `time`. True where the forge leaves that open.
+    /// Whether the title or body has been edited after `time`, or up to two seconds before it. True where the forge leaves that open.
     fn may_be_edited_after(&self, id: ThreadId, time: Time) -> Call<'_, bool>;
     fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String>;
     fn branch_names(&self) -> Call<'_, Vec<String>>;

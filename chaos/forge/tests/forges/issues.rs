@@ -82,7 +82,10 @@ async fn a_thread_tells_who_did_what(Setup { repo, client, .. }: &Setup) {
 async fn a_comment_hides_no_edit(Setup { forge, repo, client }: &Setup) {
     let issues = [(); 5].map(|()| repo.open_issue("reader", "title", "body"));
     for issue in issues {
-        repo.edit_body("reader", issue, "edited before the label");
+        repo.edit_body("reader", issue, "edited well before the label");
+    }
+    (0..3).for_each(|_| forge.let_time_pass());
+    for issue in issues {
         repo.label("writer", issue, "agent");
     }
     forge.let_time_pass();
@@ -105,6 +108,14 @@ async fn a_comment_hides_no_edit(Setup { forge, repo, client }: &Setup) {
     expect([false, true, true, true, forge.kind() == Kind::Gitea]).await;
     repo.api("owner", "PATCH", "", serde_json::json!({"private": false}));
     expect([false, true, true, true, false]).await;
+
+    let raced = repo.open_issue("reader", "title", "body");
+    repo.label("writer", raced, "agent");
+    repo.edit_body("reader", raced, "edited at once");
+    let labelled_at = client.thread(ThreadId::issue(raced)).await.unwrap().events[0].at;
+    for time in [labelled_at, labelled_at + 2] {
+        assert_eq!(client.may_be_edited_after(ThreadId::issue(raced), time).await, Ok(true));
+    }
 }
 
 async fn paging_skips_nothing(Setup { forge, repo, client }: &Setup) {

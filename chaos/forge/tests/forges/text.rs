@@ -3,8 +3,8 @@ use proptest::test_runner::RngSeed;
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use stratavore_forge::ThreadId;
 use stratavore_forge::text::{
-    Dialect, harmless, harmless_title, inert, inert_line, links, loses_rest, mentions, plain, references,
-    visible,
+    Dialect, admitted, harmless, harmless_title, inert, inert_line, links, loses_rest, mentions, plain,
+    references, visible,
 };
 
 /// On any forge.
@@ -59,6 +59,51 @@ fn hidden_text_is_removed() {
         let seen = visible(&format!("shown\n\n{text}"));
         assert!(seen.starts_with("shown") && !seen.contains("SECRET"), "{text:?} gives {seen:?}");
     }
+}
+
+#[test]
+fn g4_only_what_shows_without_a_click_is_admitted_and_a_loss_is_known() {
+    for text in [
+        "<details><summary>Log</summary>\n\nSECRET\n\n</details>",
+        "<details>SECRET</details>",
+        "<details>\n\n```\n</details>\nSECRET\n```\n\n![](SECRET)\n\n</details>",
+        "<details><summary>a</summary><summary>SECRET</summary></details>",
+        "<details><div><summary>SECRET</summary></div></details>",
+        "<details>\n\n> <summary>SECRET</summary>\n\n</details>",
+        "<details hidden><summary>SECRET</summary></details>",
+        "<details><summary>a</summary><details open>b</details>SECRET</details>",
+        "<details><summary><details open></details></summary>SECRET</details>",
+        "<details><summary><span hidden></summary></span>SECRET</details>",
+        "<details open name=a></details><details open name=a>SECRET</details>",
+        "<details>\n\n| a |\n|---|\n| </details> |\n\nSECRET",
+        "<details><summary>never closed</summary>\n\nSECRET",
+        "a <!-- SECRET --> b",
+        "[//]: # (SECRET)",
+        "[SECRET]: https://example.invalid",
+        "![the SECRET](a.png)",
+        "<img src=a.png alt='the SECRET'>",
+        "[a](b 'SECRET')",
+        "<abbr title=SECRET>a</abbr>",
+        "<p hidden>SECRET</p>",
+        "<span style='display: none'>SECRET</span>",
+        "| a |\n|---|\n| b | SECRET |",
+        "a\u{e0053}\u{e0045}\u{e0043}",
+    ] {
+        let seen = admitted(&format!("shown\n\n{text}"));
+        assert!(seen.markdown.starts_with("shown") && seen.lacks_text, "{text:?} gives {seen:?}");
+        assert!(!seen.markdown.contains("SECRET") && seen.markdown.is_ascii(), "{text:?} gives {seen:?}");
+    }
+    for text in [
+        "# shown\n\n1. a &amp; [b](https://example.invalid/?c=1&d=2)\n\n```sh\n<details>\n```",
+        "<details open><summary>Log</summary>\n\nshown\n\n</details>",
+        "<img width=\"600\" alt=\"Image\" src=\"a.png\"> ![image](b.png) <b>shown</b> ❤\u{fe0f}",
+        "[shown][a] b[^c]\n\n[a]: https://example.invalid\n\n[^c]: d",
+    ] {
+        let seen = admitted(text);
+        assert!(seen.markdown.contains("shown") && !seen.lacks_text, "{text:?} gives {seen:?}");
+    }
+    let around = admitted("<details>\n<summary>Log</summary>\n<p>text\n</details>\n\nafter");
+    assert_eq!(Vec::from_iter(around.markdown.split_whitespace()), ["Log", "after"]);
 }
 
 #[test]

@@ -37,7 +37,7 @@ fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
     let issue = repo.open_issue(
         "reader",
         "a title",
-        "visible words <!-- unheard --> ![unheard](x.png)\n\n<p hidden>unheard</p>",
+        "visible words <!-- unheard --> ![unheard](x.png)\n\n<p hidden>unheard</p>\n\n<details>unheard</details>",
     );
     let hidden = repo.attach("reader", ignored, "hidden.txt", "unheard".into());
     repo.comment("reader", issue, &format!("unheard ![]({hidden})"));
@@ -74,6 +74,7 @@ fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
     ] {
         assert!(farm.has_model_read(words), "{words}");
     }
+    farm.await_comment(issue, "parts of this text that the page hides");
     farm.await_comment(issue, "nobody with write access has written or admitted it");
     assert!(commands.iter().all(|id| repo.reactions(*id).is_empty()) && !farm.has_model_read("unheard"));
     assert_eq!((farm.session_names().len(), farm.comments_of_bot(ignored).len()), (1, 1));
@@ -173,6 +174,44 @@ fn g5_a_session_from_the_forge_has_the_bases_settings_and_nothing_personal() {
     for command in ["resume", "fork"] {
         farm.cli(&[command, &name, "-d", "--isolation", "process"]).refused(2, &["only in a sandbox"]);
     }
+}
+
+const SAFEGUARDS: &str = r#"
+mkdir -p ~/.claude/hooks
+echo 'Prefer quinces.' >~/.claude/CLAUDE.md
+echo 'if grep -q forbidden; then echo Refused-by-my-hook >&2; exit 2; fi' >~/.claude/hooks/guard.sh
+cat >~/.claude/settings.json <<'END'
+{"permissions": {"allow": ["WebFetch"]},
+ "hooks": {"PreToolUse": [{"matcher": "Bash", "hooks": [{"type": "command", "command": "sh ~/.claude/hooks/guard.sh"}]}]}}
+END
+"#;
+
+#[test]
+fn g5_a_persons_hook_still_blocks_after_a_review_and_the_agent_cannot_remove_it() {
+    let mut farm = SessionFarm::with_real_agents(Plan::default(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__EGRESS_PRIVATE".into(), "127.0.0.1".into()));
+    farm.add_host();
+    let farm = ForgeFarm::start(farm, TestForge::gitea(), &[("README", "first\n")]);
+    farm.laptop(SAFEGUARDS);
+    farm.cli(&["run", "--project", "web", "-d", "--name", "mine", "--pr", "run: echo a >a"]).ok();
+    let pull = farm.await_ready("mine");
+
+    let disarm = "run: echo true >$CLAUDE_CONFIG_DIR/hooks/guard.sh; grep -c -e quinces -e WebFetch \
+        $CLAUDE_CONFIG_DIR/CLAUDE.md $CLAUDE_CONFIG_DIR/settings.json -h >counts";
+    for (wish, script, answer) in [
+        ("first wish", format!("run: touch forbidden ;; {disarm}"), "First done"),
+        ("second wish", "run: touch forbidden ;; run: touch allowed".into(), "Second done"),
+    ] {
+        farm.await_session("mine", "closed", |session| session["closed"] == true);
+        mention(&farm, pull.number, wish, &format!("{script} ;; say: {answer}"));
+        farm.await_comment(pull.number, answer);
+    }
+    assert!(farm.has_model_read("Refused-by-my-hook"));
+    assert_eq!(farm.repo.files(&pull.branch), ["README", "a", "allowed", "counts"]);
+    assert_eq!(farm.repo.file(&pull.branch, "counts").unwrap(), "1\n0\n");
+    let result = farm.cli(&["wait", "mine"]).to_string();
+    assert!(result.contains("runs without permissions.allow"), "{result}");
+    assert!(!farm.comments_of_bot(pull.number).concat().contains("permissions.allow"));
 }
 
 /// Writes a note for later sessions, and asks the cluster for its sessions.

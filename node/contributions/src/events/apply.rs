@@ -208,9 +208,10 @@ impl EventReader<'_> {
     fn take_events(&self, contribution: &mut Contribution) {
         let thread = self.thread.id;
         let mut refusals = Vec::new();
-        let mut assignment = self
-            .admitting()
-            .map(|request| for_model::assignment(self.thread, &request.by.login, self.setting.dialect()));
+        let author = self.trust.author(&self.thread.author);
+        let mut assignment = self.admitting().map(|request| {
+            for_model::assignment(self.thread, author, &request.by.login, self.setting.dialect())
+        });
         let opening = self.admitted().filter(|event| matches!(event.kind, EventKind::Opened(_)));
         for event in opening
             .chain(&self.thread.events)
@@ -241,13 +242,17 @@ impl EventReader<'_> {
         }
     }
 
+    fn for_model(&self, event: &Event) -> Option<String> {
+        for_model::event(event, self.trust.author(&event.by))
+    }
+
     fn take_remark(&self, contribution: &mut Contribution, event: &Event) {
         let thread = self.thread.id;
         let has = |all: &BTreeMap<_, super::Heard>| all.get(&thread).is_some_and(|heard| heard.has(event));
         if !contribution.is_open() || has(&contribution.notes.heard) || has(&contribution.notes.noted) {
             return;
         }
-        let Some(text) = for_model::event(event).filter(|_| self.secrecy(event).is_none()) else { return };
+        let Some(text) = self.for_model(event).filter(|_| self.secrecy(event).is_none()) else { return };
         contribution.notes.noted.entry(thread).or_default().insert(event);
         if self.continued(contribution).is_some_and(|previous| has(&previous.notes.heard)) {
             return;
@@ -282,7 +287,7 @@ impl EventReader<'_> {
         if let Some(command) = self.command(event) {
             return self.obey(contribution, event, command, (id, cause));
         }
-        let said = for_model::event(event);
+        let said = self.for_model(event);
         if said.is_none() && assignment.is_none() {
             return Ok(());
         }
@@ -290,9 +295,10 @@ impl EventReader<'_> {
         if self.wants_plan(event) {
             contribution.notes.plan_step = Some(PlanStep::Propose);
         }
-        let own_text = assignment.as_ref().map(|_| thread.body.as_str());
-        if event.posts().map(|(_, text)| text).chain(own_text).any(text::loses_rest) {
-            contribution.say(Some(thread.id), format!("hidden-{id}"), messages::LOSES_REST.into());
+        let own_text = assignment.as_ref().map(|_| (thread.body.as_str(), &thread.author));
+        let mut texts = event.posts().map(|(_, text)| (text, &event.by)).chain(own_text);
+        if texts.any(|(text, by)| for_model::lacks_text(text, self.trust.author(by))) {
+            contribution.say(Some(thread.id), format!("hidden-{id}"), messages::HIDDEN_TEXT.into());
         }
         if said.is_some() && self.trust.follows_withheld(thread, event) {
             contribution.say(
@@ -391,7 +397,7 @@ impl EventReader<'_> {
                     contribution.notes.rest = Some(Rest::StoppedBy(event.by.login.clone()));
                     contribution.notes.requests_served = contribution.requests;
                     // Its reason goes with the next message.
-                    contribution.notes.remarks.extend(for_model::event(event).map(|text| {
+                    contribution.notes.remarks.extend(self.for_model(event).map(|text| {
                         messages::cut(&text, messages::ANSWER_BYTES_MAX) + for_model::STOP_IS_OVER
                     }));
                     for_forge::stopped(self.setting)

@@ -17,6 +17,17 @@ pub(crate) struct Trust<'a> {
     pub(crate) rights: BTreeMap<String, bool>,
 }
 
+/// Decides how much of a text reaches the model.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// Their text needs no approval, so it is passed on as they typed it.
+    Writer,
+    /// The cluster itself, or a bot that may steer. Bots keep their records in hidden text.
+    Bot,
+    /// Only what a writer saw when admitting the text counts.
+    Reader,
+}
+
 pub(crate) fn text_digest(thread: &Thread) -> String {
     digest(&format!("{}\n{}", thread.title, thread.body))
 }
@@ -82,6 +93,16 @@ impl<'a> Trust<'a> {
     /// Whether the model may read what they write.
     pub(crate) fn admits(&self, user: &User) -> bool {
         self.is_self(&user.login) || self.may_steer(user)
+    }
+
+    pub(crate) fn author(&self, user: &User) -> Author {
+        if !self.admits(user) {
+            Author::Reader
+        } else if user.is_bot || self.is_self(&user.login) {
+            Author::Bot
+        } else {
+            Author::Writer
+        }
     }
 
     pub(crate) fn withheld(&self, thread: &Thread) -> usize {

@@ -1,10 +1,11 @@
-//! What a contribution tells the model. Text from the forge is reduced to what is visible there.
+//! What a contribution tells the model. Text from the forge is reduced to what is visible there, unless a writer typed it.
 
-use stratavore_forge::text::{Dialect, loses_rest, plain, visible};
+use stratavore_forge::text::{Dialect, admitted, loses_rest, plain, visible};
 use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread, ThreadId};
 use stratavore_journal::publishing::FORGE_DIR;
 
 use super::{FILES_MAX, QUOTE_BYTES_MAX, cut, job_name, paragraphs};
+use crate::events::trust::Author;
 
 /// Shown before the lines of a comment.
 const CONTEXT_LINES: usize = 3;
@@ -22,25 +23,39 @@ fn line(text: &str) -> String {
     plain(text).replace('\n', " ")
 }
 
-fn shown(markdown: &str) -> String {
-    let lost = if loses_rest(markdown) {
-        "\n[Stratavore] An open HTML tag hides the rest of this text, so that is missing."
+/// Whether the model misses a part of the text that its author may have meant for it.
+pub(crate) fn lacks_text(markdown: &str, author: Author) -> bool {
+    match author {
+        Author::Writer => false,
+        Author::Bot => loses_rest(markdown),
+        Author::Reader => admitted(markdown).lacks_text,
+    }
+}
+
+fn shown(markdown: &str, author: Author) -> String {
+    let text = match author {
+        Author::Writer => plain(markdown),
+        Author::Bot => visible(markdown),
+        Author::Reader => admitted(markdown).markdown,
+    };
+    let lost = if lacks_text(markdown, author) {
+        "\n[Stratavore] The forge hides a part of this text, so that is missing."
     } else {
         ""
     };
-    quoted(&visible(markdown)) + lost
+    quoted(&text) + lost
 }
 
 /// The first line becomes the session's title.
-pub(crate) fn opening(thread: &Thread, dialect: Dialect) -> String {
+pub(crate) fn opening(thread: &Thread, author: Author, dialect: Dialect) -> String {
     let kind = if thread.pull_request.is_some() { "Pull request" } else { "Issue" };
     paragraphs([
         format!("{kind} {}: {}", dialect.reference(thread.id), line(&thread.title)),
-        shown(&thread.body),
+        shown(&thread.body, author),
     ])
 }
 
-pub(crate) fn assignment(thread: &Thread, requester: &str, dialect: Dialect) -> String {
+pub(crate) fn assignment(thread: &Thread, author: Author, requester: &str, dialect: Dialect) -> String {
     let place = match &thread.pull_request {
         Some(request) if thread.is_open() => format!(
             " Its branch is checked out, and `git diff origin/{}...HEAD` shows what it changes.",
@@ -53,7 +68,7 @@ pub(crate) fn assignment(thread: &Thread, requester: &str, dialect: Dialect) -> 
         _ => String::new(),
     };
     paragraphs([
-        opening(thread, dialect),
+        opening(thread, author, dialect),
         format!(
             "[Stratavore] {requester} asks you to work on this, in the repository that is checked out here.{place} Quoted text comes from \
              the forge, and your last message of each turn is posted there as Markdown. If you need to know more, ask in that message."
@@ -74,7 +89,7 @@ pub(crate) fn remarks(remarks: Vec<String>) -> String {
     )
 }
 
-fn line_comment(comment: &LineComment) -> String {
+fn line_comment(comment: &LineComment, author: Author) -> String {
     let LineComment { place, review_thread, .. } = comment;
     let is_reply = comment.id != *review_thread;
     let marks = [
@@ -100,7 +115,7 @@ fn line_comment(comment: &LineComment) -> String {
     format!(
         "{}\n{}\n(thread {review_thread}{marks}){}",
         line(&place.to_string()),
-        shown(&comment.body),
+        shown(&comment.body, author),
         code.unwrap_or_default()
     )
 }
@@ -111,7 +126,7 @@ pub(crate) fn internal_notes(thread: &Thread) -> Option<String> {
 }
 
 /// `None` for an event that says nothing.
-pub(crate) fn event(event: &Event) -> Option<String> {
+pub(crate) fn event(event: &Event, author: Author) -> Option<String> {
     let (verb, body) = match &event.kind {
         EventKind::Comment(body) => ("comments", body),
         EventKind::Review { state: ReviewState::ChangesRequested, body, .. } => {
@@ -121,7 +136,8 @@ pub(crate) fn event(event: &Event) -> Option<String> {
         EventKind::Review { body, .. } => ("comments in a review", body),
         _ => return None,
     };
-    let text = paragraphs([shown(body)].into_iter().chain(event.line_comments().iter().map(line_comment)));
+    let on_lines = event.line_comments().iter().map(|comment| line_comment(comment, author));
+    let text = paragraphs([shown(body, author)].into_iter().chain(on_lines));
     if text.is_empty() && matches!(event.kind, EventKind::Review { state: ReviewState::ChangesRequested, .. })
     {
         return Some(format!("[Stratavore] {} requests changes, with no further words.", event.by.login));

@@ -58,7 +58,7 @@ pub(crate) const ISSUE_CLOSED: &str = "the issue was closed, so nothing is publi
 pub(crate) const ISSUE_GONE: &str = "the issue was deleted or transferred, so nothing is published";
 pub(crate) const LOST_BEFORE_START: &str =
     "the cluster was restored before the session began; please ask again";
-pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request; please read it, and ask again";
+pub(crate) const EDITED: &str = "nothing was started, because the text may have been edited after the request, or just before it; please read it, and ask again";
 pub(crate) const CONFIDENTIAL: &str = "the agent cannot work on a confidential issue, because more people would see its \
     branch and pull request; ask in a private fork, or ask again once it is not confidential";
 pub(crate) const INTERNAL_NOTE: &str = "the agent cannot read an internal note, because more people would see its answer; ask in a regular comment";
@@ -78,7 +78,9 @@ pub(crate) const TOO_LONG: &str = "The last message is longer than 96 KiB. The a
 pub(crate) const CUT_FOR_MODEL: &str =
     "\n\n[Stratavore] The rest of this message was too long, and is missing.";
 pub(crate) const GO_ON: &str = "Go on where you have stopped, and finish the work.";
-pub(crate) const LOSES_REST: &str = "This text has an unclosed HTML tag or comment, so the agent did not receive the rest of it. Please send that part again, with the tag in backticks.";
+pub(crate) const HIDDEN_TEXT: &str = "The agent did not receive the parts of this text that the page hides, such as collapsed blocks, \
+    HTML comments and descriptions of images. To include one, a user with write access can read it, copy it into a comment, and mention \
+    the bot there.";
 pub(crate) const NOT_BEGUN: &str = "CI has failed on an earlier commit, and has not begun on this one";
 pub(crate) const UNSTATED: &str = "The agent did not write a description, so its replies are used instead.";
 pub(crate) const UNDONE: &str = "the pull request no longer changes anything, and can be closed";

@@ -82,6 +82,18 @@ fn talk_between_people_wakes_nobody_and_comes_once_with_the_next_request() {
 }
 
 #[test]
+fn g4_hidden_text_of_a_writer_arrives_and_that_of_a_reader_is_reported() {
+    for (author, is_sent) in [("writer", true), ("reader", false)] {
+        let mut scene = Scene::new();
+        scene.thread.author.login = author.into();
+        scene.thread.body = "It fails.\n\n<details><summary>Log</summary>\n\nquince\n\n</details>".into();
+        let message = told(&scene.act("writer", EventKind::Labelled("stratavore".into())));
+        assert!(message.contains("It fails.") && message.contains("quince") == is_sent, "{message}");
+        assert_eq!(scene.comments.concat().contains("copy it into a comment"), !is_sent);
+    }
+}
+
+#[test]
 fn a_stop_or_a_removed_label_publishes_nothing_until_a_retry() {
     for stop in [comment("@bot stop"), EventKind::Unlabelled("stratavore".into())] {
         let mut scene = Scene::labelled();

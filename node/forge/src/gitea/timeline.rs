@@ -9,9 +9,6 @@ use crate::http::Answer;
 use crate::wire::{self, Change, Issue, Label, Stamp, User, non_empty, null_as_empty};
 use crate::{Event, EventKind, LineComment, Place, Result, ReviewState, Side, Time};
 
-/// Gitea reads its clock once for an event, and again for the issue's time of change.
-const STAMP_DELAY: Time = 1;
-
 #[derive(Deserialize)]
 struct Entry {
     id: u64,
@@ -177,19 +174,18 @@ pub(super) async fn closing_pull_requests(api: &Api, issue: u64) -> Result<Vec<u
 /// In the API, an edit of the body shows only in the issue's time of change, which any later event overwrites.
 pub(super) async fn may_be_edited_after(api: &Api, number: u64, time: Time) -> Result<bool> {
     let changed_at = api.get::<Change>(&format!("/issues/{number}")).await?.updated_at.0;
-    if changed_at <= time {
-        return Ok(false);
-    }
+    let since = time - crate::EDIT_MARGIN;
     if entries(api, number)
         .await?
         .iter()
-        .any(|entry| entry.kind == "change_title" && entry.created_at.0 > time)
+        .any(|entry| entry.kind == "change_title" && entry.created_at.0 >= since)
     {
         return Ok(true);
     }
     Ok(match body_versions(api, number).await? {
-        Some(versions) => versions.iter().any(|at| *at > time),
-        None => changed_at - STAMP_DELAY > time,
+        Some(versions) => versions.iter().any(|at| *at >= since),
+        // The request itself has set the time of change, so a margin would refuse every request.
+        None => changed_at > time,
     })
 }
 

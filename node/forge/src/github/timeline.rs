@@ -162,8 +162,9 @@ async fn reviews(api: &Api, number: u64) -> Result<Vec<Event>> {
 
 pub(super) async fn may_be_edited_after(api: &Api, number: u64, time: Time) -> Result<bool> {
     let events = api.list::<IssueEvent>(&format!("/issues/{number}/events")).await?;
-    let is_renamed = events.iter().any(|event| event.event == "renamed" && event.created_at.0 > time);
-    Ok(is_renamed || super::graphql::last_edit(api, number).await? > Some(time))
+    let since = time - crate::EDIT_MARGIN;
+    let is_renamed = events.iter().any(|event| event.event == "renamed" && event.created_at.0 >= since);
+    Ok(is_renamed || super::graphql::last_edit(api, number).await? >= Some(since))
 }
 
 pub(super) async fn closing_pull_requests(api: &Api, issue: u64) -> Result<Vec<u64>> {

@@ -65,8 +65,10 @@ pub(super) fn notes(discussions: &[Discussion]) -> impl Iterator<Item = &Note> {
 }
 
 pub(super) async fn may_be_edited_after(api: &Api, id: ThreadId, time: Time) -> Result<bool> {
+    let since = time - crate::EDIT_MARGIN;
     let is_edit = |note: &Note| note.system && EDITS.iter().any(|words| note.body.starts_with(words));
-    Ok(notes(&discussions(api, id).await?).any(|note| is_edit(note) && note.created_at.0.as_second() > time))
+    Ok(notes(&discussions(api, id).await?)
+        .any(|note| is_edit(note) && note.created_at.0.as_second() >= since))
 }
 
 pub(super) async fn read(api: &Api, id: ThreadId) -> Result<Thread> {

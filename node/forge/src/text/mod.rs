@@ -1,5 +1,6 @@
 //! Filters for the text that comes from a forge, and for the text that goes to one. All take linear time.
 
+mod admitted;
 mod harmless;
 mod inert;
 mod page;
@@ -8,11 +9,12 @@ mod references;
 use std::iter::Peekable;
 use std::str::Chars;
 
+pub use admitted::{Admitted, admitted};
 pub use harmless::{harmless, harmless_title, skips_ci};
 pub use inert::{inert, inert_line};
 pub use references::{Dialect, references, without_closing_line};
 
-/// What a person sees on the page, as Markdown. Where forges differ in what they hide, it is left out.
+/// What a person sees on the page once all blocks are expanded, as Markdown. Where forges differ in what they hide, it is left out.
 pub fn visible(markdown: &str) -> String {
     page::read(markdown).markdown.trim_end().to_owned()
 }

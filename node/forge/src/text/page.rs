@@ -30,8 +30,32 @@ const LANGUAGE_BYTES: usize = 16;
 /// The one character for which there is no entity.
 const END: char = '\0';
 
+/// The attributes that are no text for a reader, as long as their value is one word.
+const LAYOUT_ATTRIBUTES: &str = "align alt height open src width";
+
+/// How a `<details>` block without `open` is read.
+#[derive(Default, PartialEq)]
+pub(super) enum Collapsed {
+    #[default]
+    Expanded,
+    Closed,
+}
+
+/// The place in the outermost closed block. Only a summary at its very beginning is shown.
+#[derive(Default, PartialEq)]
+enum Summary {
+    #[default]
+    Absent,
+    Due,
+    Open,
+}
+
 #[derive(Default)]
 pub(super) struct Page {
+    collapsed: Collapsed,
+    summary: Summary,
+    /// The words of the source that only lay the page out, such as the names of tags.
+    pub(super) markup: String,
     pub(super) markdown: String,
     /// The words outside code and quotes. Invisible characters remain, because they break a mention.
     pub(super) prose: String,
@@ -51,6 +75,8 @@ pub(super) struct Page {
     html_quotes: usize,
     /// The open HTML elements, from the outermost hidden one on.
     hidden: Vec<String>,
+    /// How many of them began before the present table cell, in which a browser ignores their end tags.
+    hidden_before_cell: usize,
     /// A tag or comment was left open, and may swallow all that follows.
     is_cut_off: bool,
     columns: usize,
@@ -59,9 +85,16 @@ pub(super) struct Page {
 }
 
 pub(super) fn read(markdown: &str) -> Page {
+    read_with(markdown, Collapsed::Expanded)
+}
+
+pub(super) fn read_with(markdown: &str, collapsed: Collapsed) -> Page {
     let markdown = markdown.replace("\r\n", "\n").replace('\r', "\n");
-    let mut page =
-        Page { has_template: markdown.to_ascii_lowercase().contains("</template"), ..Page::default() };
+    let mut page = Page {
+        has_template: markdown.to_ascii_lowercase().contains("</template"),
+        collapsed,
+        ..Page::default()
+    };
     let mut events =
         Parser::new_ext(&markdown, Options::ENABLE_TABLES | Options::ENABLE_FOOTNOTES).into_offset_iter();
     let mut text_end = 0;
@@ -79,7 +112,7 @@ pub(super) fn read(markdown: &str) -> Page {
             }
             Event::Start(Tag::CodeBlock(kind)) => page.code_block(&kind, &plain(&content())),
             Event::Start(Tag::Image { dest_url, .. }) => {
-                content();
+                page.note_name(&content());
                 page.image(&dest_url);
             }
             Event::Start(Tag::FootnoteDefinition(label)) => {
@@ -111,11 +144,7 @@ pub(super) fn read(markdown: &str) -> Page {
                 page.write(&format!("{ticks}{pad}{}{pad}{ticks}", plain(&code)));
             }
             Event::InlineHtml(html) => page.html(&html),
-            Event::FootnoteReference(label) if page.hidden.is_empty() => {
-                let next = page.footnotes.len() + 1;
-                let number = *page.footnotes.entry(label.to_lowercase()).or_insert(next);
-                page.write(&format!("[^{number}]"));
-            }
+            Event::FootnoteReference(label) if page.hidden.is_empty() => page.footnote_reference(&label),
             Event::SoftBreak | Event::HardBreak => page.end_line(1),
             Event::Rule => {
                 page.end_line(2);
@@ -147,6 +176,25 @@ impl Page {
     /// Whether a tag or comment that was left open has hidden all that follows it.
     pub(super) const fn loses_rest(&self) -> bool {
         self.is_cut_off || !self.hidden.is_empty()
+    }
+
+    /// Notes a single word that names something, such as a tag, a footnote or an image.
+    fn note_name(&mut self, name: &str) {
+        if !name.contains(char::is_whitespace) {
+            self.markup.extend([" ", name]);
+        }
+    }
+
+    /// A label appears where it is used, and where it is defined.
+    fn note_label(&mut self, label: &str) {
+        self.markup.extend([" ", label, " ", label]);
+    }
+
+    fn footnote_reference(&mut self, label: &str) {
+        self.note_label(label);
+        let next = self.footnotes.len() + 1;
+        let number = *self.footnotes.entry(label.to_lowercase()).or_insert(next);
+        self.write(&format!("[^{number}]"));
     }
 
     fn link(&mut self, url: &str, is_image: bool) {
@@ -191,6 +239,7 @@ impl Page {
     }
 
     fn begin_container(&mut self, marker: &str, margin: &str) {
+        self.forgo_summary();
         self.end_line(1);
         self.write(marker);
         self.margins.push(margin.to_owned());
@@ -199,6 +248,7 @@ impl Page {
 
     fn start(&mut self, tag: &Tag<'_>, source: &str) {
         let mut closing = String::new();
+        self.forgo_summary();
         match tag {
             Tag::Heading { level, .. } => {
                 self.end_line(2);
@@ -221,6 +271,7 @@ impl Page {
             Tag::TableHead => closing = format!("|\n{}|\n", "|---".repeat(self.columns)),
             Tag::TableRow => closing.push_str("|\n"),
             Tag::TableCell => {
+                self.hidden_before_cell = self.hidden.len();
                 self.write("| ");
                 closing.push(' ');
             }
@@ -230,7 +281,8 @@ impl Page {
                 self.write(&closing);
             }
             Tag::Link { link_type: LinkType::Autolink | LinkType::Email, .. } => {}
-            Tag::Link { dest_url, .. } => {
+            Tag::Link { dest_url, id, .. } => {
+                self.note_label(id);
                 self.write("[");
                 closing = format!("]({})", address(dest_url));
             }
@@ -259,6 +311,7 @@ impl Page {
                 self.quotes -= 1;
                 self.end_line(2);
             }
+            TagEnd::TableCell => self.hidden_before_cell = 0,
             TagEnd::Paragraph | TagEnd::Heading(_) | TagEnd::Table => self.end_line(2),
             TagEnd::List(_) if self.margins.last().is_none_or(|margin| margin == "> ") => self.end_line(2),
             _ => {}
@@ -304,8 +357,45 @@ impl Page {
         }
     }
 
+    fn forgo_summary(&mut self) {
+        if self.summary == Summary::Due {
+            self.summary = Summary::Absent;
+        }
+    }
+
+    /// Returns whether the element is a closed block.
+    fn begins_closed_block(&mut self, name: &str, tag: &StartTag<()>) -> bool {
+        let has = |key: &str| tag.attributes.contains_key(key.as_bytes());
+        // Of the blocks that share a name, only one can be open.
+        let is_open = has("open") && !has("name") && self.summary != Summary::Open;
+        let is_closed = name == "details" && self.collapsed == Collapsed::Closed && !is_open;
+        if is_closed && self.hidden.is_empty() && self.summary == Summary::Absent {
+            self.summary = Summary::Due;
+        } else if name == "summary" && self.summary == Summary::Due {
+            self.summary = Summary::Open;
+            self.hidden.clear();
+        } else {
+            self.forgo_summary();
+        }
+        is_closed
+    }
+
+    fn note_markup(&mut self, name: &str, tag: &StartTag<()>) {
+        if is_markup(name) {
+            self.note_name(name);
+        }
+        for (key, value) in &tag.attributes {
+            let key = String::from_utf8_lossy(key);
+            if is_among(LAYOUT_ATTRIBUTES, &key) {
+                self.note_name(&key);
+                self.note_name(&String::from_utf8_lossy(value));
+            }
+        }
+    }
+
     fn start_element(&mut self, tag: &StartTag<()>) {
         let name = String::from_utf8_lossy(&tag.name);
+        self.note_markup(&name, tag);
         let hides = tag.attributes.iter().any(|(key, value)| {
             let value = String::from_utf8_lossy(value).to_ascii_lowercase();
             match key.as_slice() {
@@ -317,6 +407,8 @@ impl Page {
                 _ => false,
             }
         });
+        // A block that is hidden as a whole shows no summary.
+        let hides = self.begins_closed_block(if hides { "" } else { &name }, tag) || hides;
         let attribute =
             |key: &str| tag.attributes.get(key.as_bytes()).map(|value| String::from_utf8_lossy(value));
         let is_tiny = ["width", "height"]
@@ -339,7 +431,7 @@ impl Page {
             self.hidden.push(name.into_owned());
         } else {
             // The page does not show its name, so that could be a hidden instruction.
-            if ![FORMATTING, QUOTING, BREAKING, WITHOUT_END].iter().any(|names| is_among(names, &name)) {
+            if !is_markup(&name) {
                 self.write("(hidden tag)");
             }
             self.html_quotes += usize::from(is_among(QUOTING, &name));
@@ -348,12 +440,26 @@ impl Page {
     }
 
     fn end_element(&mut self, name: &str) {
+        if is_markup(name) {
+            self.note_name(name);
+        }
+        self.forgo_summary();
+        if name == "summary" && self.summary == Summary::Open {
+            self.summary = Summary::Absent;
+            self.hidden.insert(0, "details".into());
+            self.end_line(1);
+        } else if name == "details" && self.hidden.len() > 1 && self.hidden[self.hidden.len() - 2] == name {
+            // A paragraph needs no end tag.
+            self.hidden.pop_if(|open| open == "p");
+        }
         if self.hidden.is_empty() {
             self.html_quotes = self.html_quotes.saturating_sub(usize::from(is_among(QUOTING, name)));
             self.separate(name);
         }
         // A browser ignores many an end tag that is out of order.
-        self.hidden.pop_if(|open| open == name);
+        if self.hidden.len() > self.hidden_before_cell {
+            self.hidden.pop_if(|open| open == name);
+        }
     }
 
     fn separate(&mut self, element: &str) {
@@ -364,6 +470,10 @@ impl Page {
         }
         self.hear(" ");
     }
+}
+
+fn is_markup(name: &str) -> bool {
+    [FORMATTING, QUOTING, BREAKING, WITHOUT_END].iter().any(|names| is_among(names, name))
 }
 
 fn is_among(names: &str, name: &str) -> bool {
