@@ -32,6 +32,7 @@ pub mod threads;
 pub mod tilde;
 pub mod timer;
 mod tree;
+pub mod user_file;
 pub mod write;
 mod yaml;
 pub mod yaml_lint;

@@ -10,6 +10,8 @@ use serde_saphyr::{Location, Options, Spanned};
 /// Line and column, both from 1.
 pub(crate) type Place = (u64, u64);
 
+pub(crate) const ODD_SPACE: &str = "this line has a no-break or wide space; retype its spaces";
+
 /// A key that has no keys below it.
 pub(crate) struct Leaf {
     /// The key's path, such as `daemon.grpc_port`.
@@ -69,15 +71,26 @@ pub(crate) fn explain(error: &serde_saphyr::Error, text: &str) -> (Place, String
         return ((number, 1), "this line is the fence of a Markdown code block; remove it".into());
     }
     // Text copied from a web page may contain a non-ASCII space, which the parser notices only a line later.
-    let has_odd_space =
-        |line: &str| line.chars().take_while(|c| *c != '#').any(|c| c.is_whitespace() && !c.is_ascii());
+    let has_odd_space = |line: &str| line.chars().take_while(|c| *c != '#').any(is_odd_space);
     if let Some((number, _)) =
         (1..=line).zip(text.lines()).find(|(at, text)| at + 1 >= line && has_odd_space(text))
     {
-        return ((number, 1), "this line has a no-break or wide space; retype its spaces".into());
+        return ((number, 1), ODD_SPACE.into());
     }
-    let message = error.render_with_formatter(&serde_saphyr::UserMessageFormatter);
+    let message = match error {
+        serde_saphyr::Error::MultipleDocuments { .. } => {
+            "the file has more than one document; remove the line `---`".into()
+        }
+        serde_saphyr::Error::InvalidScalar { ty: "floating point", .. } => {
+            "a number such as 3 or 0.25 is expected, without quotes or a unit".into()
+        }
+        _ => error.render_with_formatter(&serde_saphyr::UserMessageFormatter),
+    };
     ((line, column), message.replace(&format!(" at line {line}, column {column}"), ""))
+}
+
+pub(crate) fn is_odd_space(c: char) -> bool {
+    c.is_whitespace() && !c.is_ascii()
 }
 
 const fn is_scalar(value: &Value) -> bool {

@@ -35,10 +35,6 @@ enum Misreading {
     JoinedLines,
     #[error("YAML turns a backslash between double quotes into a control character; use single quotes")]
     Escape,
-    #[error(
-        "YAML reads `{0:.40}` as a number or a boolean, and passes it on in another spelling; put it in quotes"
-    )]
-    Respelled(String),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -225,7 +221,6 @@ impl<'a> Linter<'a> {
             }
             Usage::Shell if is_split && value.contains(' ') => return Some(Misreading::Comma(value.into())),
             Usage::Argument if is_split => return Some(Misreading::Comma(value.into())),
-            Usage::Argument if is_respelled(value) => return Some(Misreading::Respelled(value.into())),
             Usage::Prompt => comment,
             // Outside of quotes, a shell would drop the comment too.
             Usage::Shell => comment.filter(|_| ends_within_quotes(value)),
@@ -248,13 +243,6 @@ fn leading_comment(text: &str) -> Option<&str> {
 /// Like `#12` or `#fff`. A comment that is meant as one has a space there.
 fn is_one_with_its_word(comment: &str) -> bool {
     comment[1..].starts_with(char::is_alphanumeric)
-}
-
-fn is_respelled(value: &str) -> bool {
-    ["True", "TRUE", "False", "FALSE"].contains(&value)
-        || [("0x", 16), ("0o", 8), ("0b", 2), ("+", 10)].into_iter().any(|(prefix, radix)| {
-            value.strip_prefix(prefix).is_some_and(|digits| u64::from_str_radix(digits, radix).is_ok())
-        })
 }
 
 fn ends_within_quotes(command: &str) -> bool {

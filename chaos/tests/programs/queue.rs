@@ -4,6 +4,7 @@ use std::fs;
 
 use stratavore_chaos::eventually::{SOON, eventually_true};
 use stratavore_chaos::farm::{LocalFarm, Plan, text};
+use stratavore_chaos::sessions::SessionFarm;
 
 fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -51,10 +52,69 @@ fn a_higher_priority_goes_first_and_a_batch_waits_until_all_of_it_fits() {
 }
 
 #[test]
+fn the_project_file_task_files_and_price_lists_take_the_same_spellings_and_name_the_same_mistakes() {
+    type Saving = fn(&str) -> Vec<u8>;
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.repository();
+    farm.cli(&words("new web -- claude")).ok();
+    let try_file = |name: &str, line: &str, content: Vec<u8>| {
+        let file = farm.work().join(name);
+        fs::write(&file, content).unwrap();
+        let ran = farm.cli(&words(line));
+        fs::remove_file(file).unwrap();
+        ran
+    };
+    let (project, launch) = (".stratavore.yaml", "launch web --from . --dry-run -- true");
+    let (tasks, launch_tasks) = ("tasks.yaml", "launch web -f tasks.yaml --dry-run");
+    let (prices, set_prices) = ("prices.yaml", "prices set --add prices.yaml");
+    // The second line of each is indented, and has the word `own`.
+    let files = [
+        (project, launch, "project:\n  description: own\n"),
+        (tasks, launch_tasks, "- command: [claude]\n  task: own\n  max-cost: 2.5\n"),
+        (
+            prices,
+            set_prices,
+            "models:\n  own: {input: 2.5, output: 5, context_window: 200k}\ndate: 2027-06-01\n",
+        ),
+    ];
+    let savings: [(Saving, Option<&str>); 11] = [
+        (|text| text.into(), None),
+        (|text| format!("\u{feff}{}", text.replace('\n', "\r\n")).into(), None),
+        (|text| format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect(), None),
+        (|text| format!("# copied\n---\n{text}\n\n").into(), None),
+        (|text| format!("```yaml\n{text}```\n").into(), Some("line 1: this line is the fence")),
+        (|text| text.replace("\n  ", "\n\t").into(), Some("line 2: this line is indented with a tab")),
+        (|text| text.replace("\n  ", "\n\u{a0}\u{a0}").into(), Some("line 2: this line has a no-break")),
+        (|text| text.replace("own", "“own”").into(), Some("line 2: this line has curly quotes")),
+        (|text| format!("{text}---\n{text}").into(), Some("more than one document")),
+        (|text| [b"# caf\xe9\n".as_slice(), text.as_bytes()].concat(), Some("line 1 is not utf-8")),
+        (|text| format!("{text}{}", "# more\n".repeat(200_000)).into(), Some("it is larger than")),
+    ];
+    for (name, line, text) in files {
+        for (save, mistake) in savings {
+            let ran = try_file(name, line, save(text));
+            match mistake {
+                None => ran.ok(),
+                Some(mistake) => ran.refused(2, &[mistake]),
+            };
+        }
+    }
+    for empty in ["", "# later\n", "---\n"] {
+        try_file(project, launch, empty.into()).ok();
+        try_file(tasks, launch_tasks, empty.into()).refused(2, &["names no task"]);
+        try_file(prices, set_prices, empty.into()).refused(2, &["names no model"]);
+    }
+    let misspelled = "workspace:\n  services:\n    postgres:\n      databse: shop\n";
+    try_file(project, launch, misspelled.into()).refused(2, &["line 4", "databse"]);
+    let without_unit = "preview: {command: a, port: 80, idle: 30}";
+    try_file(project, launch, without_unit.into()).ok().says(&["preview.idle cannot be", "with its unit"]);
+}
+
+#[test]
 fn a_launch_file_is_validated_before_anything_starts_and_can_be_retried() {
     let farm = LocalFarm::start();
     farm.project("web");
-    let good = "\u{feff}- name: 007\r\n  task: -n $HOME; é\r\n  Max_Runtime: 1h\r\n\r\n-\r\n- {name: b, task: 'two', env: {WHO: no}, no-tty: Yes, together: true}\r\n";
+    let good = "\u{feff}- name: 007\r\n  task: -n $HOME; é\r\n  Max_Runtime: 1h\r\n\r\n-\r\n- {name: b, task: 'two', env: {WHO: 3.10}, no-tty: Yes, together: true}\r\n";
     let id = uuid::Uuid::now_v7();
     let launch = |more: &str| {
         fs::write(farm.work().join("jobs.yaml"), [good, more].concat()).unwrap();
@@ -64,7 +124,7 @@ fn a_launch_file_is_validated_before_anything_starts_and_can_be_retried() {
     for (entry, cause) in [
         ("- nmae: c", "nmae is not a key"),
         ("- memory: much", "512m"),
-        ("- env: {V: 3.10}", "quotes"),
+        ("- env: {V: ~}", "quotes"),
         ("- project: wbe", "no project wbe"),
     ] {
         launch(entry).refused(2, &["entry 3", cause]);
@@ -75,7 +135,7 @@ fn a_launch_file_is_validated_before_anything_starts_and_can_be_retried() {
     assert_eq!(farm.runners().len(), 3);
     assert_eq!(
         ["007", "b"].map(|name| farm.cli(&["logs", "-f", name]).ok().stdout),
-        ["all -n $HOME; é\n", "no two\n"]
+        ["all -n $HOME; é\n", "3.10 two\n"]
     );
 }
 

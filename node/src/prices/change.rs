@@ -22,7 +22,7 @@ pub(crate) enum Change {
 impl Change {
     /// Returns the text to store in place of `stored`, and the list that results.
     pub(crate) fn apply(self, stored: Option<&str>, text: &str) -> Result<(String, PriceList), Rejected> {
-        let given = PriceFile::read(text)?;
+        let given = PriceFile::read_given(text)?;
         if given.models.is_empty() {
             return Err(Unusable::Empty.into());
         }

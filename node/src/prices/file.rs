@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, Unexpected};
+use serde::{Deserialize, Deserializer, Serialize};
 use stratavore_model::Rejected;
 use stratavore_proto::v1::{Price, PriceList, Surcharges};
+use stratavore_settings::amount;
+use stratavore_settings::user_file::{self, Mistake};
 
 use super::Prices;
 
@@ -18,8 +21,10 @@ pub(super) type Records = BTreeMap<String, Record>;
 /// Why a price list cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unusable {
-    #[error("it has more than {0} bytes")]
-    TooLarge(usize),
+    #[error("it is larger than {} KiB", LIST_BYTES_MAX / 1024)]
+    TooLarge,
+    #[error(transparent)]
+    Mistake(#[from] Mistake),
     #[error("{0}")]
     Syntax(String),
     #[error("it names no model")]
@@ -101,7 +106,7 @@ pub(super) struct Record {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) long: Option<LongPrompt>,
     /// In tokens.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "optional_tokens", skip_serializing_if = "Option::is_none")]
     pub(super) context_window: Option<u64>,
 }
 
@@ -109,9 +114,24 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LongPrompt {
+    #[serde(deserialize_with = "tokens")]
     above: u64,
     input: f64,
     output: f64,
+}
+
+/// Reads `200000` or `200k`.
+fn tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    parse_tokens(&String::deserialize(deserializer)?)
+}
+
+fn optional_tokens<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Option::<String>::deserialize(deserializer)?.as_deref().map(parse_tokens).transpose()
+}
+
+fn parse_tokens<E: Error>(text: &str) -> Result<u64, E> {
+    amount::parse_scaled(&text.replace('_', ""), 0)
+        .ok_or_else(|| E::invalid_value(Unexpected::Other(text), &"tokens, such as 200000 or 200k"))
 }
 
 impl Record {
@@ -190,16 +210,25 @@ impl Record {
     }
 }
 
+fn check_size(text: &str) -> Result<(), Unusable> {
+    (text.len() <= LIST_BYTES_MAX).then_some(()).ok_or(Unusable::TooLarge)
+}
+
 fn parse_date(text: &str) -> Result<jiff::civil::Date, Unusable> {
     text.parse().map_err(|_| Unusable::Date(text.into()))
 }
 
 impl PriceFile {
+    /// Reads the list that a person sends.
+    pub(super) fn read_given(text: &str) -> Result<Self, Unusable> {
+        check_size(text)?;
+        user_file::read(text)?.ok_or(Unusable::Empty)
+    }
+
+    /// Reads the stored list or the built-in one.
     pub(super) fn read(text: &str) -> Result<Self, Unusable> {
-        if text.len() > LIST_BYTES_MAX {
-            return Err(Unusable::TooLarge(LIST_BYTES_MAX));
-        }
-        serde_saphyr::from_str(text).map_err(|error| Unusable::Syntax(error.to_string()))
+        check_size(text)?;
+        user_file::read_stored(text)?.ok_or(Unusable::Empty)
     }
 
     /// The built-in and the imported records. Where both have a model, the newer list wins.

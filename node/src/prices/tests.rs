@@ -91,6 +91,10 @@ fn a_wrong_list_is_refused_with_its_cause() {
         (Add, "a: {input: 1}", "needs both"),
         (Add, "a: {}", "needs both"),
         (Add, "a: {context_window: 0}", "context window"),
+        (Add, "a: {context_window: lots}", "such as 200000 or 200k"),
+        (Add, "a: {context_window: 200.000}", "such as 200000 or 200k"),
+        (Add, "a: {input: $3, output: 15}", "line 2: a number such as"),
+        (Add, "“a”: {input: 3, output: 15}", "line 2: this line has curly quotes"),
         (Add, "a: {same_as: nothing}", "refers to"),
         (Add, "a: {same_as: gpt-4o}, b: {same_as: a}", "refers to"),
         (Import, "", "no model"),
@@ -99,5 +103,15 @@ fn a_wrong_list_is_refused_with_its_cause() {
     ] {
         let refusal = after(&[(change, models)]).unwrap_err();
         assert!(refusal.message.contains(cause), "{models}: {refusal:?}");
+    }
+}
+
+#[test]
+fn tokens_are_written_as_in_the_project_file() {
+    for written in ["200000", "200k", "'200K'", "0.2M", "200_000"] {
+        let long = format!("{{above: {written}, input: 2, output: 2}}");
+        let record = format!("a: {{input: 1, output: 1, context_window: {written}, long: {long}}}");
+        let (_, list) = after(&[(Add, &record)]).unwrap();
+        assert_eq!([list.context_windows["a"], list.surcharges["a"].long_above], [200_000; 2], "{written}");
     }
 }

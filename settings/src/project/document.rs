@@ -1,10 +1,11 @@
-//! The one reader of the project file's YAML. All sections share its rules for the spelling of keys and for line numbers.
+//! The keys of the project file. All sections share these rules for the spelling of keys and for line numbers.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::yaml::{self, Leaf};
+use crate::user_file;
+use crate::yaml::Leaf;
 
 /// Letter case does not matter in a key, and `-` is the same as `_`.
 pub(super) fn normalize(key: &str) -> String {
@@ -13,9 +14,8 @@ pub(super) fn normalize(key: &str) -> String {
 
 /// All keys of the file, with normalized paths.
 pub(super) fn leaves(text: &str) -> Result<Vec<Leaf>, String> {
-    let mut leaves = yaml::leaves(text).map_err(|((line, _), why)| {
-        format!("line {line}: {}", why.replace("log: {level: info}", "quotas: {max_runners: 3}"))
-    })?;
+    let mut leaves = user_file::read_leaves(text)
+        .map_err(|mistake| mistake.to_string().replace("log: {level: info}", "quotas: {max_runners: 3}"))?;
     leaves.iter_mut().for_each(|leaf| leaf.path = normalize(&leaf.path));
     Ok(leaves)
 }
@@ -62,7 +62,9 @@ impl Leaf {
         let parse = |text: String| {
             let time =
                 humantime::parse_duration(&text.trim().to_lowercase()).ok().filter(|time| !time.is_zero());
-            time.ok_or_else(|| format!("the timeout {text:?} is not a time such as 90s or 20m"))
+            time.ok_or_else(|| {
+                format!("{} cannot be {text:?}; write a time with its unit, such as 90s or 20m", self.path)
+            })
         };
         self.text()?.map(parse).transpose()
     }

@@ -211,6 +211,16 @@ impl ProjectFile {
     }
 }
 
+/// Reads the sections `workspace` and `checks` of the file in `tree` as a host will, which would notice a mistake only once the session
+/// has begun.
+///
+/// # Errors
+/// As for [`ProjectFile::read`].
+pub fn read_host_sections(tree: &Path) -> Result<(Settings, CheckSettings), String> {
+    let workspace = Settings::read(tree).map_err(|error| error.why)?;
+    Ok((workspace, CheckSettings::parse(&std::fs::read(tree.join(NAME)).unwrap_or_default())?))
+}
+
 /// Where YAML changes a command of the file.
 #[must_use]
 pub fn lint(text: &str) -> Vec<Finding> {

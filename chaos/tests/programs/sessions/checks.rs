@@ -140,8 +140,7 @@ fn a_plain_command_is_checked_once_and_bad_checks_never_pass() {
         assert_eq!(farm.cli(&[&["launch", "web"], refused].concat()).code, Some(2), "{refused:?}");
     }
     farm.laptop("echo 'checks: {comands: make}' >.stratavore.yaml");
-    let invalid = ends(&farm, &task(&farm, &[], &["run: rm .stratavore.yaml"]), (10, "failed", 0));
-    assert!(text(&invalid, "detail").contains("checks has no key comands"), "{invalid}");
+    farm.cli(&["launch", "web", "--from", ".", "--", "true"]).refused(2, &["checks has no key comands"]);
 }
 
 #[test]

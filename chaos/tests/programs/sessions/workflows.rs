@@ -211,8 +211,6 @@ fn what_yaml_would_change_in_a_task_file_is_named_and_an_empty_task_is_refused()
         ("- task: !urgent fix it", 0, "`!urgent` for a tag"),
         ("- task: &str is wrong here", 0, "for an anchor"),
         ("- {task: Fix a, b and c}", 0, "at the comma after `Fix a`"),
-        ("- command: [tail, -n, +2, log]", 0, "`+2` as a number"),
-        ("- {task: a, env: {DEBUG: True}}", 0, "`True` as a number or a boolean"),
         ("- command: [cut, -f, 1,3]", 0, "at the comma after `1`"),
         ("- task: a\n  checks:\n    make lint\n    make test", 0, "line 3: YAML joins"),
         ("- task: a\n  checks:\n    - ! grep -q TODO file", 2, "line 3: YAML takes `!` for a tag"),

@@ -109,7 +109,7 @@ pub(super) async fn run(app: &App, user_args: &LaunchArgs, path: &Path) -> Resul
 
 fn read_entries(path: &Path) -> std::result::Result<Vec<Entry>, String> {
     let path = if path == "-" { Path::new("/dev/stdin") } else { path };
-    let text = file::read(path).map_err(|error| error.to_string())?.ok_or("the file is larger than 1 MiB")?;
+    let text = file::read(path).map_err(|error| error.to_string())?.ok_or("it is larger than 1 MiB")?;
     let findings = task_file::lint(&text);
     if let Some(error) = findings.iter().find(|finding| finding.is_error()) {
         return Err(error.to_string());
@@ -150,7 +150,9 @@ fn merge_entry(
         match (key.as_str(), option) {
             ("project", _) => project = option_values.concat(),
             ("task", _) => {
-                task = Some(value.as_str().ok_or("the task must be text; put it in quotes")?.to_owned())
+                task = Some(
+                    value.as_str().ok_or("the task must be text, not a list; put it in quotes")?.to_owned(),
+                )
             }
             ("command", _) if value.is_array() => command = option_values,
             ("command", _) => return Err("the command must be a list, like [make, test]".into()),

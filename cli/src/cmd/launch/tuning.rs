@@ -48,13 +48,15 @@ impl TuningArgs {
     }
 }
 
+pub(crate) fn invalid_project_file(dir: &Path, cause: String) -> Failure {
+    Failure::usage(format!("cannot use {}", dir.join(PROJECT_FILE_NAME).display()))
+        .cause(cause)
+        .advise("correct that file; nothing was launched")
+}
+
 /// Reads the `.stratavore.yaml` in `dir`, and prints its warnings.
 pub(super) fn read_project_file(dir: &Path) -> Result<ProjectFile> {
-    let file = ProjectFile::read(dir).map_err(|cause| {
-        Failure::usage(format!("cannot use {}", dir.join(PROJECT_FILE_NAME).display()))
-            .cause(cause)
-            .advise("correct that file; nothing was launched")
-    })?;
+    let file = ProjectFile::read(dir).map_err(|cause| invalid_project_file(dir, cause))?;
     print_notes_about(
         dir,
         &file.warnings.iter().map(|warning| format!("warning: {warning}")).collect::<Vec<_>>(),

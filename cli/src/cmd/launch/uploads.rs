@@ -7,6 +7,7 @@ use stratavore_adapter::{Kind, Project};
 use stratavore_journal::trees::Trees;
 use stratavore_journal::{Record, names, remote};
 use stratavore_proto::v1::{self, SessionOrigin};
+use stratavore_settings::project::read_host_sections;
 use uuid::Uuid;
 
 use super::tuning;
@@ -87,7 +88,12 @@ pub(crate) fn project_file(
 ) -> Result<Option<v1::ProjectFile>> {
     let local = Project { dir: tree::check_uploadable_directory(dir)?, uploaded: None };
     let is_at_root = is_whole_repository && !local.dir.join(stratavore_settings::project::NAME).exists();
-    match tuning::read_project_file(if is_at_root { local.root() } else { &local.dir }) {
+    let dir = if is_at_root { local.root() } else { &local.dir };
+    let file = tuning::read_project_file(dir).and_then(|file| {
+        read_host_sections(dir).map_err(|cause| tuning::invalid_project_file(dir, cause))?;
+        Ok(file)
+    });
+    match file {
         Err(_) if !god.is_empty() => Ok(None),
         file => Ok(Some(tuning::project_file_to_proto(file?))),
     }

@@ -49,7 +49,7 @@ pub(crate) async fn run(app: &App, args: PricesArgs) -> Result<ExitCode> {
         return Box::pin(import::run(app, args)).await;
     }
     let price_list = if let Some(Action::Set { file, add }) = args.action {
-        let too_large = || std::io::Error::other("it is too large for a price list");
+        let too_large = || std::io::Error::other("it is larger than 1 MiB");
         // `read` returns `None` for a file that is too large.
         let text = stratavore_settings::file::read(&file)
             .and_then(|text| text.ok_or_else(too_large))

@@ -1,25 +1,20 @@
 //! The checks of the repository in which `run` is typed.
 
-use stratavore_checkpoint::CheckSettings;
 use stratavore_proto::v1::Session;
-use stratavore_settings::project::NAME;
+use stratavore_settings::project::{NAME, read_host_sections};
 
 use crate::app::App;
+use crate::cmd::launch::tuning::invalid_project_file;
 use crate::cmd::shared::repository::Repository;
-use crate::errors::{Failure, Result};
+use crate::errors::Result;
 use crate::session::{self, content};
 use crate::{filter, view};
 
 /// A host would notice a mistake in the file only when the task has begun.
 pub(super) fn read(repository: &Repository) -> Result<Vec<String>> {
-    let path = repository.settings_file();
-    let invalid = |why: String| {
-        Failure::usage(format!("cannot use {}", path.display()))
-            .cause(why)
-            .advise("correct that file; nothing was launched")
-    };
-    stratavore_checkpoint::Settings::read(&repository.root).map_err(|error| invalid(error.to_string()))?;
-    Ok(CheckSettings::parse(&std::fs::read(&path).unwrap_or_default()).map_err(invalid)?.commands)
+    let (_, checks) = read_host_sections(&repository.root)
+        .map_err(|cause| invalid_project_file(&repository.root, cause))?;
+    Ok(checks.commands)
 }
 
 /// A session keeps the checks that it began with, so its success says nothing about those that the person has added since.
