@@ -9,6 +9,7 @@ use crate::apply::reply::Rejected;
 use crate::apply::tx::Tx;
 use crate::id::{ProjectName, RunnerName};
 use crate::identity::Actor;
+use crate::migration::OldRule;
 use crate::runner::RunnerSpec;
 use crate::session::{SessionRecord, SessionSpec, Workspace};
 use crate::state::State;
@@ -123,7 +124,7 @@ pub(crate) fn complete(state: &State, spec: &mut RunnerSpec, project: &ProjectNa
         let message = "the session has read text from a forge, so it runs only in a sandbox or container";
         return Err(Rejected::bad_argument("spec.isolation", message, "use --isolation sandbox"));
     }
-    if session.guarded {
+    if session.guarded && state.has_old_rule(OldRule::GuardedLoseSettings) {
         session.home.clear();
     }
     if session.publishing.is_some() {

@@ -127,6 +127,8 @@ pub(crate) enum OldRule {
     GuessedTasks,
     /// A resume can replace a session's request, and only the branch that its own launch names counts for its pull request.
     RequestsAndTargetsAreLost,
+    /// A guarded session loses its person's settings.
+    GuardedLoseSettings,
     /// A session forgets a pull request when it gets another.
     OnlyNewestPull,
     /// A check or an update needs its coding agent and a budget from the start, and no task has check runs.
@@ -213,6 +215,7 @@ impl OldRule {
             Self::SessionsNeedFeatures
             | Self::GuessedTasks
             | Self::RequestsAndTargetsAreLost
+            | Self::GuardedLoseSettings
             | Self::OnlyNewestPull
             | Self::ChecksForgetStops
             | Self::FixedDefaultBranch
