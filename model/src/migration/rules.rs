@@ -143,6 +143,8 @@ pub(crate) enum OldRule {
     EveryRegistry,
     /// The tool calls that a replaced run reports late leave no warning.
     LateCallsAreNotNamed,
+    /// A session's budgets end with its row, even if sessions that it has started remain.
+    BudgetsEndWithParents,
     /// The choice among attempts ignores their warnings and their remaining failures.
     DoubtsAreNotRanked,
     /// A notification that its service refuses is never set aside.
@@ -224,6 +226,7 @@ impl OldRule {
             | Self::ChecksNeedModel
             | Self::RefusalsBlockChannels
             | Self::RestoresForgetTasks
+            | Self::BudgetsEndWithParents
             | Self::LateCallsAreNotNamed
             | Self::DoubtsAreNotRanked => 11,
         };
