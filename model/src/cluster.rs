@@ -121,6 +121,9 @@ pub struct ClusterRecord {
     /// assigned a runner to a host. So a runner that was queued at or before this index might already be running. The cluster
     /// assigns such a runner only after every host has reported its runners (rule P30).
     pub raised_at_index: u64,
+    /// Set by the last recovery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_period: Option<crate::LostPeriod>,
     /// The latest maintenance, even if it is over.
     pub maintenance: Option<Maintenance>,
     /// The CAs that have been replaced, oldest first.

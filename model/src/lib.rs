@@ -55,6 +55,7 @@ pub use event::{EventKind, RecordedEvent, SegmentRecord};
 pub use host::fit::{Misfit, Need, all_misfit_reasons, first_misfit_reason, fits_nowhere};
 pub use host::lease::{has_silence_outlasted, might_run_on_clone};
 pub use host::load::HostLoad;
+pub use host::recovery::LostPeriod;
 pub use host::{HostFacts, HostLease, HostRecord, HostState, KillMechanism, Labels, LeaseBound, Reboot};
 pub use id::{
     ClusterId, Epoch, EventId, HostId, HostName, ID_ALPHABET, IdError, Incarnation, NAME_BYTES_MAX, NodeId,

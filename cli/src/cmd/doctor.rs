@@ -203,6 +203,11 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
         Some(("backup", problem)) => {
             Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
         }
+        Some(("recovery", problem)) => Check::warn(
+            "restore",
+            problem,
+            "start again what `stratavore sessions` lacks, and continue a found task with `stratavore run --continue NAME`",
+        ),
         Some(("restore", problem)) => Check::warn(
             "restore",
             problem,

@@ -73,6 +73,7 @@ impl CommandHandler for InitCluster {
             next_node: NodeId(self.node.0.saturating_add(1)),
             // No log entry has raised the incarnation yet.
             raised_at_index: 0,
+            lost_period: None,
             maintenance: None,
             former_cas: Vec::new(),
             // The CA is *exposed* once a removed node knows its private key. No node has been removed yet.

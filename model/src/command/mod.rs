@@ -86,6 +86,7 @@ mod reserve_node;
 mod reset_budget;
 mod reset_clock;
 mod restart;
+mod restore_budgets;
 mod revoke_bearer;
 mod revoke_keys;
 mod revoke_token;
@@ -388,6 +389,7 @@ commands! {
     set_budget::SetBudget,
     reset_budget::ResetBudget,
     renew_budgets::RenewBudgets,
+    restore_budgets::RestoreBudgets,
     set_prices::SetPrices,
     trim_spending::TrimSpending,
     // Records that the session store, which holds the conversations and files of coding agents, is in use.

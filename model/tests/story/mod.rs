@@ -112,6 +112,7 @@ pub(crate) fn version_11() -> Lab {
     let mut lab = version_10();
     upgrade(&mut lab, 11);
     pulls::second_pull(&mut lab);
+    spending::restored_limit(&mut lab);
     // A second leader can repeat the migration.
     lab.apply_as_system(Command::Migrate(Migrate { version: 11 })).unwrap();
     lab

@@ -1,7 +1,9 @@
 //! The part of the fixed history (see `mod.rs`) in which a session spends a budget, with every command about
 //! spending.
 
-use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
+use stratavore_model::command::{
+    ChargeUsage, RenewBudgets, ResetBudget, RestoreBudgets, SetBudget, SetPrices, TrimSpending,
+};
 use stratavore_model::spending::*;
 use stratavore_model::{Command, Epoch, HostId, Millis};
 
@@ -63,4 +65,27 @@ pub(super) fn life(lab: &mut Lab, host: HostId, session: uuid::Uuid, epoch: Epoc
     lab.apply_as_system(Command::RenewBudgets(RenewBudgets { period, time_zone: "UTC".into(), window }))
         .unwrap();
     lab.apply_as_system(Command::TrimSpending(TrimSpending { charges_kept: 0 })).unwrap();
+}
+
+pub(super) fn restored_limit(lab: &mut Lab) {
+    let runs = lab.state.sessions().filter(|session| !session.deleted);
+    let runs = runs.filter_map(|session| Some((session.id, session.resume_point?.epoch)));
+    let (session, epoch) = runs.max().unwrap();
+    let budget = Budget {
+        scope: format!("session:{session}"),
+        period: Period::Total,
+        unit: Unit::MicroUsd,
+        amount: 7_000_000,
+        action: Action::Park,
+        time_zone: "UTC".into(),
+        window: Window::TOTAL,
+        opened: epoch,
+        spent: 0,
+        granted: 0,
+        wanted: 0,
+        warned: 0,
+        increment: Some(5_000_000),
+    };
+    lab.apply_as_system(Command::RestoreBudgets(RestoreBudgets { session, epoch, budgets: vec![budget] }))
+        .unwrap();
 }

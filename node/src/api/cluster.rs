@@ -119,11 +119,11 @@ impl Api {
         response.nodes.iter_mut().for_each(|node| node.alarms.retain(may_read));
         response.alarms = self.alarms(&local.raft_metrics, has_quorum, &response.nodes);
         response.alarms.extend(self.raft.read(|state| {
-            crate::notify::alarms::visible_to(state, caller.actor(), self.current_time(state))
+            crate::notify::alarms::visible_to(&self.notifier, state, caller.actor(), self.current_time(state))
         }));
         response.alarms.extend(self.raft.read(|state| {
-            crate::sessions::restored::alarm(state, |session| {
-                caller.is_allowed(state, Some(&session.project))
+            self.sessions.recovery_alarms(state, self.current_time(state), |project| {
+                caller.is_allowed(state, Some(project))
             })
         }));
         response.digest = data_encoding::HEXLOWER.encode(&digest);

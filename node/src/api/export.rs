@@ -255,6 +255,7 @@ mod tests {
             version: 3,
             next_node: NodeId(2),
             raised_at_index: 0,
+            lost_period: None,
             maintenance: None,
             former_cas: vec![FormerCa {
                 ca_cert_der: vec![2, 254],

@@ -81,6 +81,7 @@ pub(crate) fn build_spending_terms(state: &State, now: Millis, meter: &Meter) ->
         refusal: meter.refusal.clone(),
         // After such a refusal, the coding agent's call to the model fails if this is true, and waits otherwise.
         stop: meter.stop,
+        signed_budgets: bytes::Bytes::new(),
         waits: waits.filter(|wait| (1..=SHARED_RATE_LIMIT_MS).contains(&wait.until_ms)).collect(),
     }
 }

@@ -176,6 +176,7 @@ mod tests {
             version,
             next_node: NodeId(2),
             raised_at_index: 0,
+            lost_period: None,
             maintenance: None,
             former_cas: vec![],
             ca_exposed_at_index: 0,

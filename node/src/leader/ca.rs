@@ -90,6 +90,7 @@ mod tests {
             version: NEWEST_CLUSTER_VERSION,
             next_node: NodeId(4),
             raised_at_index: 0,
+            lost_period: None,
             maintenance: None,
             former_cas: vec![],
             ca_exposed_at_index,

@@ -106,6 +106,7 @@ mod tests {
                 version: NEWEST_CLUSTER_VERSION,
                 next_node: NodeId(2),
                 raised_at_index,
+                lost_period: None,
                 maintenance: None,
                 former_cas: vec![],
                 ca_exposed_at_index: 0,

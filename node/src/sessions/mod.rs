@@ -15,6 +15,7 @@ mod found;
 mod handover;
 pub(crate) mod images;
 mod late_calls;
+mod lost_period;
 pub(crate) mod mail;
 mod members;
 pub(crate) mod merged;
@@ -29,8 +30,9 @@ pub(crate) mod questions;
 pub(crate) mod repositories;
 mod repository_file;
 mod resend;
-pub(crate) mod restored;
+mod restored;
 mod share;
+mod signed_budgets;
 pub(crate) mod store_only;
 mod stored_index;
 mod sweep;
@@ -89,6 +91,8 @@ pub(crate) struct Sessions {
     /// The gRPC connections to the other nodes.
     channels: Channels,
     earlier_runs: Arc<restored::EarlierRuns>,
+    late_journals: Arc<late_calls::LateJournals>,
+    unreported_tasks: Arc<lost_period::UnreportedTasks>,
     found: Arc<found::Found>,
     resent: Arc<resend::Resent>,
     repositories: Arc<repositories::Repositories>,
@@ -136,6 +140,8 @@ impl Sessions {
             hub,
             channels,
             earlier_runs: Arc::default(),
+            late_journals: Arc::default(),
+            unreported_tasks: Arc::default(),
             resent: Arc::default(),
             found: Arc::new(found::Found::open(data_dir)),
             repositories: Arc::new(repositories::Repositories::new(data_dir)),

@@ -115,6 +115,7 @@ commands! {
     SetBudget { scope, period, unit, amount, action, time_zone, window }
     ResetBudget { scope, period, unit, remove }
     RenewBudgets { period, time_zone, window }
+    RestoreBudgets { session, epoch, budgets }
     SetPrices { date, text }
     TrimSpending { charges_kept }
     JoinSession { session, epoch, after }
@@ -124,7 +125,7 @@ commands! {
     WithdrawMessage { session, id }
     RecordNodePresence { node: node_id, is_reachable }
     RecordAction { action, details }
-    ConnectForge { project, login, rules, secret_key, since }
+    ConnectForge { project, login, rules, secret_key, since, approved_url }
     DisconnectForge { project }
     RecordPoll { project, cursor, problem, is_alarm, is_poke, default_branch, removed_branch }
     PublishSession { session, wording }

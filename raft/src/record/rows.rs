@@ -44,11 +44,12 @@ impl Stored for Row {
 
 message!(model::ClusterRecord as ClusterRow {
     id, incarnation: Incarnation { n: incarnation, nonce: nonce }, created_at: created_at_ms, lease, ca_cert_der,
-    ca_key_der, version, next_node, raised_at_index, maintenance, former_cas, ca_exposed_at_index: ca_lost_at_index,
+    ca_key_der, version, next_node, raised_at_index, lost_period, maintenance, former_cas, ca_exposed_at_index: ca_lost_at_index,
     has_store, began_with_roles, began_with_task_hold, resources, configured_quotas,
     quotas: Quotas { runners: max_runners, cpu_milli: max_cpu_milli, memory_bytes: max_memory_bytes }
 });
 message!(model::Maintenance as Maintenance { until: until_ms, extension_ms: hold_ms, begun_at_index: at_index, automatic });
+message!(model::LostPeriod as LostPeriod { since: since_ms, until: until_ms });
 message!(model::FormerCa as FormerCa { ca_cert_der, ca_key_der, until: until_ms });
 message!(model::ClockRecord as ClockRow { now: now_ms, retention_now: age_ms, dedup_floor: dedup_floor_ms });
 message!(model::NodeRecord as NodeRow { id, addresses, spki, version, joined_at: joined_at_ms, removed, max_version, is_unreachable });

@@ -1,7 +1,9 @@
 //! Checks that the commands for model token usage and budgets are unchanged after encoding and decoding. [`sample_rows`] provides
 //! sample rows, which the parent module checks in the same way. All values are arbitrary.
 
-use stratavore_model::command::{ChargeUsage, RenewBudgets, ResetBudget, SetBudget, SetPrices, TrimSpending};
+use stratavore_model::command::{
+    ChargeUsage, RenewBudgets, ResetBudget, RestoreBudgets, SetBudget, SetPrices, TrimSpending,
+};
 use stratavore_model::spending::*;
 use stratavore_model::{Command, Millis, Row};
 use uuid::Uuid;
@@ -106,6 +108,7 @@ fn every_spending_command_round_trips() {
         }),
         Command::ResetBudget(ResetBudget { scope: "s".into(), period: None, unit: Some(unit), remove: true }),
         Command::RenewBudgets(RenewBudgets { period, time_zone: "z".into(), window: WINDOW }),
+        Command::RestoreBudgets(RestoreBudgets { session: Uuid::max(), epoch: EPOCH, budgets: Vec::new() }),
         Command::SetPrices(SetPrices { date: "d".into(), text: "t".into() }),
         Command::TrimSpending(TrimSpending { charges_kept: 1 }),
     ] {
