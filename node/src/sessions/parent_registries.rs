@@ -4,6 +4,7 @@
 use stratavore_journal::Record;
 use stratavore_journal::conversation::{self, Records};
 use stratavore_proto::v1::Words;
+use stratavore_store::Error;
 
 use super::Sessions;
 use super::calls::SessionRun;
@@ -14,10 +15,11 @@ impl Sessions {
     pub(super) async fn parent_registries(&self, run: SessionRun) -> Result<Option<Words>, ApiError> {
         let (session, _) = self.committing_run(run)?;
         let Some(&parent) = session.spec.ancestors().first() else { return Ok(None) };
-        let isolation = self
-            .raft
-            .read(|state| state.session(parent).filter(|row| !row.deleted).map(|row| row.spec.isolation));
-        let Some(isolation) = isolation else { return Ok(Some(Words::default())) };
+        let found = self.raft.read(|state| {
+            let row = state.session(parent).filter(|row| !row.deleted)?;
+            Some((row.spec.isolation, row.owning_runner(state).is_some()))
+        });
+        let Some((isolation, is_live)) = found else { return Ok(Some(Words::default())) };
         if !isolation.is_sandboxed() {
             return Ok(None);
         }
@@ -28,6 +30,10 @@ impl Sessions {
             if let Record::Pinned(pinned) = record {
                 return Ok(Some(Words { words: pinned.registries }));
             }
+        }
+        // The host tries again.
+        if is_live {
+            return Err(Error::Unavailable("the start of the parent session is not stored yet".into()).into());
         }
         Ok(Some(Words::default()))
     }

@@ -34,7 +34,7 @@ async function read(page) {
   await sees(part(page, "Outcomes"), "Opened");
   await sees(part(page, "Schedules"), "0 3 29 2 *");
   for (const text of ["mkdir -p deps", "host-0", "in a sandbox"]) await sees(part(page, "Environment"), text);
-  await sees(part(page, "Allowed destinations"), "@npm");
+  await sees(part(page, "Allowed destinations"), "@detected");
   await inspect(page, "project");
   await follow(page, "web-1");
   await follow(page, "Back to the project");
@@ -60,7 +60,7 @@ async function change(page) {
   await destination.fill("docs.example.invalid");
   await press(page, "Allow");
   await sees(page, "docs.example.invalid");
-  for (const name of ["Remove @npm", "Remove schedule", "Remove the environment"]) {
+  for (const name of ["Remove @detected", "Remove schedule", "Remove the environment"]) {
     await page.getByRole("button", { name }).click();
     await confirm(page, "Remove");
     await page.getByRole("button", { name }).waitFor({ state: "detached" });

@@ -19,6 +19,32 @@ fn open_questions(farm: &Farm) -> usize {
 }
 
 #[test]
+fn x3_a_new_project_reaches_the_registries_of_its_first_files_and_no_agent_adds_one() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.project("shop");
+    farm.laptop("echo '{}' >package.json");
+    // The proxy's list is read from its file, so that no connection is made.
+    let await_npm_only = |name: &str| {
+        let id = text(&farm.await_session(name, "running", |session| session["state"] == "running"), "id");
+        let list = eventually("npm on the list", TIMEOUT, || {
+            let list = farm.on_host(&format!("cat sessions/{id}/*/*.run/rules.json || true"));
+            if list.contains("registry.npmjs.org") { Ok(list) } else { Err(list) }
+        });
+        assert!(["crates.io", "pypi.org", "debian.org"].iter().all(|other| !list.contains(other)), "{list}");
+    };
+    let script =
+        "touch Cargo.toml; stratavore launch shop -d --name child --from . -- sleep 3000; sleep 3000";
+    farm.launch("shop", &words("--name parent --from . --isolation sandbox"), &["sh", "-c", script]);
+    await_npm_only("parent");
+    eventually_true("the child", TIMEOUT, || farm.cli(&words("sessions show child")).code == Some(0));
+    await_npm_only("child");
+
+    farm.rest("child");
+    farm.cli(&words("resume child -d")).ok();
+    await_npm_only("child");
+}
+
+#[test]
 fn x4_a_host_that_is_not_listed_is_one_question_and_its_answer_holds_for_the_session_or_the_project() {
     let Some(farm) = Farm::start(1) else { return };
     let _web = (farm.web_server(80), farm.web_server(81), farm.web_server(82));

@@ -106,10 +106,7 @@ impl Farm {
         (0..hosts).for_each(|_| add_host(&mut farm));
         farm.project("web");
         farm.cli(&words("quotas set web max-runners 20")).ok();
-        farm.cli(&words(
-            "projects set web --disallow @npm,@pypi,@cargo,@apt,@go,@maven,@rubygems,@nuget,@composer,@hex,@conda",
-        ))
-        .ok();
+        farm.cli(&words("projects set web --disallow @detected")).ok();
         Some(Self { farm, podman, _store: store })
     }
 

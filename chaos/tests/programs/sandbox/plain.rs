@@ -85,7 +85,7 @@ fn x4_on_a_full_disk_a_refusal_says_that_nobody_is_asked_and_an_old_list_ends() 
         });
     };
     await_refusal("Nobody can be asked");
-    farm.cli(&words("projects set web --disallow @npm")).ok();
+    farm.cli(&words("projects set web --allow another.test")).ok();
     await_refusal("cannot store this sandbox's list");
     disk.free();
     farm.await_session("a", "asking", |_| farm.cli(&["inbox"]).stdout.contains("127.0.0.2:1"));

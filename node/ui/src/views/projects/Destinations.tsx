@@ -47,6 +47,9 @@ export function Destinations({ project, onChange }: { project: Project; onChange
             </li>
           ))}
         </ul>
+        {allowed.includes("@detected") && (
+          <p class="quiet">@detected stands for the public package registries that the repository uses.</p>
+        )}
         {mayChange && (
           <form class="allow" onSubmit={(event) => (event.preventDefault(), action.run(allow))}>
             <input
