@@ -8,7 +8,8 @@ use crate::event::audit::Arguments;
 use crate::limits::truncate_text;
 use crate::session;
 use crate::spending::{
-    AMOUNT_MAX, Action, Bill, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, budgets,
+    AMOUNT_MAX, Action, Bill, Budget, Charge, GLOBAL, Period, Spending, Unit, Window, bound_descendant,
+    budgets,
 };
 use crate::state::State;
 use crate::state::canonical::Format;
@@ -124,7 +125,10 @@ impl SetBudget {
                 require_project(state, &name.parse().map_err(bad_name)?).map(drop)
             }
             Some(("session", id)) => {
-                session::require_session(state, id.parse().map_err(|_| session::not_found(id))?).map(drop)
+                let id = id.parse().map_err(|_| session::not_found(id))?;
+                session::require_session(state, id)
+                    .or_else(|refusal| bound_descendant(state, id).ok_or(refusal))
+                    .map(drop)
             }
             Some(("user", name)) => state.user(&name.parse().map_err(bad_name)?).map(drop).ok_or_else(|| {
                 let next = "run `stratavore tokens --by person` to list the users who have spent something";

@@ -2,16 +2,18 @@
 //! (rule P26 in docs/internals/protocol.md). The command treats the rows as follows:
 //!
 //! - A `Charge` is one line of the bill, for one day. The oldest lines are merged.
-//! - A session's `Budget` is removed once that session no longer exists.
+//! - A session's `Budget` is removed once that session and all its descendants no longer exist.
 //! - A `Limit` holds the rate limits that a model provider last reported. It is removed when it is old.
 //! - A `Meter` holds what a session used during one run of its coding agent, and its grants. It is removed when it is old and the
 //!   coding agent has ended.
 //! - `Prices` holds the prices of models. It is never removed.
 
+use std::collections::BTreeSet;
+
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
 use crate::command::{CommandHandler, CommandResult, Senders, Success};
-use crate::spending::{Charge, Item, METER_RETENTION_MS, Spending, charges};
+use crate::spending::{Charge, Item, METER_RETENTION_MS, Spending, bound_descendants, charges};
 use crate::state::State;
 use crate::state::row::RowKey;
 use crate::time::DAY_MS;
@@ -46,10 +48,12 @@ impl TrimSpending {
         let of_kind = |kind: &str| state.spending_with_prefix(format!("{kind}\0"));
         let oldest_lines = of_kind("charge").skip(merged_lines).take(excess);
         let rows = of_kind("budget").chain(oldest_lines).chain(of_kind("limit")).chain(of_kind("meter"));
+        let ancestors: BTreeSet<_> =
+            bound_descendants(state).flat_map(|session| session.spec.ancestors().iter().copied()).collect();
         rows.filter(move |row| match row {
             Spending::Budget(budget) => {
                 let session = budget.scope.strip_prefix("session:").and_then(|id| id.parse().ok());
-                session.is_some_and(|id| state.session(id).is_none())
+                session.is_some_and(|id| state.session(id).is_none() && !ancestors.contains(&id))
             }
             Spending::Charge(_) => true,
             Spending::Limit(limit) => limit.seen_at < cutoff,

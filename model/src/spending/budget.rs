@@ -19,6 +19,7 @@ use crate::identity::secret;
 use crate::migration::OldRule;
 use crate::quota::project_file_scope;
 use crate::runner::{RunnerRecord, RunnerSpec};
+use crate::session::SessionRecord;
 use crate::state::State;
 use crate::time::Millis;
 
@@ -229,9 +230,24 @@ pub fn session_scopes(project: &str, person: &Actor, session: Uuid) -> [String; 
 pub fn project_of_scope(state: &State, scope: &str) -> Option<ProjectName> {
     match scope.split_once(':')? {
         ("project" | "file", name) => name.parse().ok(),
-        ("session", id) => state.session(id.parse().ok()?).map(|session| session.project.clone()),
+        ("session", id) => {
+            let id = id.parse().ok()?;
+            state.session(id).or_else(|| bound_descendant(state, id)).map(|session| session.project.clone())
+        }
         _ => None,
     }
+}
+
+/// The sessions that keep their ancestors' budgets in force, even after those ancestors are gone.
+pub(crate) fn bound_descendants(state: &State) -> impl Iterator<Item = &SessionRecord> {
+    let is_kept = !state.has_old_rule(OldRule::BudgetsEndWithParents);
+    state.sessions().take_while(move |_| is_kept).filter(|session| !session.deleted)
+}
+
+/// A session that the budgets of `ancestor` still bind. This reads all sessions.
+#[must_use]
+pub fn bound_descendant(state: &State, ancestor: Uuid) -> Option<&SessionRecord> {
+    bound_descendants(state).find(|session| session.spec.ancestors().contains(&ancestor))
 }
 
 /// The default time zone for a project's budgets. This is the project's own time zone, if it has one. The fallbacks are, in order:
@@ -343,7 +359,7 @@ pub(crate) fn blocking_budget<'a>(
 
 /// Whether a budget would refuse or delay the session's next request.
 #[must_use]
-pub fn is_spent(state: &State, session: &crate::SessionRecord) -> bool {
+pub fn is_spent(state: &State, session: &SessionRecord) -> bool {
     let (project, spec) = (session.project.as_str(), &session.spec);
     let file_scope = spec.has_file_budget().then(|| project_file_scope(project));
     let scopes = session_scopes(project, session.person(state), session.id);

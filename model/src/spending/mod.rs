@@ -21,11 +21,11 @@ use uuid::Uuid;
 
 pub use self::bill::{Bill, BillCopy, oldest_daily_charge};
 pub(crate) use self::budget::{
-    AMOUNT_MAX, blocking_budget, check_launch, spent_budgets, update_budget_time_zones,
+    AMOUNT_MAX, blocking_budget, bound_descendants, check_launch, spent_budgets, update_budget_time_zones,
 };
 pub use self::budget::{
-    Action, Allowance, Budget, GLOBAL, Period, Unit, Window, format_dollars, is_spent, project_of_scope,
-    session_scopes, time_zone_of,
+    Action, Allowance, Budget, GLOBAL, Period, Unit, Window, bound_descendant, format_dollars, is_spent,
+    project_of_scope, session_scopes, time_zone_of,
 };
 pub(crate) use self::settle::compute_report_effects;
 pub use self::settle::{GrantRequest, Payer, Total, UsageReport};

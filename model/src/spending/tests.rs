@@ -295,3 +295,34 @@ fn a_spent_dollar_budget_refuses_a_launch_only_if_it_would_spend_dollars() {
         assert_eq!(fixture.lab.apply_as_admin(Command::Launch(launch)).is_err(), is_refused, "{login}");
     }
 }
+
+#[test]
+fn the_budget_of_a_deleted_parent_binds_its_descendants_until_they_are_gone_too() {
+    let mut fixture = Fixture::new();
+    let [top, middle, child] = [(); 3].map(|()| fixture.session().unwrap());
+    // The rows are edited by hand, and the runners of removed sessions stay.
+    fixture.lab.checks_invariants = false;
+    let mut session = fixture.lab.state.session(child.session).unwrap().clone();
+    let mut runner = fixture.lab.state.runner(session.runner.unwrap()).unwrap().clone();
+    let parent = crate::Parent { runner: runner.id, sessions: vec![middle.session, top.session] };
+    Arc::make_mut(&mut session.spec).parent = Some(parent.into());
+    runner.spec = Arc::clone(&session.spec);
+    fixture.lab.state.put(session.into());
+    fixture.lab.state.put(runner.into());
+    let scope = format!("session:{}", top.session);
+    fixture.set_budget(&scope, Unit::Tokens, 10, Action::Stop);
+    let delete = |fixture: &mut Fixture, session| {
+        fixture.lab.state.remove(&crate::RowKey::Session(session));
+        fixture.lab.apply_as_system(Command::TrimSpending(TrimSpending { charges_kept: 9 })).unwrap();
+    };
+
+    delete(&mut fixture, top.session);
+    delete(&mut fixture, middle.session);
+    assert!(fixture.report_usage(&with_grant_request(&child, 0, 11)).refusal.contains(&scope));
+    assert_eq!(project_of_scope(&fixture.lab.state, &scope).unwrap().as_str(), "web");
+    fixture.set_budget(&scope, Unit::Tokens, 20, Action::Stop);
+    assert_eq!(fixture.report_usage(&with_grant_request(&child, 0, 11)).refusal, "");
+
+    delete(&mut fixture, child.session);
+    assert_eq!(budgets(&fixture.lab.state, None).count(), 0);
+}

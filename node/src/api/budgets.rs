@@ -213,7 +213,10 @@ fn parse_scope_chain(state: &State, text: &str) -> Result<Vec<String>, Rejected>
         Some(("project" | "file" | "user", _)) => Ok(vec![text.into(), GLOBAL.into()]),
         // `runner:ID` selects that runner's session.
         Some(("session" | "runner", name)) => {
-            let session = session::resolve(state, name)?;
+            let session = match session::resolve(state, name) {
+                Ok(session) => session,
+                Err(refusal) => return scopes_of_deleted_parent(state, name).ok_or(refusal),
+            };
             // The spending counts for the person who launched the session's current runner. If the session has no runner, the
             // session's creator is used.
             let person =
@@ -236,6 +239,13 @@ fn parse_scope_chain(state: &State, text: &str) -> Result<Vec<String>, Rejected>
             "use global, project:NAME, user:NAME or session:NAME",
         )),
     }
+}
+
+/// The scope chain of a session that is gone, while its budgets still bind sessions that it has started.
+fn scopes_of_deleted_parent(state: &State, id: &str) -> Option<Vec<String>> {
+    let id: uuid::Uuid = id.parse().ok()?;
+    let project = &spending::bound_descendant(state, id)?.project;
+    Some(vec![format!("session:{id}"), format!("project:{project}"), GLOBAL.into()])
 }
 
 fn budgets_in_scopes<'a>(state: &'a State, scopes: &[String]) -> Vec<&'a Budget> {
