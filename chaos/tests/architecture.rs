@@ -28,7 +28,7 @@ const EDGES: [(&str, &[&str]); 33] = [
     ("adapter", &[]),
     ("checkpoint", &["settings", "test-report"]),
     ("store", &[]),
-    ("outbound", &[]),
+    ("outbound", &["settings"]),
     ("signon", &["outbound"]),
     ("preview", &["proto"]),
     ("commands", &[]),

@@ -25,6 +25,10 @@ pub struct ProjectRepository {
     pub branch: String,
     /// On how many hosts the base branch's environment is kept ready.
     pub keep_warm: u32,
+    /// An operator of the cluster has chosen the URL and the forge's address, so the nodes call them even in a private network. Nodes
+    /// set it only from cluster version 11 on.
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_approved: bool,
 }
 
 /// A change of a [`ProjectRepository`]. What is `None` stays as it is.
@@ -34,6 +38,9 @@ pub struct RepositoryChange {
     pub url: Option<String>,
     pub branch: Option<String>,
     pub keep_warm: Option<u32>,
+    /// `url` comes from an operator of the cluster. Otherwise another URL ends [`ProjectRepository::is_approved`].
+    #[serde(skip_serializing_if = "crate::state::canonical::is_zero")]
+    pub is_approved: bool,
 }
 
 /// The branch from which a session's first tree is made. A request has only `branch`, or repeats that of its source.
@@ -59,8 +66,8 @@ impl ProjectRepository {
     }
 
     pub(crate) fn audit_arguments(&self, audit: &mut Arguments) {
-        let Self { url, branch, keep_warm } = self.clone();
-        RepositoryChange { url: Some(url), branch: Some(branch), keep_warm: Some(keep_warm) }
+        let Self { url, branch, keep_warm, is_approved } = self.clone();
+        RepositoryChange { url: Some(url), branch: Some(branch), keep_warm: Some(keep_warm), is_approved }
             .audit_arguments(audit);
     }
 }
@@ -79,7 +86,13 @@ impl RepositoryChange {
     pub(crate) fn apply_to(&self, project: &mut ProjectRecord) -> Result<(), Rejected> {
         let former =
             project.repository.take().filter(|_| self.url.as_deref() != Some("")).unwrap_or_default();
+        let is_approved = match &self.url {
+            Some(url) if self.is_approved => !url.is_empty(),
+            Some(url) => former.is_approved && *url == former.url,
+            None => former.is_approved,
+        };
         let changed = ProjectRepository {
+            is_approved,
             url: self.url.clone().unwrap_or(former.url),
             branch: self.branch.clone().unwrap_or(former.branch),
             keep_warm: self.keep_warm.unwrap_or(former.keep_warm),

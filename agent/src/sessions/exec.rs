@@ -5,10 +5,8 @@
 //! environment then holds substitute keys. The proxy's settings for that process are called its *route*.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use stratavore_proto::v1;
-use tokio::net::TcpStream;
 use tokio::process::Command;
 
 use super::journal::SECRET_BYTES_MIN;
@@ -110,21 +108,5 @@ impl SessionRun {
         of_file.retain(|name, _| name == "PATH" || env.iter().all(|var| var.name != *name));
         command.envs(base_env.into_iter().chain(env).map(|var| (var.name, var.value))).envs(of_file);
         Ok(Exec { command, uid, proxy_route_lock })
-    }
-
-    /// Connects to a port on the loopback interface that the session's programs have.
-    pub(crate) async fn connect(&self, port: u16) -> Result<TcpStream, Error> {
-        let refused =
-            move |place| Error::Failed(format!("nothing listens on port {port} of the session's {place}"));
-        let Some(run) = self.run_dir() else {
-            let loopback: [SocketAddr; 2] =
-                [(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()];
-            return TcpStream::connect(&loopback[..]).await.map_err(|_| refused("host"));
-        };
-        let stream =
-            run_blocking(move || isolation::exec_socket::connect(&run, port).map_err(|_| refused("sandbox")))
-                .await?;
-        stream.set_nonblocking(true)?;
-        Ok(TcpStream::from_std(stream)?)
     }
 }

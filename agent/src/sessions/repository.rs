@@ -114,7 +114,7 @@ impl Sessions {
         }
         let proxy =
             Some(self.config.http_proxy.0.trim()).filter(|url| !matches!(*url, "" | "none")).map(Into::into);
-        Ok(Remote { url, login, proxy, anonymous: None })
+        Ok(Remote { url, login, proxy, ..Remote::default() })
     }
 }
 

@@ -1,5 +1,5 @@
 //! The host agent's side of a *tunnel*. A tunnel is a QUIC stream through which a user works on a session alongside the coding
-//! agent. The user can run a command in the session's directory, connect to a port on the session's host, take a checkpoint, or
+//! agent. The user can run a command in the session's directory, connect to one of its ports, take a checkpoint, or
 //! rewind the files to an earlier checkpoint.
 
 use std::io;
@@ -31,7 +31,7 @@ use tokio::sync::{Mutex, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::{StreamFailure, Writer};
-use crate::sessions::{self, Exec, SessionRun, Sessions};
+use crate::sessions::{self, Exec, Ports, SessionRun, Sessions};
 
 const CHUNK_BYTES: usize = 64 * 1024;
 /// How long to wait for more output after a command has exited. Its background processes may hold the output open forever.
@@ -99,7 +99,8 @@ pub(super) async fn serve(
         Some(Purpose::Rewind(turn)) => session_run.as_person(Box::pin(session_run.rewind(turn))).await?,
         Some(Purpose::Port(port)) => {
             drop(dir_guard);
-            let stream = session_run.connect(u16::try_from(port).unwrap_or(0)).await?;
+            let ports = if tunnel.may_reach_host { Ports::OfHost } else { Ports::OfSession };
+            let stream = session_run.connect(u16::try_from(port).unwrap_or(0), ports).await?;
             forward_connection(&session_run, stream, writer, reader).await?;
         }
         Some(Purpose::Preview(_)) => {

@@ -5,8 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use stratavore_forge::{
-    CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind, Result,
-    StatusState, Thread, ThreadId, Update, Upload, connect, locate,
+    AddressRule, CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind,
+    Result, StatusState, Thread, ThreadId, Update, Upload, connect, locate,
 };
 
 use crate::{git, now};
@@ -58,8 +58,8 @@ fn push(url: &str, branch: &str, (user, token): (String, String)) -> Result<Stri
 }
 
 async fn run(url: &str, token: &str) -> Result<usize> {
-    let address = locate(url, None, None).await?;
-    let client = &*connect(&address, &Login::Token(token.into()))?;
+    let address = locate(url, None, None, AddressRule::OPERATOR).await?;
+    let client = &*connect(&address, &Login::Token(token.into()), AddressRule::OPERATOR)?;
     let access = client.access().await?;
     let new = NewPullRequest {
         branch: format!("{NAME}-{}", now()),

@@ -132,7 +132,7 @@ impl Life<'_> {
         self.gives("notify add", "slack --events questions", &slack.url);
         self.gives(
             "notify add",
-            &format!("ntfy --ask-key --url {} --events questions", ntfy.url),
+            &format!("ntfy --personal --ask-key --url {} --events questions", ntfy.url),
             Ntfy::TOKEN,
         );
         self.gives("notify add", &bot.add_arguments()[2..].join(" "), Telegram::TOKEN);

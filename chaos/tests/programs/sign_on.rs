@@ -38,7 +38,9 @@ impl Site {
             {"group": "team:web", "role": "developer", "projects": ["web"]},
         ]);
         let web = json!({"listen": format!("127.0.0.1:{}", self.ports[0]), "url": self.url});
-        Plan::default().agents(0).configured(&format!("web: {web}\nsign_on: {sign_on}\n"))
+        Plan::default()
+            .agents(0)
+            .configured(&format!("web: {web}\nsign_on: {sign_on}\ndaemon:\n  trusted_servers: [127.0.0.1]\n"))
     }
 
     fn add_nodes(&self, farm: &mut LocalFarm) {

@@ -26,8 +26,8 @@ pub(crate) struct ForwardArgs {
     /// Name, id or unique id prefix.
     #[arg(value_name = "SESSION", add = complete::sessions())]
     session: String,
-    /// PORT is on the session's host (default: the port assigned to the session, which it sees as $PORT). LOCAL is on this
-    /// machine (default: the same number as PORT, if it is free).
+    /// PORT is one on which the session listens (default: the port assigned to the session, which it sees as $PORT). LOCAL is on
+    /// this machine (default: the same number as PORT, if it is free).
     #[arg(value_name = "[LOCAL:]PORT", value_parser = parse_ports)]
     ports: Option<(Option<u16>, u16)>,
 }

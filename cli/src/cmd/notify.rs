@@ -41,7 +41,7 @@ Examples:
   stratavore notify add ntfy --url https://ntfy.example.org/farm --ask-key --quiet-hours 22:00-07:00
   stratavore notify add telegram --chat 123456789
   stratavore notify add slack --text names
-  stratavore notify add email --to you@example.org --url smtps://mail.example.org --login you
+  stratavore notify add email --to you@example.org --url smtps://mail.example.org --login you --personal
   stratavore notify add webhook --url https://example.org/hook --events failures,alerts,budget.warned --everybody"
     )]
     Add(Box<AddArgs>),
@@ -132,6 +132,10 @@ struct AddArgs {
     /// Send one reminder when a question has been unanswered for this long; by default 15m, 0 for never.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = heading::DELIVERY)]
     remind_after: Option<Duration>,
+    /// Declare that only you can read the channel, so that its messages get buttons or links that answer as you. A private chat in
+    /// Telegram needs no declaration.
+    #[arg(long, help_heading = heading::DELIVERY)]
+    personal: bool,
     /// How long the buttons and links in a message work; by default 24h. With 0, messages have no buttons or links.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, help_heading = heading::DELIVERY)]
     buttons_for: Option<Duration>,
@@ -227,6 +231,7 @@ async fn add(app: &App, args: AddArgs) -> Result<()> {
         remind_after_ms: args.remind_after.map(to_millis),
         buttons_ms: args.buttons_for.map(to_millis),
         replace: args.replace,
+        personal: args.personal,
     };
     let call = async |connection, request_id| {
         client::notify(connection).add_channel(AddChannelRequest { request_id, ..request.clone() }).await

@@ -32,6 +32,10 @@ struct ChannelJson<'a> {
     remind_after_ms: u64,
     /// How long the buttons and links in a message work.
     buttons_ms: u64,
+    /// Whether only its owner is known to read the channel.
+    personal: bool,
+    /// Whether its messages have buttons or links that answer as its owner.
+    takes_answers: bool,
     delivered: u64,
     delivered_at: Option<String>,
     /// A failure to send.
@@ -86,6 +90,8 @@ fn to_json<'a>(channel: &'a NotifyChannel, new_secret: Option<&'a str>) -> Chann
         time_zone: non_empty(&channel.time_zone),
         remind_after_ms: channel.remind_after_ms,
         buttons_ms: channel.buttons_ms,
+        personal: channel.personal,
+        takes_answers: channel.takes_answers,
         delivered: channel.delivered,
         delivered_at: time::format_rfc3339(channel.delivered_at_unix_ms),
         failure: failure_json(&channel.failure, channel.failing_since_unix_ms),
@@ -144,14 +150,16 @@ pub(crate) fn print(
         "ChannelList",
         channels.iter().map(|channel| to_json(channel, new_secret)).collect(),
         || {
-            let headers =
-                ["NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "QUIET", "SENT", "LAST", "STATE"];
+            let headers = [
+                "NAME", "OWNER", "SERVICE", "TO", "EVENTS", "TEXT", "ANSWER", "QUIET", "SENT", "LAST",
+                "STATE",
+            ];
             // Only `-o wide` shows the `wide_only` columns. The optional columns are dropped when the terminal is too narrow.
             let wide_only: &[&str] =
                 if show_owner { &["SERVICE", "QUIET"] } else { &["OWNER", "SERVICE", "QUIET"] };
             let mut table = Table::new(&headers)
                 .with_wide_only_columns(wide_only)
-                .optional_columns(&["EVENTS", "SENT", "TEXT"])
+                .optional_columns(&["EVENTS", "SENT", "TEXT", "ANSWER"])
                 .wrap_last_column();
             for channel in channels {
                 let quiet_hours = non_empty(format!("{} {}", channel.quiet_hours, channel.time_zone).trim());
@@ -162,6 +170,7 @@ pub(crate) fn print(
                     channel.destination.clone(),
                     channel.events.join(","),
                     channel.text.clone(),
+                    if channel.takes_answers { "here" } else { "inbox" }.into(),
                     quiet_hours.unwrap_or_else(|| "-".into()),
                     channel.delivered.to_string(),
                     time::format_age(channel.delivered_at_unix_ms),

@@ -48,6 +48,9 @@ impl CommandHandler for AddChannel {
         // `preferences.text` says how much the text of a message may reveal.
         audit.add("text", self.preferences.text.as_str());
         audit.add_quoted("events", &self.preferences.events);
+        if self.preferences.personal {
+            audit.add("personal", true);
+        }
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
@@ -154,6 +157,7 @@ mod tests {
                 time_zone: String::new(),
                 remind_after_ms: 0,
                 buttons_ms: 0,
+                personal: false,
             },
             secret_key: empty_secret(),
             replace,

@@ -26,6 +26,8 @@ pub struct ConnectForge {
     pub rules: ForgeRules,
     pub secret_key: SecretBytes,
     pub since: u64,
+    /// The project's URL, if an operator of the cluster has chosen both it and the forge's address.
+    pub approved_url: Option<String>,
 }
 
 impl CommandHandler for ConnectForge {
@@ -50,7 +52,7 @@ impl CommandHandler for ConnectForge {
     }
 
     fn apply(&self, tx: &mut Tx<'_>) -> CommandResult {
-        let Self { project: name, login, rules, secret_key, since } = self.clone();
+        let Self { project: name, login, rules, secret_key, since, approved_url } = self.clone();
         let (mut project, former) =
             (require_project(tx.state(), &name)?.clone(), tx.state().forge(&name).cloned());
         rules.check()?;
@@ -68,10 +70,16 @@ impl CommandHandler for ConnectForge {
                 format!("stratavore forge disconnect {}", rival.project),
             ));
         }
-        if let Some((former, repository)) = former.as_ref().zip(project.repository.as_mut()) {
-            // The repository may have been renamed.
-            repository.url = repository.url.replace(&former.login.repository, &login.repository);
-            tx.put(project.into());
+        if let Some(repository) = &mut project.repository {
+            let was_approved = repository.is_approved;
+            repository.is_approved = approved_url.as_ref() == Some(&repository.url);
+            if let Some(former) = &former {
+                // The repository may have been renamed.
+                repository.url = repository.url.replace(&former.login.repository, &login.repository);
+            }
+            if former.is_some() || repository.is_approved != was_approved {
+                tx.put(project.into());
+            }
         }
         let bot = self.ensure_bot(tx)?;
         tx.emit_project_event(EventKind::ForgeConnected, &name, &login.repository);

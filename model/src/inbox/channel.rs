@@ -107,6 +107,13 @@ pub struct Destination {
     pub login: String,
 }
 
+impl Destination {
+    /// Telegram gives positive numbers to the chats with one person, and negative ones to groups and channels.
+    fn is_private_chat(&self) -> bool {
+        self.service == Service::Telegram && self.to.parse().is_ok_and(|chat: i64| chat > 0)
+    }
+}
+
 /// The daily quiet period, in minutes after midnight. It spans midnight if `from` is later than `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct QuietHours {
@@ -135,6 +142,17 @@ pub struct Preferences {
     /// A message can have buttons and links that answer its question. This says how long they stay valid; 0 means that messages
     /// have no buttons or links.
     pub buttons_ms: u64,
+    /// The owner has said that nobody else reads the channel. Nodes set it only from cluster version 11 on.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub personal: bool,
+}
+
+impl Preferences {
+    /// Whether only the owner is known to read the messages that go to `destination`.
+    #[must_use]
+    pub fn is_personal(&self, destination: &Destination) -> bool {
+        self.personal || destination.is_private_chat()
+    }
 }
 
 /// A position in the delivery of a channel's messages. Neither field ever decreases.
@@ -224,6 +242,16 @@ pub struct ChannelRecord {
 }
 
 impl ChannelRecord {
+    /// Whether its messages have buttons and links that answer as the owner, and whether those already sent count. Anybody who reads
+    /// a message can use them, and they show the whole question.
+    #[must_use]
+    pub fn takes_answers(&self) -> bool {
+        let Self { preferences, destination, .. } = self;
+        preferences.is_personal(destination)
+            && preferences.text == Disclosure::Full
+            && preferences.buttons_ms != 0
+    }
+
     /// The newest message that was set aside, while it is an alarm. Setting the channel up again ends the alarm.
     #[must_use]
     pub fn alarming_refusal(&self, now: Millis) -> Option<&RefusedMessage> {

@@ -11,10 +11,32 @@ fn cluster() -> Lab {
     cluster_at(7)
 }
 
+#[test]
+fn an_approval_holds_only_for_the_url_that_the_operator_gave() {
+    let mut project = cluster().state.project(&"web".parse().unwrap()).unwrap().clone();
+    for (url, is_approved, expected) in [
+        (None, true, false),
+        (Some(URL), true, true),
+        (None, false, true),
+        (Some(URL), false, true),
+        (Some("https://example.com/other.git"), false, false),
+        (Some(URL), false, false),
+    ] {
+        let change =
+            RepositoryChange { url: url.map(Into::into), is_approved, ..RepositoryChange::default() };
+        change.apply_to(&mut project).unwrap();
+        assert_eq!(project.repository.as_ref().unwrap().is_approved, expected, "{change:?}");
+    }
+}
+
 fn cluster_at(version: u32) -> Lab {
     let mut lab = lab_at_cluster_version(version);
-    let repository =
-        Some(Box::new(ProjectRepository { url: URL.into(), branch: "main".into(), keep_warm: 0 }));
+    let repository = Some(Box::new(ProjectRepository {
+        url: URL.into(),
+        branch: "main".into(),
+        keep_warm: 0,
+        is_approved: false,
+    }));
     let (path, command, agent, time_zone) = Default::default();
     let name = "web".parse().unwrap();
     let create = CreateProject {

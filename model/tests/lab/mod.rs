@@ -209,7 +209,7 @@ impl Lab {
         branch: Option<&str>,
     ) -> Result<Reply, Rejected> {
         let (url, branch) = (url.map(Into::into), branch.map(Into::into));
-        let change = stratavore_model::repository::RepositoryChange { url, branch, keep_warm: None };
+        let change = stratavore_model::repository::RepositoryChange { url, branch, ..Default::default() };
         self.apply_as_admin(Command::UpdateProject(stratavore_model::command::UpdateProject {
             project: project.parse().unwrap(),
             path: None,

@@ -32,6 +32,7 @@ pub(super) fn life(lab: &mut Lab) {
                 time_zone: String::new(),
                 remind_after_ms: 0,
                 buttons_ms: 1,
+                personal: false,
             },
             secret_key: SecretBytes::new(vec![1; 32]),
             replace,

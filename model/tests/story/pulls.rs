@@ -26,6 +26,7 @@ pub(super) fn connect(lab: &mut Lab) {
         rules: ForgeRules::default(),
         secret_key: SecretBytes::new(vec![2]),
         since: 3,
+        approved_url: None,
     };
     lab.apply_as_admin(Command::ConnectForge(Box::new(connect))).unwrap();
 }

@@ -1,6 +1,7 @@
 //! Finds a forge's API from the URL of a repository.
 
 use reqwest::Method;
+use stratavore_outbound::AddressRule;
 use url::Url;
 
 use crate::text::Dialect;
@@ -59,8 +60,13 @@ pub struct Address {
 }
 
 /// Asks the server what it is, without a login, unless the arguments or its name tell.
-pub async fn locate(repository_url: &str, kind: Option<Kind>, api_url: Option<&str>) -> Result<Address> {
-    let url = parse(repository_url.trim()).ok_or_else(no_repository)?;
+pub async fn locate(
+    repository_url: &str,
+    kind: Option<Kind>,
+    api_url: Option<&str>,
+    rule: AddressRule,
+) -> Result<Address> {
+    let url = parse_repository_url(repository_url.trim()).ok_or_else(no_repository)?;
     let host = url.host_str().ok_or_else(no_repository)?.to_ascii_lowercase();
     let api = api_url.map(checked_api_url).transpose()?;
     let is_gitlab_com = ["gitlab.com", "www.gitlab.com", "altssh.gitlab.com"].contains(&host.as_str());
@@ -98,7 +104,7 @@ pub async fn locate(repository_url: &str, kind: Option<Kind>, api_url: Option<&s
     let kind =
         match [kind, cloud.map(|_| Kind::GitHub), usual.map(|(kind, _)| kind)].into_iter().flatten().next() {
             Some(kind) => Some(kind),
-            None => probe(&site).await?,
+            None => probe(&site, &rule).await?,
         };
     let Some(kind @ (Kind::Gitea | Kind::GitHub)) = kind else {
         let site = match usual {
@@ -106,7 +112,7 @@ pub async fn locate(repository_url: &str, kind: Option<Kind>, api_url: Option<&s
                 format!("{}{}", http::url(&site)?.origin().ascii_serialization(), http::url(root)?.path())
             }
             None if kind.is_some() && http::url(&site)?.path() == "/" => site,
-            None => find_gitlab(&site).await?,
+            None => find_gitlab(&site, &rule).await?,
         };
         return gitlab_address(&url, site.trim_end_matches('/'), api);
     };
@@ -132,7 +138,8 @@ fn gitlab_address(url: &Url, site: &str, api_url: Option<String>) -> Result<Addr
     Ok(Address { kind, api_url, git_url: format!("{site}/{repository}.git"), repository })
 }
 
-fn parse(text: &str) -> Option<Url> {
+/// Also reads `USER@HOST:PATH`. `None` for a path on the machine itself.
+pub fn parse_repository_url(text: &str) -> Option<Url> {
     if text.contains("://") {
         return Url::parse(text)
             .ok()
@@ -162,8 +169,8 @@ pub(crate) fn checked_api_url(text: &str) -> Result<String> {
 }
 
 /// `None` if it is neither Gitea nor GitHub.
-async fn probe(site: &str) -> Result<Option<Kind>> {
-    let client = http::client(&http::url(site)?)?;
+async fn probe(site: &str, rule: &AddressRule) -> Result<Option<Kind>> {
+    let client = http::checked_client(&http::url(site)?, rule).await?;
     let ask = |url: Url| http::Answer::fetch(client.request(Method::GET, url));
     let gitea = ask(http::url(&format!("{site}/api/v1/version"))?).await?;
     // The second is what a Gitea says that shows nothing without a login.
@@ -180,8 +187,8 @@ async fn probe(site: &str) -> Result<Option<Kind>> {
 }
 
 /// A URL does not tell where GitLab's own path ends and its groups begin. So each beginning of `site` is tried.
-async fn find_gitlab(site: &str) -> Result<String> {
-    let client = http::client(&http::url(site)?)?;
+async fn find_gitlab(site: &str, rule: &AddressRule) -> Result<String> {
+    let client = http::checked_client(&http::url(site)?, rule).await?;
     let ends = Vec::from_iter(
         site.match_indices('/').skip(2).map(|(at, _)| at).chain([site.len()]).take(SITE_DEPTH_MAX),
     );

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use reqwest::header::HeaderMap;
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::Value;
-use stratavore_outbound::{Proxied, client_for};
+use stratavore_outbound::{AddressError, AddressRule, Proxied, Reach, client_for};
 use url::Url;
 
 use crate::{Error, Result, Time, text, wire};
@@ -28,8 +28,33 @@ pub(crate) fn url(text: &str) -> Result<Url> {
 }
 
 /// A client for the origin of `url`. It follows no redirect, which would turn a write into a read.
-pub(crate) fn client(url: &Url) -> Result<Client> {
-    builder(url).build().map_err(unavailable)
+/// Call [`check`] before each of its requests.
+pub(crate) fn client(url: &Url, reach: Reach) -> Result<Client> {
+    let host = url.host_str().unwrap_or_default().to_owned();
+    reach.restrict(builder(url), move |name| name != host).build().map_err(unavailable)
+}
+
+/// A refusal does not count as the forge's, so that work waits until an operator has acted.
+pub(crate) async fn check(url: &Url, reach: Reach) -> Result<()> {
+    Box::pin(reach.check(url)).await.map_err(|error| {
+        let next = match error {
+            AddressError::Private => {
+                "; an operator confirms it with `stratavore projects set PROJECT --repo URL`"
+            }
+            AddressError::Forbidden | AddressError::Unresolved => "",
+        };
+        Error::Unavailable(format!(
+            "the nodes do not call {}: {error}{next}",
+            url.host_str().unwrap_or_default()
+        ))
+    })
+}
+
+/// A client for requests to the origin of `url` that are made at once.
+pub(crate) async fn checked_client(url: &Url, rule: &AddressRule) -> Result<Client> {
+    let reach = rule.reach(url);
+    check(url, reach).await?;
+    client(url, reach)
 }
 
 pub(crate) fn builder(url: &Url) -> reqwest::ClientBuilder {

@@ -20,6 +20,8 @@ use crate::notify::{self, ticket};
 
 /// The longest text of a test message.
 const TEST_MESSAGE_BYTES_MAX: usize = 2000;
+/// Nodes of earlier cluster versions would ignore `personal`, so their state would differ (rule P22).
+const PERSONAL_CHANNELS_VERSION: u32 = 11;
 
 fn set_aside_to_proto(refused: &RefusedMessage) -> v1::SetAsideMessage {
     v1::SetAsideMessage {
@@ -47,9 +49,17 @@ impl Api {
                 .map(|failure| (failure.why.clone(), id::millis_to_proto(failure.since)))
                 .unwrap_or_default()
         };
-        let (failure, failing_since_unix_ms) = reason_and_time(&progress.failure);
+        let refused = self.notifier.refusal(state, row).map(|refusal| Failure {
+            why: refusal.to_string(),
+            since: progress
+                .failure
+                .as_ref()
+                .map_or_else(|| self.current_time(state), |failure| failure.since),
+        });
+        let (failure, failing_since_unix_ms) = reason_and_time(&refused.or_else(|| progress.failure.clone()));
         // `failure` is about sending messages, and `answers_failure` is about fetching the person's answers to them.
-        let (answers_failure, answers_failing_since_unix_ms) = reason_and_time(&progress.answers_failure);
+        let (answers_failure, answers_failing_since_unix_ms) =
+            reason_and_time(&progress.answers_failure.clone().filter(|_| row.takes_answers()));
         // A channel is suspended while its owner has no role, and quiet during the quiet hours that its owner has set.
         let status =
             if !Roles::of(state, &Actor::User(row.owner.clone())).has_in_any_project(UserRole::Viewer) {
@@ -85,6 +95,8 @@ impl Api {
             remind_after_ms: preferences.remind_after_ms,
             // How long the buttons in a message work.
             buttons_ms: preferences.buttons_ms,
+            personal: preferences.is_personal(&row.destination),
+            takes_answers: row.takes_answers(),
             delivered: progress.delivered,
             delivered_at_unix_ms: id::optional_millis_to_proto(progress.delivered_at),
             failure,
@@ -126,9 +138,13 @@ impl Api {
                 roles.require(UserRole::Developer, None)
             }
         })?;
+        if request.personal {
+            self.require_cluster_version(PERSONAL_CHANNELS_VERSION).await?;
+        }
+        let rule = self.raft.read(|state| self.notifier.rule(state, owner));
         // `notes` are hints for the user about settings that were limited or will have no effect.
         let Settings { name, destination, preferences, notes } =
-            Box::pin(Settings::checked(&request, &self.notifier)).await?;
+            Box::pin(Settings::checked(&request, &self.notifier, &rule)).await?;
         // The channel's id is derived from the request id, so a retry gets the same one.
         let id_hash = canonical::hash(&(owner, id::parse_request_id(&request.request_id)?));
         // This key signs the buttons and links in the channel's messages.
@@ -201,7 +217,8 @@ impl Api {
         let owner = user_name(&caller)?;
         let row = self.raft.read(|state| channel::require_by_name(state, owner, &request.name).cloned())?;
         let message = Message::for_channel_test(&row, &request.message, priority, id::now());
-        let failure = self.notifier.send(&row.destination, &message).await.err();
+        let reach = self.raft.read(|state| self.notifier.reach(state, &row));
+        let failure = self.notifier.send(&row.destination, reach, &message).await.err();
         Ok(v1::TestChannelResponse { failure: failure.map(|failed| failed.reason).unwrap_or_default() })
     }
 }

@@ -48,7 +48,13 @@ impl Api {
         let respond = |state: &State, reply: &Reply| {
             project_from_reply(state, reply).map(|project| CreateProjectResponse { project: Some(project) })
         };
-        self.propose_and_respond(&caller, &request_id, command::create_project(request), respond).await
+        let mut command = command::create_project(request);
+        if let Ok(Command::CreateProject(create)) = &mut command
+            && let Some(repository) = &mut create.repository
+        {
+            repository.is_approved = self.approves_addresses(caller.actor()).await?;
+        }
+        self.propose_and_respond(&caller, &request_id, command, respond).await
     }
 
     pub(crate) async fn list_projects(
@@ -103,7 +109,7 @@ impl Api {
         }
         // `command` is the project's default command line, and `agent` its coding agent. Both are changed only if `sets_command`
         // is true.
-        let update = UpdateProject {
+        let mut update = UpdateProject {
             project: id::parse("project", &project)?,
             path,
             sets_command,
@@ -119,6 +125,9 @@ impl Api {
             reviewer,
             unsandboxed_tasks,
         };
+        if let Some(change) = &mut update.repository {
+            change.is_approved = self.approves_addresses(caller.actor()).await?;
+        }
         if let Some(name) = update.reviewer.as_ref().filter(|name| !name.is_empty()) {
             self.confirm_state_is_current().await?;
             // Apply cannot read a profile's options. It refuses, and records, a caller who may not change the project.

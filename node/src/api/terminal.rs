@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use stratavore_model::identity::account::{Recipient, check_owner_has_access};
+use stratavore_model::identity::role::UserRole;
 use stratavore_model::state::query;
 use stratavore_model::{Actor, Code, Epoch, HostId, HostState, Rejected, RunnerRecord, RunnerState, State};
 use stratavore_proto::v1::{
@@ -152,9 +153,9 @@ impl Api {
         self.raft.read(|state| super::isolation::check_host_confines(state, id, host))?;
         let (route, connection) = self.route_to(host).ok_or_else(|| self.host_disconnected_error(host))?;
         let person = caller.actor().to_string();
-        let header =
-            stream_header::Request::Tunnel(v1::TunnelStream { open: Some(open), env, secrets, person });
-        let host_stream = route.open(host, caller.actor(), header).await?;
+        let may_reach_host = self.raft.read(|state| caller.roles(state).has(UserRole::Operator, None));
+        let tunnel = v1::TunnelStream { open: Some(open), env, secrets, person, may_reach_host };
+        let host_stream = route.open(host, caller.actor(), stream_header::Request::Tunnel(tunnel)).await?;
         if runs_command || forwards {
             TerminalAudit::new(self, caller.actor(), runner).record(if forwards {
                 "forward"

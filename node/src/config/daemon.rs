@@ -40,6 +40,8 @@ pub struct Daemon {
     /// renew less often. With 0, idle hosts renew as seldom as they can without losing their lease. Only the leader's setting is
     /// used.
     pub idle_renewals_per_second: u32,
+    /// The servers that any user may make the nodes call even at a private address, each as `HOST` or `HOST:PORT`.
+    pub trusted_servers: Vec<String>,
 }
 
 impl Default for Daemon {
@@ -54,6 +56,7 @@ impl Default for Daemon {
             heartbeat_interval_seconds: 10,
             reconcile_interval_seconds: 30,
             idle_renewals_per_second: 1000,
+            trusted_servers: Vec::new(),
         }
     }
 }
@@ -65,6 +68,11 @@ impl Daemon {
             let message =
                 format!("{listen:?} is not an address or host name; write it without a port, like 0.0.0.0");
             problems.push(Problem::new("daemon.listen", message));
+        }
+        for entry in self.trusted_servers.iter().filter(|entry| !is_server(entry)) {
+            let message =
+                format!("{entry:?} is no server; write it like git.corp.example, 10.0.0.5:25 or [fd12::5]");
+            problems.push(Problem::new("daemon.trusted_servers", message));
         }
         let intervals = [
             ("daemon.heartbeat_interval_seconds", self.heartbeat_interval_seconds),
@@ -100,6 +108,14 @@ impl Daemon {
         }
         problems
     }
+}
+
+/// Any other entry would never match a URL.
+fn is_server(entry: &str) -> bool {
+    let Ok(url) = url::Url::parse(&format!("http://{entry}")) else { return false };
+    let host = url.host_str().unwrap_or_default();
+    let server = format!("{host}:{}", stratavore_outbound::port_of(&url));
+    !host.contains('*') && (entry.eq_ignore_ascii_case(host) || entry.eq_ignore_ascii_case(&server))
 }
 
 /// Whether `text` is an IP address or a host name. An IPv6 address can end in a zone, as in `fe80::1%eth0`.

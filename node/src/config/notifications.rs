@@ -34,9 +34,13 @@ fn is_host_or_network(entry: &str) -> bool {
 
 impl Notifications {
     /// `None` also for a URL that [`Self::validate`] refuses.
-    pub(crate) fn proxy(&self) -> Option<Proxy> {
+    pub(crate) fn proxy_url(&self) -> Option<Url> {
         let url = Url::parse(self.http_proxy.as_ref()?.reveal()).ok();
-        let url = url.filter(|url| matches!(url.scheme(), "http" | "https"))?;
+        url.filter(|url| matches!(url.scheme(), "http" | "https"))
+    }
+
+    pub(crate) fn proxy(&self) -> Option<Proxy> {
+        let url = self.proxy_url()?;
         let direct =
             self.no_proxy.iter().fold(LOOPBACK.to_owned(), |list, entry| list + "," + entry.as_str());
         Some(Proxy::all(url).ok()?.no_proxy(NoProxy::from_string(&direct)))

@@ -112,7 +112,7 @@ impl ProjectCluster {
         let forge =
             self.term.raft.read(|state| state.forge(&self.project).cloned()).ok_or(Failure::Outdated)?;
         let login = self.sessions.forges.client(&forge)?.git_login(writes).await?;
-        Ok(Remote { url: forge.login.git_url, login: Some(login), ..Remote::default() })
+        Ok(self.sessions.forges.remote(&self.project, forge.login.git_url, Some(login)).await?)
     }
 
     /// Gives a session's first run the quotas and the `claude` section of the repository's file. Its later runs keep them.

@@ -7,20 +7,20 @@ use stratavore_model::{Actor, Isolation, ProjectName, ProjectRecord, Rejected, S
 use stratavore_proto::v1;
 
 pub(crate) fn to_proto(repository: &ProjectRepository) -> v1::ProjectRepository {
-    let ProjectRepository { url, branch, keep_warm } = repository.clone();
+    let ProjectRepository { url, branch, keep_warm, is_approved: _ } = repository.clone();
     v1::ProjectRepository { url, branch, keep_warm }
 }
 
 pub(crate) fn from_proto(message: v1::ProjectRepository) -> Result<Box<ProjectRepository>, Rejected> {
     let v1::ProjectRepository { url, branch, keep_warm } = message;
     check_url(&url)?;
-    Ok(Box::new(ProjectRepository { url, branch, keep_warm }))
+    Ok(Box::new(ProjectRepository { url, branch, keep_warm, is_approved: false }))
 }
 
 pub(crate) fn change_from_proto(message: v1::RepositoryChange) -> Result<Box<RepositoryChange>, Rejected> {
     let v1::RepositoryChange { url, branch, keep_warm } = message;
     url.as_deref().filter(|url| !url.is_empty()).map_or(Ok(()), check_url)?;
-    Ok(Box::new(RepositoryChange { url, branch, keep_warm }))
+    Ok(Box::new(RepositoryChange { url, branch, keep_warm, is_approved: false }))
 }
 
 pub(crate) fn of_session_to_proto(repository: &SessionRepository) -> v1::SessionRepository {

@@ -58,12 +58,12 @@ pub(crate) struct VerifiedTicket {
 }
 
 impl VerifiedTicket {
-    /// Verifies a ticket. Returns `None` if the ticket is forged, if its channel was removed or replaced, or if the channel's
-    /// owner no longer has access to the cluster.
+    /// Verifies a ticket. Returns `None` if the ticket is forged, if its channel was removed or replaced or takes no answers, or if
+    /// the channel's owner no longer has access to the cluster.
     pub(crate) fn verify(state: &State, encoded: &str) -> Option<Self> {
         // Each channel has its own key for signing tickets.
         let ticket = Ticket::verify(encoded, |id| Some(state.channel(id)?.secret_key.reveal()))?;
-        let channel = state.channel(&ticket.channel)?.clone();
+        let channel = state.channel(&ticket.channel).filter(|channel| channel.takes_answers())?.clone();
         state.user(&channel.owner)?.can_connect(state).then_some(Self { channel, ticket })
     }
 

@@ -415,7 +415,8 @@ impl Attempt {
     /// Delivers the message or sets it aside, and returns the command that records which.
     async fn send(&self, message: &Message) -> Result<RecordDelivery, ServiceError> {
         let (record, done) = (&self.record, progress(&self.record, self.batch.end));
-        let Err(error) = self.notifier.send(&record.destination, message).await else {
+        let reach = self.term.raft.read(|state| self.notifier.reach(state, record));
+        let Err(error) = self.notifier.send(&record.destination, reach, message).await else {
             return Ok(RecordDelivery { delivered: true, ..done });
         };
         let may_set_aside = self.is_last && self.term.raft.read(can_set_aside);
@@ -423,7 +424,7 @@ impl Attempt {
         else {
             return Err(error);
         };
-        self.notifier.send(&record.destination, &message.notice_of_refusal(record, &answer)).await?;
+        self.notifier.send(&record.destination, reach, &message.notice_of_refusal(record, &answer)).await?;
         tracing::warn!(owner = %record.owner, channel = record.name, answer, "a refused notification is set aside");
         let refused = RefusedMessage {
             title: message.title.clone(),

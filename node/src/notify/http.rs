@@ -8,13 +8,13 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use reqwest::header::RETRY_AFTER;
-use reqwest::{Client, ClientBuilder, Proxy, RequestBuilder, Response, StatusCode};
+use reqwest::{Client, ClientBuilder, RequestBuilder, Response, StatusCode};
 use rustls::CertificateError;
 use serde_json::Value;
+use stratavore_outbound::{AddressError, Reach};
 
-use super::address::{self, AddressError};
+use crate::config::Notifications;
 use crate::gate::Permit;
 
 /// The time limit for sending one message, from connecting to the response.
@@ -87,34 +87,21 @@ impl From<reqwest::Error> for ServiceError {
     }
 }
 
-/// A DNS resolver that omits forbidden addresses, such as that of a cloud's metadata service, which hands out the machine's
-/// credentials.
-struct CheckedResolver;
-
-impl Resolve for CheckedResolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        Box::pin(async move {
-            // Port 0 is a placeholder; `reqwest` replaces it with the URL's port.
-            let addresses: Addrs = Box::new(address::resolve(name.as_str(), 0).await?.into_iter());
-            Ok(addresses)
-        })
-    }
-}
-
-/// Follows no redirect and ignores the environment's proxy, since either would bypass [`CheckedResolver`].
-fn configure(builder: ClientBuilder, proxy: Option<&Proxy>) -> ClientBuilder {
-    let direct = builder
+/// Follows no redirect and ignores the environment's proxy, since either would bypass the check of addresses.
+fn configure(builder: ClientBuilder, config: &Notifications, reach: Reach) -> ClientBuilder {
+    let proxy_url = config.proxy_url();
+    let direct = reach
+        .restrict(builder, move |name| proxy_url.as_ref().is_some_and(|url| url.host_str() == Some(name)))
         .user_agent(concat!("stratavore/", env!("CARGO_PKG_VERSION")))
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy()
-        .dns_resolver(CheckedResolver)
         .connect_timeout(TIMEOUT)
         .read_timeout(READ_TIMEOUT);
-    proxy.into_iter().cloned().fold(direct, ClientBuilder::proxy)
+    config.proxy().into_iter().fold(direct, ClientBuilder::proxy)
 }
 
-pub(super) fn build_client(_: Permit, proxy: Option<&Proxy>) -> Result<Client, ServiceError> {
-    let builder = || configure(Client::builder(), proxy);
+pub(super) fn build_client(_: Permit, config: &Notifications, reach: Reach) -> Result<Client, ServiceError> {
+    let builder = || configure(Client::builder(), config, reach);
     // Building fails on a machine without CA certificates. In that case, build a client that trusts no CA, so that plain HTTP
     // still works.
     Ok(builder().build().or_else(|_| builder().tls_certs_only([]).build())?)
@@ -170,8 +157,9 @@ fn describe_status(status: StatusCode) -> String {
 mod tests {
     use std::net::SocketAddr;
 
+    use reqwest::Proxy;
+
     use super::*;
-    use crate::config::Notifications;
 
     async fn serve(name: &'static str) -> SocketAddr {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -196,7 +184,7 @@ mod tests {
                 Notifications { http_proxy: setting.map(Into::into), no_proxy: vec!["corp.invalid".into()] };
             let inherited = Client::builder().proxy(Proxy::all(url.as_str()).unwrap());
             let builder =
-                configure(inherited, config.proxy().as_ref()).tls_certs_only([]).resolve(host, server);
+                configure(inherited, &config, Reach::Private).tls_certs_only([]).resolve(host, server);
             let request = builder.build().unwrap().get(format!("http://{host}:{}/", server.port()));
             assert_eq!(request.send().await.unwrap().text().await.unwrap(), expected, "{setting:?} {host}");
         }

@@ -6,14 +6,16 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use reqwest::Client;
 use stratavore_model::command::RecordListenerProgress;
-use stratavore_model::inbox::channel::{ChannelRecord, Disclosure, Service};
+use stratavore_model::inbox::channel::{ChannelRecord, Service};
 use stratavore_model::state::canonical;
 use stratavore_model::{Command, State};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::Notifier;
+use super::http::ServiceError;
 use super::outbox::backoff;
 use super::service::{ntfy, telegram};
 use crate::term::Term;
@@ -38,11 +40,7 @@ pub(super) struct Listener {
 /// key is a hash that changes whenever a channel of the group is added, replaced or removed.
 fn channels_by_connection(state: &State) -> BTreeMap<[u8; 32], Vec<String>> {
     let mut groups: BTreeMap<_, Vec<&ChannelRecord>> = BTreeMap::new();
-    // `buttons_ms` is how long buttons stay valid; 0 turns them off. Only notifications that show their full text have buttons.
-    let has_buttons = |channel: &&ChannelRecord| {
-        channel.preferences.buttons_ms != 0 && channel.preferences.text == Disclosure::Full
-    };
-    for channel in state.channels().filter(has_buttons) {
+    for channel in state.channels().filter(|channel| channel.takes_answers()) {
         let destination = &channel.destination;
         // The key in `groups` identifies the connection: a Telegram bot by its URL and token, or an ntfy channel by its id.
         match destination.service {
@@ -91,6 +89,18 @@ pub(crate) async fn run(term: Term, notifier: Notifier, stop: CancellationToken)
 }
 
 impl Listener {
+    /// The client for the next request to the server that `channels` share. It is enough that one of their owners may choose it.
+    pub(super) async fn client(&self, channels: &[ChannelRecord]) -> Result<&Client, ServiceError> {
+        let widest = self.term.raft.read(|state| {
+            channels
+                .iter()
+                .map(|channel| (self.notifier.reach(state, channel), channel))
+                .max_by_key(|(reach, _)| *reach)
+        });
+        let (reach, channel) = widest.ok_or_else(|| ServiceError::new("the channel was removed"))?;
+        self.notifier.client(&channel.destination, reach).await
+    }
+
     /// Keeps one connection open for the channels `ids`, and reconnects with back-off whenever it ends.
     async fn listen(self, ids: Vec<String>) {
         let mut failures_in_a_row = 0;

@@ -58,7 +58,7 @@ pub(crate) struct Message {
     pub(super) buttons: Vec<Button>,
     /// What a reply to the message does, if it answers its question.
     pub(super) reply_hint: Option<&'static str>,
-    /// The URL of the web page on which the question can be answered.
+    /// The URL of the web page on which the question can be answered: with a ticket, or else after signing in.
     pub(super) link: Option<String>,
     /// The address of the pull request or issue that the message is about.
     pub(super) pull_url: Option<String>,
@@ -357,10 +357,10 @@ impl Composer<'_> {
         };
         message.has_question = true;
         message.hint = format!("{truncation_notice}stratavore inbox show {}", question.id);
-        message.link = self
-            .web_url
-            .zip(self.sign_ticket(question, None))
-            .map(|(url, ticket)| format!("{url}/answer/{ticket}"));
+        message.link = self.web_url.map(|url| match self.sign_ticket(question, None) {
+            Some(ticket) => format!("{url}/answer/{ticket}"),
+            None => format!("{url}/#/inbox"),
+        });
         if is_chat && disclosure == Disclosure::Full {
             // A person must not approve a tool or a plan without seeing its full text. If the text is incomplete, only the button
             // that denies is offered. A choice between options keeps all its buttons.
@@ -391,10 +391,9 @@ impl Composer<'_> {
     }
 
     /// Signs a ticket for `question`. For a button, `choice` is the number of the answer that the button gives. For a link, it
-    /// is `None`. Returns `None` if the channel has buttons and links turned off.
+    /// is `None`. Returns `None` if the channel takes no answers.
     fn sign_ticket(&self, question: &QuestionRecord, choice: Option<u8>) -> Option<String> {
-        // `buttons_ms` is how long buttons and links stay valid. 0 turns them off.
-        let lifetime_ms = Some(self.channel.preferences.buttons_ms).filter(|ms| *ms != 0)?;
+        let lifetime_ms = self.channel.takes_answers().then_some(self.channel.preferences.buttons_ms)?;
         let (channel, question) = (self.channel.id.clone(), question.id.clone());
         Ticket { channel, question, choice, expires: self.now.plus(lifetime_ms) }
             .sign(self.channel.secret_key.reveal())

@@ -55,9 +55,10 @@ impl Notifier {
     /// The metrics of notifications, for one scrape.
     pub(crate) fn metric_families(&self, state: &State) -> Vec<MetricFamily> {
         // A channel's `progress` includes its failures to send messages (`failure`) and to fetch answers (`answers_failure`).
-        let delivery_states = || state.channels().map(|channel| &channel.progress);
-        let failing = delivery_states()
-            .filter(|delivery| delivery.failure.is_some() || delivery.answers_failure.is_some());
+        let failing = state.channels().filter(|channel| {
+            channel.progress.failure.is_some()
+                || (channel.takes_answers() && channel.progress.answers_failure.is_some())
+        });
         let to_samples = |counts: &CountsByServiceAndOutcome| -> Vec<_> {
             let pairs = counts.iter();
             pairs
@@ -71,7 +72,7 @@ impl Notifier {
             single_gauge(
                 "stratavore_notification_channels",
                 "The number of notification channels, over all people.",
-                u64_to_f64(delivery_states().len() as u64),
+                u64_to_f64(state.channels().len() as u64),
             ),
             single_gauge(
                 "stratavore_notification_channels_failing",

@@ -6,9 +6,8 @@
 //!
 //! Answers are received by `listen` (from buttons in Telegram and ntfy) or by `links` (from a web page). Each button or link
 //! carries a `ticket`, a signed string that identifies the question and the answer. Once the ticket is verified, the `answer`
-//! module submits the answer on behalf of the channel's owner.
+//! module submits the answer on behalf of the channel's owner. Only a channel that is its owner's alone gets tickets.
 
-mod address;
 pub(crate) mod alarms;
 pub(crate) mod answer;
 mod classify;
@@ -26,14 +25,16 @@ pub(crate) mod ticket;
 
 use std::sync::{Arc, OnceLock};
 
-use reqwest::{Client, Proxy};
-use stratavore_model::inbox::channel::{Destination, Preferences};
-use stratavore_model::{Millis, Rejected};
+use reqwest::Client;
+use stratavore_model::identity::role::{Roles, UserRole};
+use stratavore_model::inbox::channel::{ChannelRecord, Destination, Preferences};
+use stratavore_model::{Actor, Millis, Rejected, State, UserName};
+use stratavore_outbound::{AddressError, AddressRule, Reach};
 use url::Url;
 
 use self::http::ServiceError;
 use self::metrics::Counters;
-use crate::config::Config;
+use crate::config::{Config, Notifications};
 use crate::gate::{Gate, Permit};
 use crate::time_zone;
 
@@ -44,9 +45,11 @@ pub(crate) struct Notifier {
     pub(crate) web_url: Option<String>,
     /// See [`Config::preview_links`].
     pub(crate) preview_links: Option<String>,
-    /// The HTTP client. It is created on first use, because creating it is costly: it reads all of the machine's CA certificates.
-    client: Arc<OnceLock<Result<Client, ServiceError>>>,
-    proxy: Option<Arc<Proxy>>,
+    /// The HTTP clients for [`Reach::Public`] and [`Reach::Private`], which must not share connections. Each is created on first use,
+    /// because creating it is costly: it reads all of the machine's CA certificates.
+    clients: Arc<[OnceLock<Result<Client, ServiceError>>; 2]>,
+    config: Arc<Notifications>,
+    trusted_servers: Arc<[String]>,
     counters: Counters,
     gate: Gate,
 }
@@ -56,8 +59,9 @@ impl Notifier {
         Self {
             web_url: config.web.origin(),
             preview_links: config.preview_links(),
-            proxy: config.notifications.proxy().map(Arc::new),
-            client: Arc::default(),
+            clients: Arc::default(),
+            config: Arc::new(config.notifications.clone()),
+            trusted_servers: config.daemon.trusted_servers.as_slice().into(),
             counters: Counters::default(),
             gate,
         }
@@ -67,22 +71,42 @@ impl Notifier {
         self.gate.permit().map_err(|shut| ServiceError::new(shut.with_next_step()))
     }
 
-    async fn client(&self, destination: &Destination) -> Result<&Client, ServiceError> {
-        self.checked_client(&service::parse_url(destination)?).await
+    /// The rule for the servers of this person's channels. It follows their present role.
+    pub(crate) fn rule(&self, state: &State, owner: &UserName) -> AddressRule {
+        AddressRule {
+            is_operator: Roles::of(state, &Actor::User(owner.clone())).has(UserRole::Operator, None),
+            trusted_servers: self.trusted_servers.to_vec(),
+        }
     }
 
-    async fn checked_client(&self, url: &Url) -> Result<&Client, ServiceError> {
-        if self.proxy.is_some() {
-            Box::pin(address::check_before_proxy(url)).await.map_err(ServiceError::new)?;
-        }
+    pub(crate) fn reach(&self, state: &State, channel: &ChannelRecord) -> Reach {
+        service::parse_url(&channel.destination)
+            .map_or(Reach::Public, |url| self.rule(state, &channel.owner).reach(&url))
+    }
+
+    /// Why the channel's server will not be called, if its URL shows that. The refusal of a name shows when a message fails.
+    pub(crate) fn refusal(&self, state: &State, channel: &ChannelRecord) -> Option<AddressError> {
+        self.reach(state, channel).check_host(&service::parse_url(&channel.destination).ok()?).err()
+    }
+
+    async fn client(&self, destination: &Destination, reach: Reach) -> Result<&Client, ServiceError> {
+        self.checked_client(&service::parse_url(destination)?, reach).await
+    }
+
+    async fn checked_client(&self, url: &Url, reach: Reach) -> Result<&Client, ServiceError> {
         let permit = self.permit()?;
-        self.client
-            .get_or_init(|| http::build_client(permit, self.proxy.as_deref()))
+        if self.config.http_proxy.is_some() {
+            Box::pin(reach.check_before_proxy(url)).await.map_err(ServiceError::new)?;
+        } else {
+            reach.check_host(url).map_err(ServiceError::new)?;
+        }
+        self.clients[usize::from(reach == Reach::Private)]
+            .get_or_init(|| http::build_client(permit, &self.config, reach))
             .as_ref()
             .map_err(Clone::clone)
     }
 
-    /// Posts `body` once to a webhook that is not a channel, signed like a notification. The caller limits the time.
+    /// Posts `body` once to an admin's webhook that is not a channel, signed like a notification. The caller limits the time.
     pub(crate) async fn call_webhook(
         &self,
         url: &str,
@@ -92,7 +116,7 @@ impl Notifier {
     ) -> Result<(), String> {
         let call = async {
             let url = Url::parse(url).map_err(|_| ServiceError::new("the webhook's URL is not valid"))?;
-            let client = self.checked_client(&url).await?;
+            let client = self.checked_client(&url, Reach::Private).await?;
             let request = service::webhook::with_signed_body(client.post(url), secret, id, body)?;
             http::fetch_explained(request, |_, _| None).await
         };

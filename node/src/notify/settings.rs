@@ -2,14 +2,15 @@
 //! quotes them.
 //!
 //! A notification about a coding agent's question can offer two ways to answer: buttons in the notification itself, and a link
-//! to a web page. The setting `buttons_ms` says for how long both work. If it is 0, notifications have neither.
+//! to a web page. The setting `buttons_ms` says for how long both work. If it is 0, or others may read the channel,
+//! notifications have neither.
 
 use stratavore_model::inbox::channel::{Destination, Disclosure, Preferences, Priority, QuietHours, Service};
 use stratavore_model::{DAY_MS, Rejected, SecretBytes};
+use stratavore_outbound::{AddressError, AddressRule, Reach, parse_host};
 use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 
-use super::address;
 use super::classify::Group;
 use super::service::{email, ntfy, telegram, webhook};
 use crate::convert::id;
@@ -42,15 +43,23 @@ impl Settings {
     pub(crate) async fn checked(
         request: &AddChannelRequest,
         notifier: &super::Notifier,
+        rule: &AddressRule,
     ) -> Result<Self, Rejected> {
         let build =
             |is_topic_closed| Self::from_request(request, notifier.web_url.is_some(), is_topic_closed);
         let settings = build(false)?;
         let destination = &settings.destination;
+        let url = super::service::parse_url(destination)
+            .map_err(|error| Rejected::bad_argument("url", error.reason, "give another URL"))?;
+        let reach = rule.reach(&url);
+        match reach.check(&url).await {
+            Ok(()) | Err(AddressError::Unresolved) => {}
+            Err(reason) => return Err(refused_address(reason)),
+        }
         if destination.service == Service::Ntfy
             && !request.token.is_empty()
             && ntfy::has_short_name(destination)
-            && let Ok(client) = notifier.client(destination).await
+            && let Ok(client) = notifier.client(destination, reach).await
             && ntfy::is_open_to_strangers(client, destination).await == Some(false)
         {
             return build(true);
@@ -94,17 +103,41 @@ impl Settings {
         if service == Service::Webhook {
             preferences.buttons_ms = 0;
         }
-        // Slack and e-mail notifications never have buttons. Notifications through ntfy and Telegram have buttons only if they
-        // show the question's text, which requires `Disclosure::Full`. Without buttons, the person needs a link to answer.
-        let needs_links =
-            matches!(service, Service::Slack | Service::Email) || preferences.text != Disclosure::Full;
-        if preferences.buttons_ms != 0 && needs_links && !has_web_url {
-            notes.push(
-                "notifications will have no link for answering until `web.url` is set on the nodes".into(),
-            );
-        }
+        notes.extend(note_on_answers(&destination, &preferences, has_web_url).map(String::from));
         Ok(Self { name: name.into(), destination, preferences, notes })
     }
+}
+
+/// Says why the channel's messages will have neither a button nor a link that answers.
+fn note_on_answers(
+    destination: &Destination,
+    preferences: &Preferences,
+    has_web_url: bool,
+) -> Option<&'static str> {
+    if preferences.buttons_ms == 0 {
+        None
+    } else if preferences.text != Disclosure::Full {
+        Some("notifications will not show questions, so you answer those in your inbox")
+    } else if !preferences.is_personal(destination) {
+        Some(
+            "others may read this channel, so you answer its questions in your inbox; if only you can read it, add it again with \
+             `--personal --replace` to answer from the notification",
+        )
+    } else if matches!(destination.service, Service::Slack | Service::Email) && !has_web_url {
+        Some("notifications will have no link for answering until `web.url` is set on the nodes")
+    } else {
+        None
+    }
+}
+
+fn refused_address(reason: AddressError) -> Rejected {
+    let next = match reason {
+        AddressError::Private => {
+            "use a public server, or ask an operator to add this one to daemon.trusted_servers on the nodes"
+        }
+        AddressError::Forbidden | AddressError::Unresolved => "use another address of the server",
+    };
+    Rejected::bad_argument("url", format!("nodes refuse to call that URL: {reason}"), next)
 }
 
 /// Parses a field that must be one of `choices`. An empty field takes `default`.
@@ -180,18 +213,12 @@ fn parse_destination(service: Service, request: &AddChannelRequest) -> Result<De
 
 pub(super) fn parse_url(text: &str, schemes: [&str; 2]) -> Result<Url, Rejected> {
     let url = text.parse::<Url>().ok().filter(|url| schemes.contains(&url.scheme()));
-    let Some((host, url)) = url.and_then(|url| Some((address::parse_host(&url)?, url))) else {
+    let Some(url) = url.filter(|url| parse_host(url).is_some()) else {
         let advice = format!("give a URL that begins with {}:// or {}://", schemes[0], schemes[1]);
         return Err(Rejected::bad_argument("url", "the URL is missing or cannot be read", advice));
     };
-    // Forbidden addresses include link-local ones, multicast ones, and those of cloud metadata services.
-    address::refuse_forbidden_ip(&host).map_err(|reason| {
-        Rejected::bad_argument(
-            "url",
-            format!("nodes refuse to call that URL: {reason}"),
-            "use another address of the server",
-        )
-    })?;
+    // These addresses are refused whoever chooses them.
+    Reach::Private.check_host(&url).map_err(refused_address)?;
     Ok(url)
 }
 
@@ -244,6 +271,7 @@ fn parse_preferences(request: &AddChannelRequest) -> Result<Preferences, Rejecte
         time_zone: time_zone::canonical_name(&request.time_zone)?,
         remind_after_ms: request.remind_after_ms.unwrap_or(REMIND_AFTER_MS),
         buttons_ms,
+        personal: request.personal,
     })
 }
 
@@ -269,7 +297,46 @@ fn parse_quiet_hours(text: &str) -> Result<QuietHours, Rejected> {
 
 #[cfg(test)]
 mod tests {
+    use stratavore_model::Millis;
+    use stratavore_model::inbox::channel::{ChannelRecord, Progress};
+
     use super::*;
+
+    #[test]
+    fn only_a_personal_channel_that_shows_questions_takes_answers() {
+        let topic = "https://ntfy.example/a-topic-that-nobody-can-guess";
+        for (service, url, to, personal, text, expected) in [
+            ("telegram", "", "42", false, "", true),
+            ("telegram", "", "42", false, "names", false),
+            ("telegram", "", "-42", false, "", false),
+            ("telegram", "", "-42", true, "", true),
+            ("slack", "https://slack.example", "", false, "", false),
+            ("slack", "https://slack.example", "", true, "", true),
+            ("slack", "https://slack.example", "", true, "none", false),
+            ("email", "smtps://mail.example", "a@example.org", false, "", false),
+            ("email", "smtps://mail.example", "a@example.org", true, "", true),
+            ("ntfy", topic, "", false, "", false),
+            ("ntfy", topic, "", true, "", true),
+            ("ntfy", "https://ntfy.example/farm", "", true, "full", false),
+        ] {
+            let token = if service == "telegram" { "1:made-up" } else { "" };
+            let [service, url, to, text, token] = [service, url, to, text, token].map(String::from);
+            let request = AddChannelRequest { service, url, to, text, token, personal, ..Default::default() };
+            let Settings { name, destination, preferences, notes } =
+                Settings::from_request(&request, true, false).unwrap();
+            let channel = ChannelRecord {
+                id: "c".into(),
+                owner: "ann".parse().unwrap(),
+                name,
+                destination,
+                preferences,
+                secret_key: SecretBytes::new(Vec::new()),
+                set_at: Millis(0),
+                progress: Progress::default(),
+            };
+            assert_eq!((channel.takes_answers(), notes.is_empty()), (expected, expected), "{request:?}");
+        }
+    }
 
     #[test]
     fn a_link_local_url_is_refused_for_every_service_during_validation() {

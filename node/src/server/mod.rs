@@ -127,7 +127,7 @@ impl Server {
         let history = History::new(&options.config, gate.clone())
             .map_err(|error| Failure::generic("a history metric is not valid", &error))?;
         let notifier = crate::notify::Notifier::new(&options.config, gate.clone());
-        let services = (clock.clone(), history, notifier, (&options.config.sessions, data_dir.path()));
+        let services = (clock.clone(), history, notifier, (&options.config, data_dir.path()));
         let peer_access = (dialer, registry.clone(), gate.clone());
         let parts = NodeParts::new(&node_file, raft.clone(), tls, peer_access, services, &root, started_at)?;
         parts.start_raft(&groups, sockets.raft, raft_server);

@@ -140,12 +140,7 @@ impl NodeParts {
         raft: Handle,
         tls: TlsPorts,
         (dialer, registry, gate): (Dialer, Arc<Registry>, Gate),
-        (clock, history, notifier, (sessions_config, data_dir)): (
-            Clock,
-            History,
-            Notifier,
-            (&config::Sessions, &Path),
-        ),
+        (clock, history, notifier, (config, data_dir)): (Clock, History, Notifier, (&config::Config, &Path)),
         root: &Tasks,
         started: Instant,
     ) -> Result<Self, Failure> {
@@ -156,15 +151,9 @@ impl NodeParts {
         // the only voter (rule P24 in docs/internals/protocol.md).
         let damage = raft.state_damage().filter(|_| raft.membership().voters().any(|voter| voter != me));
         let (hub, channels) = (Hub::default(), Channels::new(raft.clone(), dialer.clone()));
-        let sessions = Sessions::open(
-            me,
-            raft.clone(),
-            hub.clone(),
-            channels.clone(),
-            gate,
-            (sessions_config, data_dir),
-        )
-        .map_err(|error| Failure::generic("the session store cannot be opened", &error))?;
+        let sessions =
+            Sessions::open(me, raft.clone(), hub.clone(), channels.clone(), gate, (config, data_dir))
+                .map_err(|error| Failure::generic("the session store cannot be opened", &error))?;
         Ok(Self {
             node: me,
             hub,

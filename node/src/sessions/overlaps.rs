@@ -238,9 +238,7 @@ impl Sessions {
     }
 
     async fn find_base(&self, project: &ProjectName, branch: &str) -> Result<(Remote, String), GitFailure> {
-        let remote = self.project_remote(project).await;
-        let remote =
-            remote.ok_or_else(|| GitFailure::Passing("it has no login for the repository".into()))?;
+        let remote = self.project_remote(project).await.map_err(GitFailure::Passing)?;
         let (refs, remote) = in_background(move || remote.list().map(|refs| (refs, remote))).await??;
         let commit = refs.branches.get(if branch.is_empty() { refs.default_branch.as_str() } else { branch });
         Ok((remote, commit.cloned().ok_or_else(|| GitFailure::Passing("it does not exist".into()))?))

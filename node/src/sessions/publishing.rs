@@ -39,17 +39,19 @@ impl Sessions {
     }
 
     /// The project's repository, as this node reads it.
-    pub(crate) async fn project_remote(&self, project: &ProjectName) -> Option<Remote> {
-        self.gate.permit().ok()?;
-        let (url, own) = self.raft.read(|state| {
+    pub(crate) async fn project_remote(&self, project: &ProjectName) -> Result<Remote, String> {
+        self.gate.permit().map_err(|_| "this node may not contact other systems")?;
+        let found = self.raft.read(|state| {
             let url = &state.project(project)?.repository.as_ref()?.url;
             let url = state.forge(project).map_or(url, |forge| &forge.login.git_url);
             Some((url.clone(), repository::git_login(state, &Actor::System, project)))
-        })?;
+        });
+        let (url, own) = found.ok_or("the project has no repository")?;
         let v1::GitLogin { username, token } =
             self.forges.fetch_login(&self.raft, project).await.unwrap_or(own);
         let username = if username.is_empty() { "x-access-token".into() } else { username };
-        Some(Remote { url, login: (!token.is_empty()).then_some((username, token)), ..Remote::default() })
+        let login = (!token.is_empty()).then_some((username, token));
+        self.forges.remote(project, url, login).await.map_err(|error| error.to_string())
     }
 
     /// Has the session's host commit, merge and store its tree, without a run. Returns the exit code and the output.
@@ -69,7 +71,7 @@ impl Sessions {
                 route,
                 host.id,
                 person.clone(),
-                v1::TunnelStream { open, env, secrets, person: person.to_string() },
+                v1::TunnelStream { open, env, secrets, person: person.to_string(), may_reach_host: false },
             ))
         });
         let (route, host, person, tunnel) =

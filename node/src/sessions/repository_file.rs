@@ -90,7 +90,7 @@ impl Sessions {
     }
 
     async fn read_again(&self, project: &ProjectName, mut reading: Reading) -> Result<Reading, String> {
-        let remote = self.project_remote(project).await.ok_or("this node may not contact other systems")?;
+        let remote = self.project_remote(project).await?;
         let (readings, project) = (Arc::clone(&self.file_readings), project.clone());
         let read = move || -> Result<Reading, String> {
             let version = read_version(&remote, &reading.source.1, reading.known.take());

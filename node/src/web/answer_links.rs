@@ -61,7 +61,7 @@ fn verify_link(api: &Api, ticket: &str) -> Result<VerifiedTicket, Page> {
     {
         None => Err(Page::refusal(
             StatusCode::NOT_FOUND,
-            "This link is not valid, or the notification channel that sent it was removed.",
+            "This link is not valid, or the notification channel that sent it was removed or takes no answers. Answer in your inbox.",
         )),
         Some(verified) if verified.has_expired(&api.raft) => Err(Page::refusal(StatusCode::GONE, EXPIRED)),
         Some(verified) => Ok(verified),

@@ -3,8 +3,12 @@
 //! Loopback is reached directly. Everything else follows `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and `NO_PROXY`. The trusted CAs are
 //! the machine's, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
 
+mod reach;
+
 use reqwest::{Client, ClientBuilder};
 use url::{Host, Url};
+
+pub use reach::{AddressError, AddressRule, Reach, parse_host, port_of};
 
 /// Which requests may go through the environment's proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

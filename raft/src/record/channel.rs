@@ -31,7 +31,8 @@ message!(ChannelRecord as ChannelRow {
 });
 message!(Destination as ChannelDestination { service, shown, secret_url, secret_token, to, from, login });
 message!(Preferences as ChannelPreferences {
-    events, projects, everybody, text, min_priority, quiet, wake_priority, time_zone, remind_after_ms, buttons_ms
+    events, projects, everybody, text, min_priority, quiet, wake_priority, time_zone, remind_after_ms, buttons_ms,
+    personal
 });
 message!(QuietHours as QuietHours { from, until });
 // `Progress` says how far the Raft leader has got in delivering the channel's messages. A person can answer a coding agent's

@@ -118,8 +118,8 @@ message!(model::workflow::Step as Step { after, skipped_because, attempt });
 message!(model::workflow::Predecessor as Predecessor { id, name, handed });
 message!(model::workflow::Handed as Handed { session, epoch, checkpoint, accepted_despite });
 message!(model::workflow::Attempt as Attempt { task, name, rule, publishes, is_chosen });
-message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm });
-message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm });
+message!(model::repository::ProjectRepository as ProjectRepository { url, branch, keep_warm, is_approved });
+message!(model::repository::RepositoryChange as RepositoryChange { url, branch, keep_warm, is_approved });
 message!(model::repository::SessionRepository as SessionRepository { url, branch, base_branch, is_named });
 message!(model::session::start::Start as SessionStart {
     phases, waits_for, notes, inputs, cost_limit, tools, shortfalls, has_preview, preview

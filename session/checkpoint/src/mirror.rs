@@ -27,6 +27,7 @@ use crate::{History, ReachableObjects};
 /// Holds the [`Refs`] of the last complete fetch. It is written whenever the remote confirms them.
 const REFS_FILE: &str = "refs.json";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o ServerAliveInterval=30";
 /// Each fetch adds a pack. Above this number, the small ones are joined.
 const PACKS_MAX: usize = 16;
 /// What git says when a server has answered, and will not give the repository.
@@ -59,6 +60,49 @@ pub struct Remote {
     pub proxy: Option<String>,
     /// Set if no person has chosen the URL.
     pub anonymous: Option<Anonymous>,
+    /// Set if whoever has chosen the URL must not lead git to other addresses.
+    pub pinned: Option<PinnedServer>,
+}
+
+/// The host and port of a URL, with the checked addresses to which git connects over HTTP or ssh. It follows no redirect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PinnedServer {
+    pub host: String,
+    pub port: u16,
+    pub addresses: Vec<IpAddr>,
+}
+
+impl PinnedServer {
+    fn restrict(&self, git: Git, ssh_command: &str) -> Git {
+        let Self { host, port, addresses } = self;
+        let name = host.trim_matches(['[', ']']);
+        let to_resolve: &[IpAddr] = if name.parse::<IpAddr>().is_ok() { &[] } else { addresses };
+        let git = connect_only_to(git, &format!("{host}:{port}"), to_resolve);
+        // ssh takes one address, and must still look for the server's key under its name.
+        let address = addresses.iter().min_by_key(|address| address.is_ipv6());
+        let alias = if *port == 22 { name.to_owned() } else { format!("[{name}]:{port}") };
+        match address.zip(shlex::try_quote(&alias).ok()) {
+            Some((address, alias)) => git.env("GIT_ALLOW_PROTOCOL", "https:http:ssh").env(
+                "GIT_SSH_COMMAND",
+                format!("{ssh_command} -o HostName={address} -o HostKeyAlias={alias}"),
+            ),
+            None => git.env("GIT_ALLOW_PROTOCOL", ""),
+        }
+    }
+}
+
+/// Makes git follow no redirect, and use `addresses` for the name in `server`, which is `HOST:PORT`.
+fn connect_only_to(git: Git, server: &str, addresses: &[IpAddr]) -> Git {
+    let git = git.with_config("http.followRedirects", "false");
+    if addresses.is_empty() {
+        return git;
+    }
+    let write = |address: &IpAddr| match address {
+        IpAddr::V4(address) => address.to_string(),
+        IpAddr::V6(address) => format!("[{address}]"),
+    };
+    let addresses = Vec::from_iter(addresses.iter().map(write)).join(",");
+    git.with_config("http.curloptResolve", format!("{server}:{addresses}"))
 }
 
 /// Git speaks only HTTP with such a remote, and uses nothing that this machine's user has, such as a key or a credential helper.
@@ -84,16 +128,7 @@ impl Anonymous {
             .env("HOME", "/nonexistent")
             .env("NETRC", "/dev/null");
         let Self::CheckedAddresses { server, addresses } = self else { return git };
-        let git = git.with_config("http.followRedirects", "false");
-        if addresses.is_empty() {
-            return git;
-        }
-        let write = |address: &IpAddr| match address {
-            IpAddr::V4(address) => address.to_string(),
-            IpAddr::V6(address) => format!("[{address}]"),
-        };
-        let addresses = Vec::from_iter(addresses.iter().map(write)).join(",");
-        git.with_config("http.curloptResolve", format!("{server}:{addresses}"))
+        connect_only_to(git, server, addresses)
     }
 }
 
@@ -143,9 +178,13 @@ impl Remote {
             .in_own_process_group()
             .env("GIT_ALLOW_PROTOCOL", "https:http:ssh:git:file");
         git = git.with_config("http.lowSpeedLimit", "1").with_config("http.lowSpeedTime", "120");
-        git = git.env("GIT_SSH_COMMAND", "ssh -o BatchMode=yes -o ServerAliveInterval=30");
-        for name in ["GIT_SSH_COMMAND", "GIT_SSL_CAINFO"] {
-            git = std::env::var_os(name).into_iter().fold(git, |git, value| git.env(name, value));
+        let ssh_command = std::env::var("GIT_SSH_COMMAND").unwrap_or_else(|_| SSH_COMMAND.into());
+        git = git.env("GIT_SSH_COMMAND", &ssh_command);
+        if let Some(file) = std::env::var_os("GIT_SSL_CAINFO") {
+            git = git.env("GIT_SSL_CAINFO", file);
+        }
+        if let Some(pinned) = &self.pinned {
+            git = pinned.restrict(git, &ssh_command);
         }
         git = self.proxy.iter().fold(git, |git, proxy| git.with_config("http.proxy", proxy));
         if let Some(anonymous) = &self.anonymous {
@@ -179,7 +218,11 @@ impl Remote {
         };
         let why = self.login.iter().fold(why, |why, (_, token)| why.replace(token, "[secret]"));
         let url = self.url.clone();
-        if REFUSALS.iter().any(|words| why.to_lowercase().contains(words)) {
+        if self.pinned.is_some() && why.contains("error: 30") {
+            let why = "the server redirects, which is followed only for a URL that an operator of the cluster has chosen; give the \
+                       project the final URL, which usually ends in .git";
+            Error::RemoteRefuses { url, why: why.into() }
+        } else if REFUSALS.iter().any(|words| why.to_lowercase().contains(words)) {
             Error::RemoteRefuses { url, why }
         } else {
             Error::RemoteAway { url, why }
@@ -487,6 +530,40 @@ fn convert_files(repository: &Repository) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn git_goes_to_the_pinned_address_and_follows_no_redirect() {
+        use std::io::{BufRead, BufReader, Write};
+
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = server.local_addr().unwrap();
+        std::thread::spawn(move || {
+            for mut stream in server.incoming().flatten() {
+                let head = BufReader::new(&stream).lines().map_while(std::io::Result::ok);
+                let head = Vec::from_iter(head.take_while(|line| !line.is_empty()));
+                let status = if head[0].contains("/moved/") { "404 Not Found" } else { "301 Moved" };
+                let location = format!("Location: http://{address}/moved/info/refs?service=git-upload-pack");
+                write!(
+                    stream,
+                    "HTTP/1.1 {status}\r\n{location}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+                )
+                .ok();
+            }
+        });
+        let remote = Remote {
+            url: format!("http://git.invalid:{}/web", address.port()),
+            // The environment's proxy would resolve the name itself.
+            proxy: Some(String::new()),
+            pinned: Some(PinnedServer {
+                host: "git.invalid".into(),
+                port: address.port(),
+                addresses: vec![address.ip()],
+            }),
+            ..Remote::default()
+        };
+        let error = remote.list().unwrap_err().to_string();
+        assert!(error.contains("the server redirects"), "{error}");
+    }
 
     #[test]
     fn a_listing_gives_branches_tags_and_the_default() {

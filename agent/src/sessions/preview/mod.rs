@@ -149,6 +149,7 @@ impl SessionRun {
             self.plan.preview.as_ref().ok_or_else(|| Error::Failed("the session is not a preview".into()))?;
         let servers = preview.settings.all_servers();
         let server = servers.iter().find(|server| name.is_none() || server.name.as_deref() == name);
-        self.connect(server.ok_or_else(|| Error::Failed("the preview has no such server".into()))?.port).await
+        let server = server.ok_or_else(|| Error::Failed("the preview has no such server".into()))?;
+        self.connect(server.port, super::Ports::OfSession).await
     }
 }

@@ -218,8 +218,12 @@ impl Router {
                 let lfs_refusal = (limits != Anonymous::AnyAddress)
                     .then(|| format!("their repository is not one of the project's; {}", how_to_list(&url)));
                 let mirror = history.mirror(&url);
-                let remote =
-                    Remote { url, login: None, proxy: self.own.proxy.clone(), anonymous: Some(limits) };
+                let remote = Remote {
+                    url,
+                    proxy: self.own.proxy.clone(),
+                    anonymous: Some(limits),
+                    ..Remote::default()
+                };
                 Ok(SupplyRoute { remote, mirror, lfs_refusal })
             }
             Err(Denial::NotListed(url)) => {

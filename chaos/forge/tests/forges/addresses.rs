@@ -1,6 +1,6 @@
 //! None of the named hosts is asked: their names or the arguments tell what they are.
 
-use stratavore_forge::{Kind, WebhookProof, locate};
+use stratavore_forge::{AddressRule, Kind, Login, WebhookProof, connect, locate};
 use stratavore_test_forge::{Reply, TestForge};
 
 #[tokio::test]
@@ -22,7 +22,7 @@ async fn every_form_of_url_leads_to_the_api() {
         ("http://me:pw@git.invalid:3000/sub/o/r.git", gitea, None, "http://git.invalid:3000/sub", api),
         ("git.invalid:o/r", None, Some(api), "http://git.invalid:3000/sub", api),
     ] {
-        let address = locate(url, kind, given).await.unwrap();
+        let address = locate(url, kind, given, AddressRule::OPERATOR).await.unwrap();
         assert_eq!(
             [address.repository, address.git_url, address.api_url],
             ["o/r", &format!("{site}/o/r.git"), expected]
@@ -37,9 +37,25 @@ async fn every_form_of_url_leads_to_the_api() {
         "https://me:pw@github.com/o",
         "https://github.com/o/r/pull/1",
     ] {
-        assert_fails!(locate(url, github, None), Refused(why) if why.contains("not on a forge") && !why.contains("pw"));
+        assert_fails!(locate(url, github, None, AddressRule::OPERATOR), Refused(why) if why.contains("not on a forge") && !why.contains("pw"));
     }
-    assert_fails!(locate("git@gitlab.com:o/r", github, None), Refused(why) if why.contains("GitLab"));
+    assert_fails!(locate("git@gitlab.com:o/r", github, None, AddressRule::OPERATOR), Refused(why) if why.contains("GitLab"));
+}
+
+#[tokio::test]
+async fn a_forge_on_loopback_gets_no_request_unless_an_operator_has_chosen_it() {
+    let server = TestForge::github();
+    let repo = server.create_repo("web", &[("README", "first\n")]);
+    let (login, before) = (Login::Token(server.token()), server.requests().len());
+    let rule = AddressRule::default;
+    assert_fails!(locate(&repo.git_url(), None, None, rule()), Unavailable(why) if why.contains("loopback or private"));
+    let client = connect(&repo.address(), &login, rule()).unwrap();
+    assert_fails!(client.access(), Unavailable(why) if why.contains("projects set"));
+    assert_eq!(server.requests().len(), before);
+
+    let trusted_servers = vec![server.url().replace("http://", "")];
+    let client = connect(&repo.address(), &login, AddressRule { trusted_servers, ..rule() }).unwrap();
+    client.access().await.unwrap();
 }
 
 #[tokio::test]
@@ -47,7 +63,7 @@ async fn another_kind_of_server_is_refused() {
     let server = TestForge::github();
     let url = format!("{}/o/r", server.url());
     server.intercept(move |_| Some(Reply::new(404, "")));
-    assert_fails!(locate(&url, None, None), Refused(why) if why.contains("neither"));
+    assert_fails!(locate(&url, None, None, AddressRule::OPERATOR), Refused(why) if why.contains("neither"));
 }
 
 #[tokio::test]
@@ -71,14 +87,14 @@ async fn gitlabs_groups_are_told_from_its_own_path() {
         (&format!("{local}/a/b/r.git"), None, None, &local),
         (&format!("{local}/a/b/r.git"), Some(Kind::GitLab), None, &local),
     ] {
-        let address = locate(url, kind, given).await.unwrap();
+        let address = locate(url, kind, given, AddressRule::OPERATOR).await.unwrap();
         assert_eq!(
             [address.kind.name(), &address.repository, &address.git_url, &address.api_url],
             ["gitlab", "a/b/r", &format!("{site}/a/b/r.git"), &format!("{site}/api/v4")]
         );
     }
     for url in ["https://gitlab.com/a", "https://gitlab.com/a/r/-/tree/main"] {
-        assert_fails!(locate(url, None, None), Refused(why) if why.contains("not on a forge"));
+        assert_fails!(locate(url, None, None, AddressRule::OPERATOR), Refused(why) if why.contains("not on a forge"));
     }
 }
 

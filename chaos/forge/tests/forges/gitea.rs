@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use stratavore_forge::text::{Dialect, harmless, harmless_title, inert, inert_line, plain, visible};
-use stratavore_forge::{Address, CiState, Kind, Login, NewPullRequest, ThreadId, connect};
+use stratavore_forge::{Address, AddressRule, CiState, Kind, Login, NewPullRequest, ThreadId, connect};
 
 use crate::{Setup, client_with, eventually, new_pull};
 
@@ -102,7 +102,7 @@ async fn the_members_of_a_reading_team_are_no_writers(Setup { forge, repo, .. }:
         |team: &Value, user| forge.api("owner", "PUT", &format!("/teams/{team}/members/{user}"), Value::Null);
     let address = Address { repository: "acme/web".into(), ..repo.address() };
     let expect = async |token: &str, writers: &[&str], lacks: usize| {
-        let client = connect(&address, &Login::Token(token.into())).unwrap();
+        let client = connect(&address, &Login::Token(token.into()), AddressRule::OPERATOR).unwrap();
         for user in ["owner", "writer", "reader"] {
             assert_eq!(client.may_write(user).await, Ok(writers.contains(&user)), "{user} among {writers:?}");
         }

@@ -6,7 +6,7 @@ use aws_lc_rs::encoding::AsDer;
 use data_encoding::BASE64;
 use serde_json::json;
 use stratavore_forge::{
-    CiState, Error, Kind, Limitation, LogSource, Login, ThreadId, WRITE_TIMEOUT, connect,
+    AddressRule, CiState, Error, Kind, Limitation, LogSource, Login, ThreadId, WRITE_TIMEOUT, connect,
 };
 use stratavore_test_forge::Reply;
 
@@ -16,7 +16,7 @@ use crate::{Setup, client_with, eventually, new_pull, push};
 async fn an_app_outlasts_its_tokens_a_reinstall_and_a_rename() {
     let Setup { forge, repo, .. } = &Setup::new(Kind::GitHub);
     let (id, key_pem) = forge.app();
-    let app = connect(&repo.address(), &Login::App { id, key_pem }).unwrap();
+    let app = connect(&repo.address(), &Login::App { id, key_pem }, AddressRule::OPERATOR).unwrap();
     let tokens = || forge.requests().iter().filter(|request| request.path.ends_with("access_tokens")).count();
     let access = app.access().await.unwrap();
     assert_eq!((access.login.as_str(), access.lacks.len()), ("bot[bot]", 0));
@@ -54,7 +54,7 @@ async fn an_apps_key_can_have_either_format_and_come_from_windows() {
     let access = async |id: &str, key: &str| {
         let login = Login::App { id: id.into(), key_pem: key.into() };
         assert_eq!(format!("{login:?}"), format!("App({id})"));
-        connect(&repo.address(), &login)?.access().await
+        connect(&repo.address(), &login, AddressRule::OPERATOR)?.access().await
     };
     access(&id, &pkcs8).await.unwrap();
     access(&id, &format!("\u{feff}{}", pkcs1.replace('\n', "\r\n"))).await.unwrap();

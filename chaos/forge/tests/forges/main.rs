@@ -50,7 +50,7 @@ mod text;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_forge::{Forge, Kind, Login, NewPullRequest, connect};
+use stratavore_forge::{AddressRule, Forge, Kind, Login, NewPullRequest, connect};
 use stratavore_test_forge::{Repo, TestForge};
 
 struct Setup {
@@ -79,7 +79,7 @@ impl Drop for Setup {
 }
 
 fn client_with(repo: &Repo, token: String) -> Arc<dyn Forge> {
-    connect(&repo.address(), &Login::Token(token)).unwrap()
+    connect(&repo.address(), &Login::Token(token), AddressRule::OPERATOR).unwrap()
 }
 
 fn new_pull(branch: &str) -> NewPullRequest {

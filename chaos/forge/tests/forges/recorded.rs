@@ -11,7 +11,9 @@ use axum::{Json, Router};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use stratavore_forge::{Address, CiState, Error, EventKind, Forge, Kind, Login, Result, ThreadId, connect};
+use stratavore_forge::{
+    Address, AddressRule, CiState, Error, EventKind, Forge, Kind, Login, Result, ThreadId, connect,
+};
 use stratavore_needs as needs;
 
 use crate::new_pull;
@@ -314,7 +316,7 @@ async fn replay(forge: &str, api_version: u8, cases: &[Case]) {
         repository: "owner/web".into(),
         git_url: format!("{site}/owner/web.git"),
     };
-    let client = connect(&address, &Login::Token("made-up".into())).unwrap();
+    let client = connect(&address, &Login::Token("made-up".into()), AddressRule::OPERATOR).unwrap();
 
     let mut failures = Vec::new();
     for &(pattern, check, minimum, current_field) in cases {

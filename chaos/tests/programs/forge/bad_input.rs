@@ -129,3 +129,24 @@ fn at_a_terminal_connect_says_which_token_it_needs() {
     terminal.type_bytes(format!("{}\r", farm.forge.new_token()).as_bytes());
     assert!(terminal.wait().success());
 }
+
+#[test]
+fn a_forge_on_loopback_needs_an_operator_of_the_cluster() {
+    let (farm, forge) = (Plan::default().agents(0).start(), TestForge::github());
+    let url = forge.create_repo("web", &FILES).git_url();
+    farm.project("web");
+    let context = person(&farm, "bob", "--as operator --project web");
+    let bob = |line: &str| farm.cli_command_as(&context, &words(line));
+    run(&mut bob(&format!("projects set web --repo {url}"))).ok();
+    let before = forge.requests().len();
+    farm.with_input(&bob("forge connect web"), &forge.token())
+        .refused(2, &["loopback or private", "projects set"]);
+    assert_eq!(forge.requests().len(), before);
+
+    farm.cli(&["projects", "set", "web", "--repo", &url]).ok();
+    let elsewhere = TestForge::github();
+    let line = format!("forge connect web --api-url {}/api/v3", elsewhere.url());
+    farm.with_input(&bob(&line), &forge.token()).refused(2, &["loopback or private"]);
+    assert!(elsewhere.requests().is_empty());
+    farm.with_input(&bob("forge connect web"), &forge.token()).ok();
+}

@@ -6,7 +6,9 @@ use stratavore_chaos::ran::run;
 use stratavore_chaos::receivers::{Ntfy, Telegram};
 use stratavore_chaos::sessions::SessionFarm;
 
-use super::{HOSTILE, ask_to_run, assert_harmless, await_channel, column, fails, webhook, words};
+use super::{
+    HOSTILE, ask_to_run, assert_harmless, await_channel, column, fails, trusting_loopback, webhook, words,
+};
 use crate::roles::person;
 
 #[test]
@@ -15,7 +17,8 @@ fn a_telegram_button_works_once_in_its_own_chat_and_through_the_death_of_the_lea
     let bot = Telegram::start();
     farm.cli_with_input(&bot.add_arguments(), Telegram::TOKEN).ok();
     // The same bot for another chat.
-    let group = format!("notify add telegram --name group --chat -7 --events ends --url {}", bot.url);
+    let group =
+        format!("notify add telegram --name group --chat -7 --personal --events ends --url {}", bot.url);
     farm.cli_with_input(&words(&group), Telegram::TOKEN).ok();
     let session = farm.asking_script();
     let id = farm.ask(&session, "one");
@@ -105,8 +108,11 @@ fn a_telegram_reply_becomes_the_answer_text_and_a_truncated_command_has_no_allow
 
 #[test]
 fn buttons_stop_working_after_expiry_channel_replacement_or_loss_of_the_role() {
-    let farm = SessionFarm::start(Plan::default(), 1);
+    let farm = SessionFarm::start(trusting_loopback(), 1);
     let session = farm.asking_script();
+    let group = Telegram::start();
+    let line = format!("notify add telegram --name group --chat -7 --url {}", group.url);
+    farm.cli_with_input(&words(&line), Telegram::TOKEN).ok();
     let [brief, replaced, guests, names_only] = [(); 4].map(|()| Telegram::start());
     let add = |bot: &Telegram, options: &str| {
         farm.cli_with_input(&[bot.add_arguments(), words(options)].concat(), Telegram::TOKEN).ok();
@@ -120,6 +126,8 @@ fn buttons_stop_working_after_expiry_channel_replacement_or_loss_of_the_role() {
     let reminded = webhook(&farm, "reminded", "--remind-after 1s");
     let id = farm.ask(&session, "one");
 
+    let message = group.message("echo one");
+    assert!(Telegram::labels(&message).is_empty() && !text(&message, "text").contains("Reply"), "{message}");
     let message = names_only.message("wants to use");
     assert!(Telegram::labels(&message).is_empty() && !text(&message, "text").contains("echo"), "{message}");
     let messages = [&brief, &replaced, &guests].map(|bot| bot.question("echo one"));
@@ -155,7 +163,11 @@ fn buttons_stop_working_after_expiry_channel_replacement_or_loss_of_the_role() {
 fn an_ntfy_button_answers_through_the_reply_topic() {
     let farm = SessionFarm::start(Plan::default(), 1);
     let ntfy = Ntfy::start();
-    farm.cli_with_input(&["notify", "add", "ntfy", "--ask-key", "--url", &ntfy.url], Ntfy::TOKEN).ok();
+    farm.cli_with_input(
+        &["notify", "add", "ntfy", "--personal", "--ask-key", "--url", &ntfy.url],
+        Ntfy::TOKEN,
+    )
+    .ok();
     let session = farm.asking_script();
     let id = ask_to_run(&farm, &session, &format!("{HOSTILE}; echo one >>went-on"));
     let message = ntfy.message(&id);

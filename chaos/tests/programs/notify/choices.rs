@@ -7,7 +7,7 @@ use stratavore_chaos::ran::run;
 use stratavore_chaos::receivers::{Behaviour, Webhook};
 use stratavore_chaos::rest::{Rest, api_token};
 
-use super::{await_channel, column, fails, webhook, words};
+use super::{await_channel, column, fails, trusting_loopback, webhook, words};
 use crate::roles::person;
 
 const SESSION: [&str; 2] = ["--workspace", "scratch"];
@@ -94,7 +94,7 @@ fn quiet_hours_in_the_persons_zone_hold_messages_until_something_important_comes
 
 #[test]
 fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
-    let farm = Plan::default().agents(0).start();
+    let farm = trusting_loopback().agents(0).start();
     ["web", "api", "other"].iter().for_each(|name| farm.project(name));
     let context = person(&farm, "guest", "--as developer --project web --project api");
     let as_guest = |line: &str| run(&mut farm.cli_command_as(&context, &words(line)));
@@ -130,6 +130,27 @@ fn a_channel_gets_only_what_its_person_may_see_at_the_moment_of_sending() {
         column(&farm.cli(&words("notify list --all -o json")).ok().items("ChannelList"), "name"),
         ["own"]
     );
+}
+
+#[test]
+fn a_channel_reaches_loopback_only_while_its_owner_operates_the_cluster() {
+    let farm = Plan::default().agents(0).start();
+    farm.project("web");
+    let context = person(&farm, "guest", "--as operator --project web");
+    let as_guest = |line: &str| run(&mut farm.cli_command_as(&context, &words(line)));
+    let receiver = Webhook::start();
+    let add = format!("notify add webhook --url {}", receiver.url);
+    as_guest(&add).refused(2, &["loopback or private", "daemon.trusted_servers"]);
+
+    farm.cli(&words("users set guest --as operator")).ok();
+    as_guest(&add).ok();
+    as_guest("notify test webhook").ok();
+    farm.cli(&words("users set guest --as developer")).ok();
+    as_guest("notify test webhook").refused(1, &["loopback or private"]);
+    assert_eq!(receiver.requests().len(), 1);
+    await_channel(&farm, "webhook", |channel| fails(channel, "failure", "loopback or private"));
+    let status = as_guest("status -o json").stdout;
+    assert!(status.contains("channel webhook of guest cannot deliver"), "{status}");
 }
 
 #[test]

@@ -39,9 +39,13 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
         1,
     );
     let (slack, brief, mail) = (Webhook::start(), Webhook::start(), MailServer::start());
-    farm.cli_with_input(&words("notify add slack"), &slack.url).ok();
-    farm.cli_with_input(&words("notify add slack --name brief --buttons-for 1ms"), &brief.url).ok();
-    farm.cli_with_input(&mail.add_arguments(), MailServer::PASSWORD).ok();
+    farm.cli_with_input(&words("notify add slack --personal"), &slack.url).ok();
+    farm.cli_with_input(&words("notify add slack --name brief --personal --buttons-for 1ms"), &brief.url)
+        .ok();
+    farm.cli_with_input(&[mail.add_arguments(), vec!["--personal"]].concat(), MailServer::PASSWORD).ok();
+    let (shared, shy) = (Webhook::start(), Webhook::start());
+    farm.cli_with_input(&words("notify add slack --name shared"), &shared.url).ok().says(&["--personal"]);
+    farm.cli_with_input(&words("notify add slack --name shy --personal --text names"), &shy.url).ok();
     let program = webhook(&farm, "program", "");
     let session = farm.asking_script();
     // Once escaped, the `<`s need several Slack sections, and the direction overrides exceed the text length of an inbox entry.
@@ -75,6 +79,11 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
         !program.accepted(&id).body.contains("/answer/"),
         "webhooks get no answer link; programs use the API"
     );
+
+    for receiver in [&shared, &shy] {
+        let body = receiver.accepted(&id).body;
+        assert!(body.contains(&format!("{base}/#/inbox")) && !body.contains("/answer/"), "{body}");
+    }
 
     let (by_slack, by_mail) = (link_in(&text(marked[0], "text"), &base), link_in(&email.body, &base));
     let (status, page) = call("GET", &by_slack, "");

@@ -10,7 +10,7 @@ mod tls;
 
 use serde_json::Value;
 use stratavore_chaos::eventually::{SOON, eventually};
-use stratavore_chaos::farm::LocalFarm;
+use stratavore_chaos::farm::{LocalFarm, Plan};
 use stratavore_chaos::receivers::Webhook;
 use stratavore_chaos::sessions::SessionFarm;
 
@@ -18,6 +18,11 @@ use super::roles::words;
 
 /// A command that does nothing, with markup of every service, an escape sequence, a text direction override and line ends.
 const HOSTILE: &str = ": '<b>&amp;</b> <!channel> <http://a.invalid|x> *b* _i_ [l](u) ``` 😀 </pre><script>x</script> \x1b[31m\u{202e}\r\n.\nBcc: x@example.invalid'";
+
+/// Lets a developer's channel reach the test's receivers.
+fn trusting_loopback() -> Plan {
+    Plan::default().configured("daemon:\n  trusted_servers: [127.0.0.1]\n")
+}
 
 /// Adds a webhook channel with this name for the administrator, and returns its receiver.
 fn webhook(farm: &LocalFarm, name: &str, options: &str) -> Webhook {

@@ -40,7 +40,9 @@ fn a_topic_that_strangers_can_read_gets_no_buttons_and_a_protected_one_answers()
     for topic in ["open", "closed"] {
         let added = farm
             .cli_with_input(
-                &words(&format!("notify add ntfy --name {topic} --url http://{address}/{topic} --ask-key")),
+                &words(&format!(
+                    "notify add ntfy --name {topic} --url http://{address}/{topic} --ask-key --personal"
+                )),
                 &token,
             )
             .ok();

@@ -157,6 +157,7 @@ fn assert_conversations_go_on(farm: &ForgeFarm) {
     );
 
     farm.line("cluster finalize");
+    farm.line(&format!("projects set {PROJECT} --repo {}", farm.repo.git_url()));
     farm.answer(STUCK, "Which colour", &["--text", "run: echo green >colour"]);
     let opened = farm.await_pull(STUCK, "draft", "");
     assert_eq!(farm.repo.file(&text(&opened, "branch"), "colour").unwrap(), "green\n");

@@ -81,6 +81,7 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
     if has_sandboxes(&farm) {
         assert_merge_request_continues(&farm);
         farm.line("cluster finalize");
+        farm.line(&format!("projects set {PROJECT} --repo {}", farm.repo.git_url()));
         farm.cli(&["run", "--continue", FAILED, "run: echo 'echo 3' >app"]).ok();
         assert_eq!(farm.session(FAILED)["result"]["evidence"]["change"]["holds"], true);
     }

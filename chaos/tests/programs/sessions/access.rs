@@ -70,6 +70,39 @@ fn exec_cp_and_forward_work_through_any_node() {
 }
 
 #[test]
+fn a_developer_forwards_only_to_ports_on_which_the_session_listens() {
+    stratavore_needs::require_programs(&["python3"]);
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.project("web");
+    let serve = "exec python3 -m http.server --bind 127.0.0.1 $PORT";
+    farm.running("web", &["--workspace", "scratch"], &["sh", "-c", serve]);
+    let context = crate::roles::person(&farm, "bob", "--as developer");
+    let forward = |port: &str| {
+        let mut command =
+            farm.cli_command_as(&context, &["forward", "web-1", &format!("0:{port}"), "-o", "json"]);
+        let forward = Spawned::start("forward", &mut command, &farm.path(&format!("logs/forward-{port}")));
+        let printed: serde_json::Value =
+            eventually("its address", SOON, || serde_json::from_str(&forward.log()));
+        (forward, printed["address"].as_str().unwrap().to_owned())
+    };
+
+    let (_own, address) = forward(farm.beside("web-1", "echo $PORT").trim());
+    eventually_true("the session's server to answer", SOON, || {
+        let (mut client, mut answer) = (TcpStream::connect(&address).unwrap(), String::new());
+        client.write_all(b"GET / HTTP/1.0\r\n\r\n").ok();
+        client.read_to_string(&mut answer).ok();
+        answer.contains("200 OK")
+    });
+
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (other, address) = forward(&server.local_addr().unwrap().port().to_string());
+    let _client = TcpStream::connect(address).unwrap();
+    eventually_true("the refusal", SOON, || other.log().contains("only an operator"));
+    server.set_nonblocking(true).unwrap();
+    assert!(server.accept().is_err());
+}
+
+#[test]
 fn the_first_session_works_in_the_directory_and_the_next_in_a_worktree_unless_it_asks() {
     let farm = SessionFarm::real_when_long(Plan::default(), 1);
     farm.repository();

@@ -25,6 +25,7 @@ fn cluster(version: u32) -> (Lab, HostId) {
         rules: ForgeRules::default(),
         secret_key: SecretBytes::new(vec![2]),
         since: 3,
+        approved_url: None,
     };
     lab.apply_as_admin(Command::ConnectForge(Box::new(connect))).unwrap();
     let host = lab.add_connected_host("a", 9);

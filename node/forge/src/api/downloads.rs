@@ -21,7 +21,8 @@ impl Api {
             else {
                 break;
             };
-            answer = Answer::fetch_end(http::client(&url)?.get(url), bytes_max).await?;
+            answer =
+                Answer::fetch_end(http::checked_client(&url, &self.rule).await?.get(url), bytes_max).await?;
         }
         match answer.status {
             200..300 => answer.into_log(bytes_max).await,
@@ -50,7 +51,11 @@ impl Api {
         let mut token = Some(self.token().await?);
         for _ in 0..REDIRECTS {
             let is_on_site = self.path_on_site(url.as_str()).is_some();
-            let client = if is_on_site { http::client(&url)? } else { public_client(&url).await? };
+            let client = if is_on_site {
+                http::checked_client(&url, &self.rule).await?
+            } else {
+                public_client(&url).await?
+            };
             let mut request = client.get(url.clone());
             if let Some(token) = token.take().filter(|_| is_on_site) {
                 request = request.bearer_auth(token);

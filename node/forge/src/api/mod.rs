@@ -13,6 +13,7 @@ use reqwest::multipart::{Form, Part};
 use reqwest::{Client, Method};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use stratavore_outbound::AddressRule;
 use url::Url;
 
 use crate::address::{checked_api_url, is_repository};
@@ -47,7 +48,8 @@ pub(crate) struct Api {
     /// Where the web pages are, without a last slash.
     pub(crate) site: String,
     pub(crate) account: tokio::sync::OnceCell<crate::Account>,
-    pub(crate) client: Client,
+    client: Client,
+    pub(crate) rule: AddressRule,
     pub(crate) identity: Identity,
     pub(crate) limits: Arc<Limits>,
     /// Follows a rename.
@@ -59,7 +61,7 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    pub(crate) fn new(address: &Address, login: &Login) -> Result<Self> {
+    pub(crate) fn new(address: &Address, login: &Login, rule: AddressRule) -> Result<Self> {
         let Address { kind, repository, .. } = address;
         let base = checked_api_url(&address.api_url)?;
         if !is_repository(*kind, repository) {
@@ -83,11 +85,13 @@ impl Api {
                 (Identity::App(App::new(&trimmed(id), &trimmed(key_pem))?), format!("{id} {owner}"))
             }
         };
+        let url = http::url(&base)?;
         Ok(Self {
             kind: *kind,
             site: address.git_url.trim_end_matches(&format!("/{repository}.git")).into(),
             account: tokio::sync::OnceCell::new(),
-            client: http::client(&http::url(&base)?)?,
+            client: http::client(&url, rule.reach(&url))?,
+            rule,
             limits: Limits::of(*kind, &base, &account),
             base,
             identity,
@@ -110,6 +114,13 @@ impl Api {
         http::url(&format!("{}{path}", self.base))
     }
 
+    /// The client for the API's origin, if that may be called now.
+    pub(crate) async fn client(&self) -> Result<&Client> {
+        let url = self.url("")?;
+        http::check(&url, self.rule.reach(&url)).await?;
+        Ok(&self.client)
+    }
+
     /// The only place that sends a token.
     pub(crate) fn send<'a>(&'a self, url: Url, request: &'a Request<'a>, token: &'a str) -> Call<'a, Answer> {
         Box::pin(async move {
@@ -117,10 +128,11 @@ impl Api {
                 return Err(foreign_redirect(&url));
             }
             self.limits.check()?;
+            let client = self.client().await?;
             let accept =
                 if self.kind == Kind::GitHub { "application/vnd.github+json" } else { "application/json" };
             let begin =
-                |method| self.client.request(method, url.clone()).bearer_auth(token).header("accept", accept);
+                |method| client.request(method, url.clone()).bearer_auth(token).header("accept", accept);
             let mut answer = match request {
                 Request::Get => cache::fetch(&self.cache, &url, begin(Method::GET)).await,
                 Request::GetEnd(bytes) => Answer::fetch_end(begin(Method::GET), *bytes).await,

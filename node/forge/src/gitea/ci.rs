@@ -73,7 +73,8 @@ pub(super) async fn log(api: &Api, source: &LogSource, bytes_max: usize) -> Resu
         LogSource::Page { run, job } => {
             let url =
                 http::url(&format!("{}/{}/actions/runs/{run}/jobs/{job}/logs", api.site, api.repository()))?;
-            let answer = Answer::fetch_end(http::client(&url)?.get(url), bytes_max).await?;
+            let answer =
+                Answer::fetch_end(http::checked_client(&url, &api.rule).await?.get(url), bytes_max).await?;
             if answer.status != 200 {
                 return Err(Error::Refused(
                     "the forge names the logs of a private repository only to its owners".into(),

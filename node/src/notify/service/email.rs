@@ -10,11 +10,11 @@ use lettre::transport::smtp::extension::ClientId;
 use lettre::{Address, AsyncSmtpTransport, AsyncTransport, Tokio1Executor};
 use stratavore_model::Rejected;
 use stratavore_model::inbox::channel::{Destination, Priority};
+use stratavore_outbound::{Reach, parse_host, port_of};
 use stratavore_proto::v1::AddChannelRequest;
 use url::Url;
 
 use crate::gate::Permit;
-use crate::notify::address;
 use crate::notify::http::{ServiceError, TIMEOUT};
 use crate::notify::message::Message;
 
@@ -82,17 +82,17 @@ fn compose(destination: &Destination, message: &Message) -> Option<lettre::Messa
 pub(super) async fn send(
     permit: Permit,
     destination: &Destination,
+    reach: Reach,
     message: &Message,
 ) -> Result<(), ServiceError> {
     let mail = compose(destination, message)
         .ok_or_else(|| ServiceError::new("the sender's or the recipient's e-mail address is invalid"))?;
     let url = super::parse_url(destination)?;
     // A URL puts brackets around an IPv6 address.
-    let host =
-        address::parse_host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
-    let port = url.port().unwrap_or_else(|| if url.scheme() == "smtps" { 465 } else { 587 });
+    let host = parse_host(&url).map(|host| host.to_string().replace(['[', ']'], "")).unwrap_or_default();
     let mut outcome = Ok(());
-    for server in address::resolve(&host, port).await.map_err(ServiceError::new)? {
+    for address in reach.addresses(&url).await.map_err(ServiceError::new)? {
+        let server = SocketAddr::new(address, port_of(&url));
         let transport = build_transport(permit, destination, &url, &host, server)
             .map_err(|error| to_service_error(&error))?;
         match tokio::time::timeout(TIMEOUT, transport.send(mail.clone())).await {

@@ -7,6 +7,7 @@ pub(super) mod telegram;
 pub(super) mod webhook;
 
 use stratavore_model::inbox::channel::{Destination, Service};
+use stratavore_outbound::Reach;
 use url::Url;
 
 use super::Notifier;
@@ -18,19 +19,24 @@ impl Notifier {
     pub(crate) async fn send(
         &self,
         destination: &Destination,
+        reach: Reach,
         message: &Message,
     ) -> Result<(), ServiceError> {
         let attempt = async {
             match destination.service {
                 Service::Webhook => {
-                    webhook::send(self.client(destination).await?, destination, message).await
+                    webhook::send(self.client(destination, reach).await?, destination, message).await
                 }
-                Service::Ntfy => ntfy::send(self.client(destination).await?, destination, message).await,
+                Service::Ntfy => {
+                    ntfy::send(self.client(destination, reach).await?, destination, message).await
+                }
                 Service::Telegram => {
-                    telegram::send(self.client(destination).await?, destination, message).await
+                    telegram::send(self.client(destination, reach).await?, destination, message).await
                 }
-                Service::Slack => slack::send(self.client(destination).await?, destination, message).await,
-                Service::Email => email::send(self.permit()?, destination, message).await,
+                Service::Slack => {
+                    slack::send(self.client(destination, reach).await?, destination, message).await
+                }
+                Service::Email => email::send(self.permit()?, destination, reach, message).await,
             }
         };
         let outcome = Box::pin(attempt).await;

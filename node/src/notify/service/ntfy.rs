@@ -153,7 +153,7 @@ pub(in crate::notify) async fn listen(
     channel: &ChannelRecord,
 ) -> Result<(), ServiceError> {
     let destination = &channel.destination;
-    let client = listener.notifier.client(destination).await?;
+    let client = listener.client(std::slice::from_ref(channel)).await?;
     let url = super::parse_url(destination)?;
     // The server's settings can change after the channel was added.
     if has_short_name(destination) && is_open_to_strangers(client, destination).await == Some(true) {
@@ -212,7 +212,7 @@ async fn handle_press(
     // The ntfy app shows only that the press has reached ntfy, so publish whether the answer was accepted. A refusal gets
     // priority 3, which alerts the person. A success gets priority 1, which is silent.
     let body = json!({"message": outcome.to_string(), "priority": if outcome.is_answered() { 1 } else { 3 }});
-    publish(listener.notifier.client(&channel.destination).await?, &channel.destination, body).await.ok();
+    publish(listener.client(std::slice::from_ref(channel)).await?, &channel.destination, body).await.ok();
     // Record the message id, so that the next subscription begins after it.
     listener.record_status(&channel.id, Some(line.id), "").await;
     Ok(())

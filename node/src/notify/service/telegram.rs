@@ -123,14 +123,18 @@ pub(in crate::notify) async fn listen(
     channels: &[ChannelRecord],
 ) -> Result<(), ServiceError> {
     let Some(first) = channels.first() else { return Ok(()) };
-    let client = listener.notifier.client(&first.destination).await?;
-    let bot = Bot { listener, client, destination: &first.destination, channels };
     // Telegram keeps an update until it receives a poll whose `offset` is greater than the update's id. A new leader therefore
     // receives the updates that the old leader had not finished handling.
     let mut offset = 0;
     // The first poll does not wait for updates, so that the channels are recorded as working without delay.
     let mut timeout = 0;
     loop {
+        let bot = Bot {
+            listener,
+            client: listener.client(channels).await?,
+            destination: &first.destination,
+            channels,
+        };
         let updates = bot.poll(offset, timeout).await?;
         if timeout == 0 {
             for channel in channels {

@@ -35,6 +35,7 @@ pub(super) fn sample_row() -> Row {
             time_zone: "UTC".into(),
             remind_after_ms: 5,
             buttons_ms: 6,
+            personal: true,
         },
         secret_key: secret("key"),
         set_at: Millis(7),

@@ -16,7 +16,7 @@ pub(super) fn project_file() -> Box<ProjectFile> {
 }
 
 fn repository() -> Box<ProjectRepository> {
-    Box::new(ProjectRepository { url: "u".into(), branch: "b".into(), keep_warm: 2 })
+    Box::new(ProjectRepository { url: "u".into(), branch: "b".into(), keep_warm: 2, is_approved: true })
 }
 
 pub(super) fn create_project() -> Command {

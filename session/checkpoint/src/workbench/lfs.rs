@@ -94,6 +94,11 @@ pub(super) fn upload(store: &Store, target: &Target, commit: &str) -> Result<()>
         .filter_map(|line| line.split_once(' '))
         .map(|(sha256, blob)| Object { sha256: sha256.into(), blob: blob.into() })
         .collect();
+    if !objects.is_empty() && target.remote.pinned.is_some() {
+        let why = "git-lfs calls any address that the server names, so an operator of the cluster must first confirm the repository with \
+                   `stratavore projects set PROJECT --repo URL`";
+        return Err(Error::LfsUpload { why: why.into() });
+    }
     if !objects.is_empty() && !has_git_lfs() {
         return Err(Error::NoGitLfs);
     }

@@ -1,7 +1,7 @@
 //! Fuzzes the readers of a repository's URL: the check before hosts give it to git, and the search for its forge.
 
 use futures::executor::block_on;
-use stratavore_forge::{Kind, locate};
+use stratavore_forge::{AddressRule, Kind, locate};
 use stratavore_model::repository::check_url;
 
 use crate::fuzz::{Form, Target, kind_of};
@@ -28,7 +28,8 @@ fn run(input: &[u8]) -> u64 {
         Err(message) => assert!(!message.contains(PASSWORD), "{message}"),
     }
     // With the kind given, no server is asked.
-    let located = block_on(locate(&url, Some(Kind::GitHub), None)).map_err(|error| error.to_string());
+    let located = block_on(locate(&url, Some(Kind::GitHub), None, AddressRule::default()))
+        .map_err(|error| error.to_string());
     match &located {
         Ok(address) => {
             let authority = address.api_url.split('/').nth(2).unwrap_or_default();

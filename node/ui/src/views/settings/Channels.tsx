@@ -69,6 +69,7 @@ export function Channels() {
             <div>
               {name}
               <p class="quiet">{destination}</p>
+              <p class="quiet">{delivery.takes_answers ? "Takes answers" : "Answer in the inbox"}</p>
             </div>,
             <div>
               {events.join(", ")}
@@ -123,6 +124,7 @@ export function Channels() {
 function NewChannel({ channels, close }: { channels: NotifyChannel[]; close(notes: string[]): void }) {
   const [typed, setTyped] = useState<Record<string, string>>({ service: "ntfy" });
   const [events, setEvents] = useState(["questions", "ends", "failures"]);
+  const [personal, setPersonal] = useState(false);
   const action = useAction();
   const valueOf = (name: string) => typed[name]?.trim() ?? "";
   const bind = (name: string) => ({
@@ -147,6 +149,7 @@ function NewChannel({ channels, close }: { channels: NotifyChannel[]; close(note
       service,
       name,
       replace,
+      personal,
       events,
       text: valueOf("text"),
       quiet_hours,
@@ -188,7 +191,7 @@ function NewChannel({ channels, close }: { channels: NotifyChannel[]; close(note
         ))}
       </fieldset>
       <div class="pair">
-        <Field label="Messages show" hint="Whoever can read them can answer as you.">
+        <Field label="Messages show">
           <select {...bind("text")}>
             <Options choices={TEXTS} />
           </select>
@@ -197,6 +200,7 @@ function NewChannel({ channels, close }: { channels: NotifyChannel[]; close(note
           <input {...VERBATIM} {...bind("quiet")} />
         </Field>
       </div>
+      <Tick label="Only I can read this channel, so let me answer from it" checked={personal} onChange={setPersonal} />
       <Problem failure={action.failure} />
       <div class="buttons">
         <button type="button" onClick={() => close([])}>
