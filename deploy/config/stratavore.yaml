@@ -15,6 +15,7 @@ daemon:
   heartbeat_interval_seconds: 10
   reconcile_interval_seconds: 30
   idle_renewals_per_second: 1000  # above this total, hosts without runners renew their leases less often; 0 = always as rarely as possible
+  trusted_servers: []       # private servers that any user may choose for a channel or a repository, for example [git.corp.example]
 
 # stratavored: a host counts as present for `ttl_ms` after it last renewed its lease. A hold is how long a runner launched with
 # `--on-disconnect stop` may live without contact. `init` fixes these for the life of the cluster; later changes have no effect.

@@ -23,9 +23,10 @@ use aws_lc_rs::{constant_time, hmac};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-pub use address::{Address, Kind, locate};
+pub use address::{Address, Kind, locate, parse_repository_url};
 pub use ci::{CiDefinition, CiJob, CiState, JobKey, LogSource};
 pub use signing::SigningKey;
+pub use stratavore_outbound::AddressRule;
 pub use thread::{
     Attachment, Audience, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState,
     Side, Thread, ThreadId, ThreadKind, User,
@@ -293,8 +294,8 @@ impl std::fmt::Debug for Login {
 }
 
 /// Sends nothing yet. Keep the result: it holds the tokens and the answers that make later calls cheap.
-pub fn connect(address: &Address, login: &Login) -> Result<Arc<dyn Forge>> {
-    let api = api::Api::new(address, login)?;
+pub fn connect(address: &Address, login: &Login, rule: AddressRule) -> Result<Arc<dyn Forge>> {
+    let api = api::Api::new(address, login, rule)?;
     Ok(match address.kind {
         Kind::Gitea => Arc::new(gitea::Gitea::new(api)),
         Kind::GitHub => Arc::new(github::GitHub { api }),

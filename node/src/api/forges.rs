@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use stratavore_contributions::warnings::Survey;
 use stratavore_contributions::webhook_secret;
-use stratavore_forge::{Access, Address, Error, Kind, SigningKey, WebhookProof};
+use stratavore_forge::{Access, Address, AddressRule, Error, Kind, SigningKey, WebhookProof};
 use stratavore_model::command::{ConnectForge, DisconnectForge, RecordPoll};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord, ForgeRules, require_forge};
+use stratavore_model::identity::role::{Roles, UserRole};
 use stratavore_model::state::query::require_project;
 use stratavore_model::{Actor, Command, Entry, Isolation, ProjectName, Rejected, SecretBytes, State};
 use stratavore_proto::v1::{
@@ -20,6 +21,7 @@ use crate::api::caller::{Authorized, Manage, Operate};
 use crate::convert::credentials::Run;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
+use crate::forges::{APPROVALS_VERSION, is_on_server_of};
 use crate::gate::Permit;
 use crate::outcomes;
 
@@ -115,6 +117,7 @@ fn changed_rules(mut rules: ForgeRules, request: &ConnectForgeRequest) -> Result
 /// The login that a request brings, at the place where the project has been connected so far unless it names another.
 async fn new_login(
     _: Permit,
+    rule: AddressRule,
     request: &ConnectForgeRequest,
     secret: &str,
     url: &str,
@@ -141,7 +144,7 @@ async fn new_login(
     let kind = kind.map(|kind| Kind::parse(&kind.to_lowercase()).ok_or_else(unknown)).transpose()?;
     let api_url = Some(&request.api_url).filter(|url| !url.is_empty()).or_else(|| Some(&former?.api_url));
     let Address { kind, api_url, repository, git_url } =
-        stratavore_forge::locate(url, kind, api_url.map(String::as_str)).await.map_err(refusal)?;
+        stratavore_forge::locate(url, kind, api_url.map(String::as_str), rule).await.map_err(refusal)?;
     let (app_id, secret_value) = (request.app_id.trim().into(), SecretBytes::new(secret.into()));
     Ok(ForgeLogin {
         kind: kind.name().into(),
@@ -157,12 +160,13 @@ async fn new_login(
 
 async fn login_for(
     permit: Permit,
+    rule: AddressRule,
     request: &ConnectForgeRequest,
     url: &str,
     former: Result<ForgeLogin, Rejected>,
 ) -> Result<ForgeLogin, Rejected> {
     match &request.secret {
-        Some(secret) => new_login(permit, request, secret.trim(), url, former.as_ref().ok()).await,
+        Some(secret) => new_login(permit, rule, request, secret.trim(), url, former.as_ref().ok()).await,
         None if [&request.kind, &request.api_url, &request.app_id].iter().all(|text| text.is_empty()) => {
             former
         }
@@ -176,13 +180,15 @@ async fn login_for(
 /// What the repository's rules would refuse later. `base` is empty for the default branch.
 async fn survey(
     permit: Permit,
+    rule: AddressRule,
     project: &ProjectName,
     login: &ForgeLogin,
     rules: &ForgeRules,
     base: &str,
 ) -> Vec<String> {
     let base = if base.is_empty() { &login.default_branch } else { base };
-    let survey = async { Survey::take(&*crate::forges::connect(permit, login)?, base, rules).await }.await;
+    let survey =
+        async { Survey::take(&*crate::forges::connect(permit, login, rule)?, base, rules).await }.await;
     let mut notes = survey.map_or_else(
         |error| {
             vec![format!(
@@ -198,8 +204,13 @@ async fn survey(
 }
 
 /// Tries the login, completes it, and creates the label. Returns the forge's time, and whether the label is new.
-async fn try_login(permit: Permit, login: &mut ForgeLogin, label: &str) -> Result<(u64, bool), Rejected> {
-    let client = crate::forges::connect(permit, login).map_err(refusal)?;
+async fn try_login(
+    permit: Permit,
+    rule: AddressRule,
+    login: &mut ForgeLogin,
+    label: &str,
+) -> Result<(u64, bool), Rejected> {
+    let client = crate::forges::connect(permit, login, rule).map_err(refusal)?;
     let Access { login: name, repository, default_branch, lacks, now } =
         client.access().await.map_err(refusal)?;
     if !lacks.is_empty() {
@@ -242,6 +253,43 @@ fn unlinked_warning(
 }
 
 impl Api {
+    /// Whether a repository or forge that `caller` chooses now may have a private address.
+    pub(super) async fn approves_addresses(&self, caller: &Actor) -> Result<bool, ApiError> {
+        self.prepare_read(None).await?;
+        Ok(self.raft.read(|state| {
+            state.is_version_at_least(APPROVALS_VERSION)
+                && Roles::of(state, caller).has(UserRole::Operator, None)
+        }))
+    }
+
+    /// The login that the request asks for, and the rule for its addresses. An approval of the repository at `url` covers the forge on
+    /// that server, and the one that is connected already.
+    async fn find_forge(
+        &self,
+        permit: Permit,
+        caller: &Actor,
+        project: &ProjectName,
+        request: &ConnectForgeRequest,
+        (url, former): (&str, Result<ForgeRecord, Rejected>),
+    ) -> Result<(ForgeLogin, AddressRule), ApiError> {
+        // An operator who only changes a setting has not chosen the address.
+        let approves = request.secret.is_some() && self.approves_addresses(caller).await?;
+        let mut rule = self.sessions.forges.rule(project);
+        let (is_current, can_record) = self.raft.read(|state| {
+            let repository = state.project(project).and_then(|project| project.repository.as_ref());
+            (
+                repository.is_some_and(|repository| repository.url == url),
+                state.is_version_at_least(APPROVALS_VERSION),
+            )
+        });
+        rule.is_operator = approves || (rule.is_operator && is_current);
+        let former_api = former.as_ref().ok().map(|forge| forge.login.api_url.clone());
+        let login = login_for(permit, rule.clone(), request, url, former.map(|forge| forge.login)).await?;
+        let is_covered = former_api.as_ref() == Some(&login.api_url) || is_on_server_of(&login.api_url, url);
+        rule.is_operator &= approves || is_covered || !can_record;
+        Ok((login, rule))
+    }
+
     pub(crate) async fn connect_forge(
         &self,
         caller: Authorized<Manage>,
@@ -267,16 +315,20 @@ impl Api {
         let rules =
             changed_rules(former.as_ref().map(|forge| forge.rules.clone()).unwrap_or_default(), &request)?;
         let is_first = former.is_err();
-        let mut login =
-            Box::pin(login_for(permit, &request, &repository.url, former.map(|forge| forge.login))).await?;
-        let (since, is_label_new) = Box::pin(try_login(permit, &mut login, &rules.label)).await?;
+        let can_record = self.raft.read(|state| state.is_version_at_least(APPROVALS_VERSION));
+        let (mut login, rule) =
+            Box::pin(self.find_forge(permit, caller.actor(), &project, &request, (&repository.url, former)))
+                .await?;
+        let approved_url = (rule.is_operator && can_record).then(|| repository.url.clone());
+        let (since, is_label_new) =
+            Box::pin(try_login(permit, rule.clone(), &mut login, &rules.label)).await?;
         let label_note = match is_label_new {
             true => Some(format!("the label {:?} has been created", rules.label)),
             false => is_first.then(|| {
                 format!("the label {:?} exists; an issue that has it already needs it set again", rules.label)
             }),
         };
-        let of_rules = Box::pin(survey(permit, &project, &login, &rules, &repository.branch)).await;
+        let of_rules = Box::pin(survey(permit, rule, &project, &login, &rules, &repository.branch)).await;
         let key = id::random::<32>().map_err(|error| ApiError::Internal(error.to_string()))?;
         let connect = ConnectForge {
             project: project.clone(),
@@ -284,6 +336,7 @@ impl Api {
             rules,
             secret_key: SecretBytes::new(key.into()),
             since,
+            approved_url,
         };
         let respond = |state: &State, _: &_| {
             let row = state.forge(&project)?;

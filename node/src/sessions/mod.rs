@@ -110,7 +110,7 @@ impl Sessions {
         hub: Hub,
         channels: Channels,
         gate: Gate,
-        (config, data_dir): (&config::Sessions, &Path),
+        (config::Config { sessions: config, daemon, .. }, data_dir): (&config::Config, &Path),
     ) -> Result<Self, Error> {
         // Through this view the store finds and calls the other nodes. It gets its own connections, so that its traffic and the
         // node's other traffic do not delay each other.
@@ -132,7 +132,7 @@ impl Sessions {
             store,
             config: Arc::new(config.clone()),
             runner_api: Arc::default(),
-            forges: crate::forges::Forges::new(gate.clone()),
+            forges: crate::forges::Forges::new(gate.clone(), raft.clone(), &daemon.trusted_servers),
             gate,
             started_at: Instant::now(),
             node,

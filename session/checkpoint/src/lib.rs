@@ -101,7 +101,7 @@ pub use location::{Baseline, WorkLocation, locate_work, work_directory};
 pub use merge::{
     CONFLICT_LIST, Conflict, MergePlan, Merged, Side, TaskRun, Tip, record_conflicts, unresolved_conflicts,
 };
-pub use mirror::{Anonymous, Mirror, Refs, Remote, RemoteBranch};
+pub use mirror::{Anonymous, Mirror, PinnedServer, Refs, Remote, RemoteBranch};
 pub use patches::{FileSummary, Patches};
 pub use pull::{BranchName, PullOptions};
 pub use secrets::Secrets;

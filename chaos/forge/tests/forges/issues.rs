@@ -1,6 +1,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use stratavore_forge::{EventKind, Kind, ThreadId, locate};
+use stratavore_forge::{AddressRule, EventKind, Kind, ThreadId, locate};
 
 use crate::{Setup, client_with};
 
@@ -12,7 +12,7 @@ on_each_forge!(
 );
 
 async fn a_login_knows_its_rights(Setup { forge, repo, client }: &Setup) {
-    assert_eq!(locate(&repo.git_url(), None, None).await, Ok(repo.address()));
+    assert_eq!(locate(&repo.git_url(), None, None, AddressRule::OPERATOR).await, Ok(repo.address()));
     let access = client.access().await.unwrap();
     assert_eq!([access.login, access.repository, access.default_branch], ["bot", &repo.name(), "main"]);
     assert_eq!(access.lacks, [""; 0]);

@@ -194,7 +194,7 @@ async fn body_versions(api: &Api, number: u64) -> Result<Option<Vec<Time>>> {
     let site = api.base.trim_end_matches("/api/v1");
     let url = format!("{site}/{}/issues/{number}/content-history/list?comment_id=0", api.repository());
     let versions =
-        Answer::fetch(api.client.get(url)).await?.ok().and_then(|answer| answer.parse::<Versions>());
+        Answer::fetch(api.client().await?.get(url)).await?.ok().and_then(|answer| answer.parse::<Versions>());
     // The editor's name comes first, and is theirs to choose.
     let time = |version: &Label| {
         Some(
