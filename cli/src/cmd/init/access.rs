@@ -133,6 +133,8 @@ async fn ask_for(
         ])?;
         let read = |path: &str| if path == NAME { Some(draft.text.clone()) } else { prover.read_file(path) };
         rules.allowed.extend(used_registries::of_files(&paths, read).into_iter().map(String::from));
+        // It is needed only for languages and servers, which a later draft has if this one's containers are left out.
+        rules.allowed.push(CONDA.into());
     }
     let missing = Vec::from_iter(needs.keys().filter(|entry| !covers(&rules, entry)).cloned());
     let Some(source) = missing.first().map(|entry| &needs[entry]) else { return Ok(true) };
