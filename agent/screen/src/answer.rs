@@ -30,7 +30,7 @@ const RELAYED_BYTES_MAX: usize = 256;
 pub enum Reply {
     /// The emulator's answer, which is written to the program's input.
     Answer(String),
-    /// A query that only a real terminal can answer. It is about sizes in pixels, images, the palette or the clipboard.
+    /// A query that only a real terminal can answer. It is about sizes in pixels, images or the palette.
     Relay(Vec<u8>),
     /// A query about colours, which a real terminal answers better. If none is attached, the program gets the given answer.
     RelayWithFallback(Vec<u8>, String),
@@ -61,11 +61,10 @@ pub(crate) fn relay_csi(csi: &Csi<'_>) -> Option<Reply> {
     }
 }
 
-/// Relays queries for the palette, the selection's colours and the clipboard.
+/// Relays queries for the palette and the selection's colours. A request to read the clipboard (OSC 52) gets no answer.
 pub(crate) fn relay_osc(body: &[u8], ends_with_bel: bool) -> Option<Reply> {
     let mut fields = body.split(|byte| *byte == b';');
-    let is_query =
-        matches!(fields.next()?, b"4" | b"17" | b"19" | b"52") && fields.any(|field| field == b"?");
+    let is_query = matches!(fields.next()?, b"4" | b"17" | b"19") && fields.any(|field| field == b"?");
     is_query.then(|| relay([b"\x1b]", body, if ends_with_bel { b"\x07" } else { b"\x1b\\" }]))?
 }
 

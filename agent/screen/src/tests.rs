@@ -262,9 +262,12 @@ proptest! {
 
 #[test]
 fn queries_are_answered_or_relayed_in_order_and_bounded() {
-    let relayed = ["\x1b[14t", "\x1b[16t", "\x1b_Gi=1,a=q;AAAA\x1b\\", "\x1b]52;c;?\x07", "\x1b]4;1;?\x1b\\"];
-    let mut screen =
-        fed(3, 9, &format!("ab\x1b[6n{}\x1b]52;c;YQ==\x07\x1b_Ga=T\x1b\\\x1b[?2048$p", relayed.concat()));
+    let relayed = ["\x1b[14t", "\x1b[16t", "\x1b_Gi=1,a=q;AAAA\x1b\\", "\x1b]4;1;?\x1b\\"];
+    let mut screen = fed(
+        3,
+        9,
+        &format!("ab\x1b[6n{}\x1b]52;c;YQ==\x07\x1b]52;c;?\x07\x1b_Ga=T\x1b\\\x1b[?2048$p", relayed.concat()),
+    );
     let mut expected = vec![Reply::Answer("\x1b[1;3R".into())];
     expected.extend(relayed.map(|query| Reply::Relay(query.into())));
     expected.push(Reply::Answer("\x1b[?2048;0$y".into()));

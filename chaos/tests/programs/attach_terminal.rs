@@ -152,7 +152,7 @@ fn queries_that_the_shim_cannot_answer_go_to_the_drivers_terminal() {
     let farm = farm();
     let record = farm.path("answers");
     let script = format!(
-        "stty raw -echo; echo ready; read a; printf '\\033[14t\\033]52;c;?\\a\\033[5nasked'; exec cat >{}",
+        "stty raw -echo; echo ready; read a; printf '\\033[14t\\033]52;c;?\\a\\033]4;1;?\\a\\033[5nasked'; exec cat >{}",
         record.display()
     );
     let runner = printed(&farm, &script, "ready");
@@ -163,8 +163,8 @@ fn queries_that_the_shim_cannot_answer_go_to_the_drivers_terminal() {
     let asked = std::time::Instant::now();
     driver.type_bytes(b"\n");
     driver.receives("\x1b[14t\x1b[c");
-    driver.receives("\x1b]52;c;?\x07\x1b[c");
-    // This terminal answers the size query but not the clipboard query.
+    driver.receives("\x1b]4;1;?\x07\x1b[c");
+    // This terminal answers the size query but not the palette query.
     driver.type_bytes(b"\x1b[4;600;800t\x1b[?1;2c\x1b[?1;2c");
     let answers = eventually("both answers", SOON, || {
         let answers = fs::read_to_string(&record).unwrap_or_default();
@@ -175,8 +175,12 @@ fn queries_that_the_shim_cannot_answer_go_to_the_drivers_terminal() {
     assert!(answers == "\x1b[4;600;800t\x1b[0n" || late, "{answers:?}");
     observer.shows("asked");
     assert!(
-        !String::from_utf8_lossy(&observer.raw()).contains("]52"),
-        "an observer was asked for its clipboard"
+        !String::from_utf8_lossy(&observer.raw()).contains("]4;1;?"),
+        "an observer was asked for its palette"
+    );
+    assert!(
+        !String::from_utf8_lossy(&driver.raw()).contains("]52"),
+        "the driver was asked for its clipboard"
     );
 }
 

@@ -1,5 +1,6 @@
 //! Access to the user's terminal: raw mode, input, prompts, and showing the screen of a command that runs on the cluster.
 
+mod clipboard;
 pub(crate) mod detach;
 pub(crate) mod display;
 pub(crate) mod input;

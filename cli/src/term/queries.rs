@@ -6,6 +6,8 @@
 //! The control bytes in this file are ENQ (0x05), BEL (0x07), CAN (0x18), SUB (0x1a) and ESC (0x1b). CAN and SUB abort a
 //! sequence.
 
+use super::clipboard::ClipboardGuard;
+
 /// A longer sequence is passed on unchanged, because no query is that long.
 const SEQUENCE_BYTES_MAX: usize = 256;
 
@@ -32,11 +34,12 @@ pub(crate) struct QueryFilter {
     state: State,
     /// The bytes of the current sequence, held back until it is known whether the sequence is a query.
     held: Vec<u8>,
+    clipboard: ClipboardGuard,
 }
 
 impl Default for QueryFilter {
     fn default() -> Self {
-        Self { state: State::Ground, held: Vec::new() }
+        Self { state: State::Ground, held: Vec::new(), clipboard: ClipboardGuard::default() }
     }
 }
 
@@ -44,6 +47,12 @@ impl QueryFilter {
     /// Filters `chunk` and appends the result to `out`. If the chunk ends in an incomplete sequence, that sequence is held back
     /// until the next call.
     pub(crate) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        let mut passed = Vec::with_capacity(chunk.len());
+        self.drop_queries(chunk, &mut passed);
+        out.extend(passed.into_iter().filter(|byte| self.clipboard.passes(*byte)));
+    }
+
+    fn drop_queries(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
         let mut rest = chunk;
         while let Some((&byte, tail)) = rest.split_first() {
             if self.state == State::Ground {

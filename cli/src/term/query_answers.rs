@@ -38,6 +38,8 @@ impl PendingQueries {
             return Vec::new();
         }
         self.pending.push_back(id);
+        // Whatever the host relays, the clipboard is not read.
+        let query: &[u8] = if query.starts_with(b"\x1b]52;") { &[] } else { query };
         [query, DEVICE_ATTRIBUTES_REQUEST].concat()
     }
 
