@@ -181,7 +181,8 @@ impl<'a> Warden<'a> {
             runner_dir: context.runner_dir.clone(),
             private_addresses: sandbox.private_addresses.clone(),
             hostname: super::name_files::hostname().to_lowercase(),
-            git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?,
+            git: git::Git::new(sandbox.remotes(), environment::git_login(), sandbox.pinned.branch.clone())?
+                .limit_token(&sandbox.pinned.remotes, environment::given("GIT_TOKEN_SERVERS").as_deref()),
         });
         let mut toolchains = match sandbox.runtime {
             Some(_) if !context.recipe.may_install() => Toolchains::default(),

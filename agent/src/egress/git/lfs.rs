@@ -182,7 +182,7 @@ impl Egress {
         };
         let request = request.header(ACCEPT, MEDIA_TYPE).header(CONTENT_TYPE, MEDIA_TYPE);
         let response = self
-            .send(target, self.with_token(request.headers(selected(&head.headers, &["user-agent"]))))
+            .send(target, self.with_token(target, request.headers(selected(&head.headers, &["user-agent"]))))
             .await?;
         self.check_status(&url, response.status())?;
         let response = self.content_of(target, response);
@@ -236,7 +236,7 @@ impl Egress {
             if url.origin() == first_url.origin() {
                 let headers = transfer.action.headers();
                 if !headers.contains_key(AUTHORIZATION) && transfer.token_for.as_ref() == Some(&origin) {
-                    request = self.with_token(request);
+                    request = self.with_token(target, request);
                 }
                 request = request.headers(headers);
             }

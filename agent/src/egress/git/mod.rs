@@ -32,6 +32,8 @@ pub(crate) struct Git {
     remotes: Vec<Remote>,
     /// A user name and a token.
     login: Option<(String, String)>,
+    /// The host names of the remotes that must not get the token.
+    servers_without_token: BTreeSet<String>,
     branch: String,
     /// `None` if no remote uses HTTPS.
     certificate: Option<Certificate>,
@@ -51,11 +53,26 @@ impl Git {
         Ok(Self {
             remotes,
             login,
+            servers_without_token: BTreeSet::new(),
             branch,
             certificate,
             transfers: Mutex::default(),
             clients: Mutex::default(),
         })
+    }
+
+    /// Anybody who manages the project can list a remote. So a personal token goes only to the servers of the session's `original`
+    /// remotes, and to the `allowed` ones, which the node lists with commas. There is no such list for a project's token.
+    pub(crate) fn limit_token(mut self, original: &[String], allowed: Option<&str>) -> Self {
+        let Some(allowed) = allowed else { return self };
+        let original = resolve(original, &[]);
+        let is_allowed = |host: &String| {
+            allowed.split(',').any(|name| name == host)
+                || original.iter().any(|remote| remote.origin.target.host == *host)
+        };
+        let hosts = self.remotes.iter().map(|remote| remote.origin.target.host.clone());
+        self.servers_without_token = hosts.filter(|host| !is_allowed(host)).collect();
+        self
     }
 
     pub(crate) fn has_remotes(&self) -> bool {
@@ -74,5 +91,24 @@ impl Git {
         let authority =
             self.certificate.iter().map(|certificate| (certificate::FILE, certificate.authority_pem.clone()));
         authority.chain([("gitconfig", configuration)]).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn x5_a_listed_remote_on_another_server_gets_no_personal_token() {
+        let original = ["git@own.test:team/web".to_owned()];
+        let listed = ["http://own.test/team/library", "http://a.test/r", "http://b.test/r"].map(String::from);
+        for (allowed, expected) in [
+            (None, &[][..]),
+            (Some("github.com"), &["a.test", "b.test"]),
+            (Some("github.com,a.test"), &["b.test"]),
+        ] {
+            let git = Git::new(resolve(&original, &listed), None, String::new()).unwrap();
+            assert_eq!(Vec::from_iter(git.limit_token(&original, allowed).servers_without_token), expected);
+        }
     }
 }

@@ -21,6 +21,7 @@ use crate::egress::address::Reach;
 use crate::egress::http_proxy::remove_hop_by_hop;
 use crate::egress::rules::Target;
 use crate::egress::{Body, CONNECT_TIMEOUT, Direction, Egress, Refusal, full_response};
+use crate::link::route::Routes;
 
 const PASSED_HEADERS: [&str; 5] =
     ["accept", "content-encoding", "content-type", "git-protocol", "user-agent"];
@@ -35,6 +36,25 @@ pub(super) fn selected(headers: &HeaderMap, names: &[&str]) -> HeaderMap {
         .filter(|(name, _)| names.contains(&name.as_str()))
         .map(|(name, value)| (name.clone(), value.clone()))
         .collect()
+}
+
+/// For a client that connects only to `addresses`, or to the host's proxy, and follows no redirect.
+pub(super) fn client_builder(
+    routes: &Routes,
+    target: &Target,
+    addresses: &[SocketAddr],
+) -> reqwest::Result<reqwest::ClientBuilder> {
+    let builder = reqwest::Client::builder()
+        .redirect(reqwest::redirect::Policy::none())
+        .connect_timeout(CONNECT_TIMEOUT)
+        .no_proxy();
+    match routes.proxy_for(&target.to_string()) {
+        None => Ok(builder.resolve_to_addrs(&target.host, addresses)),
+        Some(proxy) => reqwest::Proxy::all(format!("http://{}", proxy.address())).map(|plain| {
+            let login = proxy.authorization().and_then(|value| value.try_into().ok());
+            builder.proxy(login.into_iter().fold(plain, reqwest::Proxy::custom_http_auth))
+        }),
+    }
 }
 
 impl Egress {
@@ -75,7 +95,7 @@ impl Egress {
         let query = head.uri.query().map(|query| format!("?{query}")).unwrap_or_default();
         let client = self.client(target, Reach::PublicAndLan).await?;
         let request = client.request(head.method, format!("{}/{call}{query}", remote.url));
-        let request = self.with_token(request.headers(selected(&head.headers, &PASSED_HEADERS)));
+        let request = self.with_token(target, request.headers(selected(&head.headers, &PASSED_HEADERS)));
         let response = self.send(target, body.into_iter().fold(request, RequestBuilder::body)).await?;
         self.check_status(&remote.url, response.status())?;
         Ok(self.content_of(target, response))
@@ -120,8 +140,10 @@ impl Egress {
         Ok(relayed)
     }
 
-    pub(super) fn with_token(&self, request: RequestBuilder) -> RequestBuilder {
-        self.git().login.iter().fold(request, |request, (user, token)| request.basic_auth(user, Some(token)))
+    pub(super) fn with_token(&self, target: &Target, request: RequestBuilder) -> RequestBuilder {
+        let login =
+            self.git().login.iter().filter(|_| !self.git().servers_without_token.contains(&target.host));
+        login.fold(request, |request, (user, token)| request.basic_auth(user, Some(token)))
     }
 
     pub(super) async fn send(
@@ -153,10 +175,16 @@ impl Egress {
     }
 
     pub(super) fn check_status(&self, url: &str, status: StatusCode) -> Result<(), Refusal> {
+        let target = url.parse().ok().and_then(|uri| Target::of(&uri));
+        let is_withheld =
+            target.is_some_and(|target| self.git().servers_without_token.contains(&target.host));
         let advice = match status.as_u16() {
             200..=299 => return Ok(()),
             401 | 403 | 404 if self.git().login.is_none() => {
                 "a person can give the session a token with `stratavore secrets set GIT_TOKEN`"
+            }
+            401 | 403 | 404 if is_withheld => {
+                "a personal GIT_TOKEN goes there only after its owner has run `stratavore secrets set GIT_TOKEN_SERVERS=HOST,... --plain`"
             }
             401 | 403 | 404 => "the secret GIT_TOKEN does not open it",
             300..=399 => {
@@ -176,18 +204,7 @@ impl Egress {
         if let Some(client) = clients.get(&key) {
             return Ok(client.clone());
         }
-        let builder = reqwest::Client::builder()
-            .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .no_proxy();
-        let builder = match self.routes.proxy_for(&target.to_string()) {
-            None => Ok(builder.resolve_to_addrs(&target.host, &addresses)),
-            Some(proxy) => reqwest::Proxy::all(format!("http://{}", proxy.address())).map(|plain| {
-                let login = proxy.authorization().and_then(|value| value.try_into().ok());
-                builder.proxy(login.into_iter().fold(plain, reqwest::Proxy::custom_http_auth))
-            }),
-        };
-        let client = builder
+        let client = client_builder(&self.routes, target, &addresses)
             .and_then(reqwest::ClientBuilder::build)
             .map_err(|error| Refusal::unreachable(target, error))?;
         if clients.len() >= CLIENTS_MAX {
