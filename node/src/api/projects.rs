@@ -13,7 +13,8 @@
 use std::time::Duration;
 
 use stratavore_model::command::{RemoveProject, UpdateProject};
-use stratavore_model::{Command, ProjectName, Reply, State};
+use stratavore_model::identity::role::UserRole;
+use stratavore_model::{Command, ProjectName, Rejected, Reply, State};
 use stratavore_proto::v1::{
     CreateProjectRequest, CreateProjectResponse, ListProjectsRequest, ListProjectsResponse, Project,
     RemoveProjectRequest, RemoveProjectResponse, SetQuotaRequest, SetQuotaResponse, UpdateProjectRequest,
@@ -35,6 +36,19 @@ const UNSANDBOXED_TASKS_VERSION: u32 = 11;
 fn project_from_reply(state: &State, reply: &Reply) -> Option<Project> {
     let Reply::Project(name) = reply else { return None };
     state.project(name).map(|record| project::to_proto(record, state))
+}
+
+/// An operator of the cluster may send a project's git token anywhere. Apply refuses, and records, a caller who may not change the project.
+fn check_url_for_token(
+    state: &State,
+    caller: &Authorized<Manage>,
+    project: &ProjectName,
+    url: &str,
+) -> Result<(), Rejected> {
+    if caller.roles(state).has(UserRole::Operator, None) || !caller.is_allowed(state, Some(project)) {
+        return Ok(());
+    }
+    crate::convert::credentials::git_token::check_new_url(state, project, url)
 }
 
 impl Api {
@@ -127,6 +141,8 @@ impl Api {
         };
         if let Some(change) = &mut update.repository {
             change.is_approved = self.approves_addresses(caller.actor()).await?;
+            let url = change.url.as_deref().unwrap_or_default();
+            self.raft.read(|state| check_url_for_token(state, &caller, &update.project, url))?;
         }
         if let Some(name) = update.reviewer.as_ref().filter(|name| !name.is_empty()) {
             self.confirm_state_is_current().await?;

@@ -3,8 +3,12 @@
 
 use stratavore_model::identity::secret::holder_key;
 use stratavore_model::repository::{ProjectRepository, RepositoryChange, SessionRepository, check_url};
-use stratavore_model::{Actor, Isolation, ProjectName, ProjectRecord, Rejected, SecretRecord, State};
+use stratavore_model::{
+    Actor, Isolation, ProjectName, ProjectRecord, Rejected, RunnerSpec, SecretRecord, State,
+};
 use stratavore_proto::v1;
+
+use super::credentials::git_token::TokenServers;
 
 pub(crate) fn to_proto(repository: &ProjectRepository) -> v1::ProjectRepository {
     let ProjectRepository { url, branch, keep_warm, is_approved: _ } = repository.clone();
@@ -38,9 +42,16 @@ pub(crate) fn of_session_from_proto(
     Ok(Box::new(SessionRepository { url, branch, base_branch, is_named: false }))
 }
 
-/// The project's login, or else the launcher's. A name is never paired with the other one's token.
-pub(crate) fn git_login(state: &State, launcher: &Actor, project: &ProjectName) -> v1::GitLogin {
-    let login = [Some(project), None].into_iter().find_map(|project| {
+/// The project's login, or else the launcher's if its server may get that. A name is never paired with the other one's token.
+pub(crate) fn git_login(
+    state: &State,
+    launcher: &Actor,
+    project: &ProjectName,
+    spec: Option<&RunnerSpec>,
+) -> v1::GitLogin {
+    let is_withheld = TokenServers::of(state, launcher, project, spec).withholds(stratavore_proto::GIT_TOKEN);
+    let mut holders = [Some(project)].into_iter().chain((!is_withheld).then_some(None));
+    let login = holders.find_map(|project| {
         let value = |name: &str| {
             state
                 .secrets_of(holder_key(launcher, project))

@@ -234,7 +234,9 @@ impl Sessions {
 
     fn git_login(&self, session_run: SessionRun) -> Result<v1::GitLogin, ApiError> {
         let (session, launcher) = self.committing_run(session_run)?;
-        Ok(self.raft.read(|state| crate::convert::repository::git_login(state, &launcher, &session.project)))
+        Ok(self.raft.read(|state| {
+            crate::convert::repository::git_login(state, &launcher, &session.project, Some(&session.spec))
+        }))
     }
 
     async fn record_memory_pressure(&self, host: HostId, is_low_on_memory: bool) -> Result<(), ApiError> {

@@ -44,7 +44,7 @@ impl Sessions {
         let found = self.raft.read(|state| {
             let url = &state.project(project)?.repository.as_ref()?.url;
             let url = state.forge(project).map_or(url, |forge| &forge.login.git_url);
-            Some((url.clone(), repository::git_login(state, &Actor::System, project)))
+            Some((url.clone(), repository::git_login(state, &Actor::System, project, None)))
         });
         let (url, own) = found.ok_or("the project has no repository")?;
         let v1::GitLogin { username, token } =

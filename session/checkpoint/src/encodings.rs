@@ -101,18 +101,67 @@ pub fn hide_values(values: &[String], text: &str) -> String {
 }
 
 /// Overwrites the encoded forms of `value`, and nothing else. The letters that replace them are as many, so JSON and base64 stay valid:
-/// a provider would refuse a conversation with a broken attachment. An encoding that is wrapped over several lines is not found.
+/// a provider would refuse a conversation with a broken attachment. The line breaks of a wrapped encoding stay.
 pub fn overwrite_encoded(value: &str, text: &mut String) {
     let value = value.trim();
     if value.len() < VALUE_BYTES_MIN || text.len() < value.len() {
         return;
     }
-    for spelling in spell(value) {
-        if text.contains(&spelling) {
+    let spellings = spell(value);
+    for spelling in &spellings {
+        if text.contains(spelling) {
             let letters = String::from_iter("secret".chars().cycle().take(spelling.len()));
-            *text = text.replace(&spelling, &letters);
+            *text = text.replace(spelling, &letters);
         }
     }
+    let lines = wrapped_lines(text);
+    if lines.len() == 1 {
+        return;
+    }
+    let joined = String::from_iter(lines.iter().map(|line| &text[line.clone()]));
+    let mut bytes = std::mem::take(text).into_bytes();
+    for spelling in &spellings {
+        let (mut positions, mut next) = (lines.iter().cloned().flatten(), 0);
+        for (start, _) in joined.match_indices(spelling) {
+            let own = positions.by_ref().skip(start - next).take(spelling.len());
+            for (position, letter) in own.zip(b"secret".iter().cycle()) {
+                bytes[position] = *letter;
+            }
+            next = start + spelling.len();
+        }
+    }
+    *text = lossy_string(&bytes);
+}
+
+/// The parts of `text` between the line breaks of wrapped base64 or hex. A break is real or escaped, and includes the next indentation.
+fn wrapped_lines(text: &str) -> Vec<std::ops::Range<usize>> {
+    let bytes = text.as_bytes();
+    let (mut lines, mut start) = (Vec::new(), 0);
+    for at in memchr::memchr3_iter(b'\n', b'\r', b'\\', bytes) {
+        if at < start || !ends_like_wrapped_line(&bytes[..at]) {
+            continue;
+        }
+        let mut rest = &text[at..];
+        loop {
+            rest = rest.trim_ascii_start();
+            match rest
+                .strip_prefix('\\')
+                .and_then(|rest| rest.trim_start_matches('\\').strip_prefix(['n', 'r', 't']))
+            {
+                Some(after_escape) => rest = after_escape,
+                None => break,
+            }
+        }
+        lines.push(start..at);
+        start = text.len() - rest.len();
+    }
+    lines.push(start..text.len());
+    lines
+}
+
+fn ends_like_wrapped_line(line: &[u8]) -> bool {
+    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'-' | b'_');
+    line.last_chunk::<WRAPPED_LINE_MIN>().is_some_and(|end| end.iter().all(is_encoded))
 }
 
 /// Escapes all but the characters that a URL never needs to escape.
@@ -202,12 +251,11 @@ fn read_json_escape(data: &[u8]) -> Option<(char, usize)> {
 
 /// Joins the lines of wrapped base64 or hex, also if they are indented. Other lines stay apart, so that two words never make a value.
 fn unwrap_lines(mut data: &[u8]) -> Vec<u8> {
-    let is_encoded = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'/' | b'-' | b'_');
     let mut output = Vec::with_capacity(data.len());
     while let Some(at) = memchr::memchr(b'\n', data) {
         let (whole_line, rest) = data.split_at(at + 1);
         let line = whole_line.trim_ascii_end();
-        if line.last_chunk::<WRAPPED_LINE_MIN>().is_some_and(|end| end.iter().all(is_encoded)) {
+        if ends_like_wrapped_line(line) {
             output.extend_from_slice(line);
             data = rest.trim_ascii_start();
         } else {
@@ -286,6 +334,25 @@ mod tests {
                 BASE64.decode(original.as_bytes()).is_err() || BASE64.decode(text.as_bytes()).is_ok(),
                 "{text}"
             );
+        }
+    }
+
+    #[test]
+    fn overwriting_removes_wrapped_base64_and_keeps_its_line_breaks() {
+        let value = "made-up-0123456789".repeat(4);
+        for position in 0..60 {
+            let wrapped = BASE64_MIME.encode(format!("{}{value} {value}!", "x".repeat(position)).as_bytes());
+            for line_break in ["\n", "\r\n", "\n    ", "\\n", "\\r\\n", "\\n\\t", "\\\\n"] {
+                let original = format!("é {}", wrapped.replace("\r\n", line_break));
+                let mut text = original.clone();
+                overwrite_encoded(&value, &mut text);
+                assert!(
+                    text.split(line_break).map(str::len).eq(original.split(line_break).map(str::len)),
+                    "{text}"
+                );
+                let decoded = BASE64.decode(text["é ".len()..].replace(line_break, "").as_bytes()).unwrap();
+                assert!(!lossy_string(&decoded).contains("0123456789"), "{text}");
+            }
         }
     }
 

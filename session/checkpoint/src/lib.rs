@@ -87,7 +87,7 @@ pub use changed_texts::ChangedText;
 pub use checkout::Destination;
 pub use comparison::{Comparison, Sides};
 pub use contents::tree::{complete_tree, follow_submodules, prepare_merge, withdraw_lfs};
-pub use contents::{Route as SupplyRoute, Supplier};
+pub use contents::{LfsObject, LfsOrder, Route as SupplyRoute, Supplier};
 pub use delivery::{
     BeforeSetup, Cause, Delivered, LeftOut, LiveTree, MASK_MARK, PlainTree, Reason, Refusal, Route,
     SETUP_NOTE, STAND_IN_FOLDER, SetupWatch, forget_setup_edits, note_start,

@@ -3,6 +3,8 @@
 //! A server answers a *batch* with a URL and headers for each object, and those often repeat the token. So they stay here, and the
 //! program gets a URL of the proxy that is good for that one transfer. Only the fields that are named here are passed on.
 
+pub(super) mod host;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;

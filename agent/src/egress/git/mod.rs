@@ -17,6 +17,7 @@ use std::io;
 use parking_lot::Mutex;
 
 use self::certificate::Certificate;
+pub(crate) use self::lfs::host::HostNetwork;
 pub(crate) use self::remote::{Remote, over_http, resolve};
 
 /// On a sandbox's loopback interface.

@@ -3,10 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use stratavore_checkpoint::{Anonymous, Error as GitError, Remote, SharedHistory, Supplier, SupplyRoute};
+use stratavore_checkpoint::{
+    Anonymous, Error as GitError, LfsOrder, Remote, SharedHistory, Supplier, SupplyRoute,
+};
 use stratavore_proto::v1::{self, host_call::Call};
 
 use super::Repository;
+use crate::egress::git::HostNetwork;
 use crate::egress::git::reach::{Access, Allowed, Denial, SandboxNetwork};
 use crate::egress::rules::Rules;
 use crate::isolation::sandbox::Sandbox;
@@ -147,10 +150,16 @@ impl Session<'_> {
     ) -> Result<Vec<String>, Error> {
         let Self { progress, dir, project, .. } = self;
         let router = self.router(&source)?;
+        let config = &progress.sessions.config;
+        let network = HostNetwork {
+            private_addresses: config.egress_private.clone(),
+            routes: Routes::from_setting(&config.http_proxy.0).unwrap_or(Routes::Direct),
+        };
         let (all, packs) = (commits.all(), dir.shared_history().packs);
         let fetch = move |history: &ProjectHistory| {
             let route_to = |url: &str| router.route_to(history, url);
-            let mut supplier = Supplier::new(&packs, QUICK_CHECK, &route_to);
+            let download = |order: &LfsOrder<'_>| network.download(order);
+            let mut supplier = Supplier::new(&packs, QUICK_CHECK, &route_to).with_lfs_client(&download);
             let own = SupplyRoute {
                 remote: router.own.clone(),
                 mirror: history.mirror(&source.url),
@@ -214,7 +223,7 @@ impl Router {
                 Ok(SupplyRoute { remote: remote.clone(), mirror: history.mirror(&url), lfs_refusal: None })
             }
             Ok(Access::Anonymous { url, limits }) => {
-                // A server names the addresses of its objects, and git-lfs cannot be kept from any.
+                // A server names the addresses of its objects, which need not be on the sandbox's list.
                 let lfs_refusal = (limits != Anonymous::AnyAddress)
                     .then(|| format!("their repository is not one of the project's; {}", how_to_list(&url)));
                 let mirror = history.mirror(&url);

@@ -2,6 +2,7 @@
 //! It runs at every start. Launches use it too, to warn beforehand.
 
 mod consent;
+pub(crate) mod git_token;
 mod pairing;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, Binding, ModelApi};
 use stratavore_proto::v1;
 
 pub(crate) use self::consent::{can_redirect_key, check_shared_variables};
+use self::git_token::{SERVERS_VARIABLE, TokenServers};
 use self::pairing::{Entry, Pairing, Scope};
 use super::runner::is_for_model_proxy;
 
@@ -39,6 +41,7 @@ pub(crate) struct Run<'a> {
     pub(crate) preview_secrets: Option<&'a [String]>,
     /// It gets no key for any model, since no budget of its task would count that.
     pub(crate) is_check_run: bool,
+    pub(crate) spec: Option<&'a RunnerSpec>,
 }
 
 impl<'a> Run<'a> {
@@ -53,6 +56,7 @@ impl<'a> Run<'a> {
             is_guarded: false,
             preview_secrets: None,
             is_check_run: false,
+            spec: None,
         }
     }
 
@@ -71,6 +75,7 @@ impl<'a> Run<'a> {
             is_guarded: spec.is_guarded(),
             preview_secrets,
             is_check_run: spec.check_run().is_some(),
+            spec: Some(spec),
         }
     }
 
@@ -80,7 +85,9 @@ impl<'a> Run<'a> {
             return self.credentials(state).entries().filter_map(|entry| entry.row.cloned()).collect();
         }
         let is_key = |row: &&SecretRecord| {
-            row.provider.is_some() || ModelApi::ALL.iter().any(|api| api.is_login_variable(&row.name))
+            row.provider.is_some()
+                || row.name == stratavore_proto::GIT_TOKEN
+                || ModelApi::ALL.iter().any(|api| api.is_login_variable(&row.name))
         };
         let keys = secret::stored_for(state, self.person, self.project).filter(is_key);
         let others = secret::variables_for_runner(state, self.person, self.project)
@@ -93,7 +100,19 @@ impl<'a> Run<'a> {
         let is_suspended = matches!(self.person, Actor::User(name) if state.user(name).is_some_and(|user| user.suspension.is_some()));
         let of_project = state.secrets_of(holder_key(self.person, Some(self.project)));
         let of_person = state.secrets_of(holder_key(self.person, None)).filter(|_| !is_suspended);
-        Credentials { is_suspended, ..Credentials::decide(self, of_project, of_person) }
+        let servers = TokenServers::of(state, self.person, self.project, self.spec);
+        let credentials =
+            Credentials::decide(self, of_project, of_person.filter(|row| !servers.withholds(&row.name)));
+        let has_personal_token = credentials
+            .variables
+            .iter()
+            .any(|entry| entry.name == stratavore_proto::GIT_TOKEN && entry.scope != Scope::Project);
+        Credentials {
+            is_suspended,
+            git_servers: has_personal_token.then(|| servers.list()),
+            git_warning: servers.warning(state, self.person, self.project),
+            ..credentials
+        }
     }
 }
 
@@ -104,6 +123,9 @@ pub(crate) struct Credentials<'a> {
     /// One for each API, from the lowest precedence to the highest.
     pairings: Vec<Pairing<'a>>,
     is_suspended: bool,
+    /// Where a personal git token may go, if the run has one.
+    git_servers: Option<String>,
+    git_warning: Option<String>,
 }
 
 impl<'a> Credentials<'a> {
@@ -159,7 +181,7 @@ impl<'a> Credentials<'a> {
                     .iter()
                     .any(|api| api.is_login_variable(entry.name) || entry.name == api.binding_variable())
         });
-        Self { run, variables, pairings, is_suspended: false }
+        Self { run, variables, pairings, is_suspended: false, git_servers: None, git_warning: None }
     }
 
     fn entries(&self) -> impl Iterator<Item = &Entry<'a>> {
@@ -183,6 +205,7 @@ impl<'a> Credentials<'a> {
         stored.sort_by_key(|entry| entry.is_plain());
         let of_launch = self.entries().filter(|entry| entry.scope == Scope::Launch);
         env.extend(stored.into_iter().chain(of_launch).map(|entry| variable(entry.name, entry.value)));
+        env.extend(self.git_servers.as_deref().map(|list| variable(SERVERS_VARIABLE, list)));
         for pairing in &self.pairings {
             env.extend(
                 pairing.provider().map(|provider| variable(pairing.api.url_variable(), &provider.url)),
@@ -350,6 +373,7 @@ impl<'a> Credentials<'a> {
         let mut notes = Vec::from_iter(self.selected().and_then(|pairing| pairing.description(&self.run)));
         notes.extend(self.pairings.iter().filter_map(|pairing| pairing.withheld_note(&self.run)));
         notes.extend(self.unused_provider_note());
+        notes.extend(self.git_warning.clone());
         notes
     }
 }

@@ -1,5 +1,6 @@
 //! Lists the Git LFS files of a commit, and downloads their objects.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
@@ -8,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::submodules::read_settings;
 use crate::config::{self, Config};
 use crate::delivery::{object_path, parse_pointer};
-use crate::error::{Result, WithPath};
+use crate::error::{Error, Result, WithPath};
 use crate::git::{Git, join_terminated};
 use crate::manifest::{EXECUTABLE, FILE};
 use crate::mirror::Remote;
@@ -123,6 +124,32 @@ impl LfsSettings {
     }
 }
 
+/// An object that a host wants from a Git LFS server.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LfsObject {
+    pub sha256: String,
+    pub size: u64,
+}
+
+/// A download over HTTP, which the host makes itself so that it can check each address.
+pub struct LfsOrder<'a> {
+    pub endpoint: String,
+    /// A user name and a password, for the server of `endpoint` only.
+    pub login: Option<(String, String)>,
+    pub objects: Vec<LfsObject>,
+    /// Gets a file for each object, named by its hash.
+    pub dir: &'a Path,
+}
+
+impl std::fmt::Debug for LfsOrder<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LfsOrder").field("objects", &self.objects).finish_non_exhaustive()
+    }
+}
+
+/// Carries out an order, or says why it has failed.
+pub(super) type HttpClient<'a> = &'a dyn Fn(&LfsOrder<'_>) -> std::result::Result<(), String>;
+
 /// One download into a host's directory of objects.
 pub(super) struct Download<'a> {
     /// Has the pointers, and is on the same file system as `cache`.
@@ -132,6 +159,7 @@ pub(super) struct Download<'a> {
     /// Whether the remote's URL is that of a Git LFS server, and not that of a repository.
     pub(super) is_endpoint: bool,
     pub(super) settings: &'a LfsSettings,
+    pub(super) http_client: Option<HttpClient<'a>>,
 }
 
 impl Download<'_> {
@@ -141,6 +169,18 @@ impl Download<'_> {
         let scratch = tempfile::tempdir_in(&store.scratch).with_path(&store.scratch)?;
         let dir = scratch.path();
         let commit = self.commit_in_empty_repository(dir, files)?;
+        let filters = [format!("--include={}", settings.include), format!("--exclude={}", settings.exclude)];
+        if let Some(client) = self.http_client
+            && let Some(endpoint) = self.http_endpoint(dir)?
+        {
+            let listed = Git::new(dir, "lfs ls-files --long").args(filters).args([&commit]).run()?;
+            let listed = String::from_utf8_lossy(&listed);
+            let wanted = BTreeSet::from_iter(listed.lines().filter_map(|line| line.split(' ').next()));
+            let pointers = files.iter().map(|file| &file.pointer);
+            let pointers =
+                Vec::from_iter(pointers.filter(|pointer| wanted.contains(pointer.sha256.as_str())));
+            return self.run_over_http(client, endpoint, dir, &pointers);
+        }
         let mut git = remote
             .git_lfs(dir, "fetch")
             .with_config("lfs.fetchrecentalways", "false")
@@ -148,18 +188,65 @@ impl Download<'_> {
         if self.is_endpoint {
             git = git.with_config("lfs.url", &remote.url);
         }
-        let filters = [format!("--include={}", settings.include), format!("--exclude={}", settings.exclude)];
         let fetched = git.args(filters).args(["origin", &commit]).run();
         for file in files {
-            let name = file.pointer.object_name();
-            let (from, to) = (dir.join(".git/lfs/objects").join(&name), self.cache.join(&name));
+            let from = dir.join(".git/lfs/objects").join(file.pointer.object_name());
             if from.is_file() {
-                fs::create_dir_all(to.with_file_name("")).with_path(&to)?;
-                fs::set_permissions(&from, fs::Permissions::from_mode(0o444)).with_path(&from)?;
-                fs::rename(&from, &to).with_path(&to)?;
+                self.keep(&from, &file.pointer)?;
             }
         }
         fetched.map(drop).map_err(|error| remote.explain(error))
+    }
+
+    fn keep(&self, from: &Path, pointer: &Pointer) -> Result<()> {
+        let to = self.cache.join(pointer.object_name());
+        fs::create_dir_all(to.with_file_name("")).with_path(&to)?;
+        fs::set_permissions(from, fs::Permissions::from_mode(0o444)).with_path(from)?;
+        fs::rename(from, &to).with_path(&to)
+    }
+
+    /// `None` for a path, and for an ssh server, which the host's operator has chosen by storing its key.
+    fn http_endpoint(&self, dir: &Path) -> Result<Option<String>> {
+        let git = self.remote.equip(Git::new(dir, "ls-remote --get-url --"));
+        let url = git.args([&self.remote.url]).run_to_string()?;
+        let url = match url.split_once("://") {
+            Some(("git", rest)) => format!("https://{rest}"),
+            Some(("http" | "https", _)) => url,
+            _ => return Ok(None),
+        };
+        let repository = url.trim_end_matches('/').trim_end_matches(".git");
+        Ok(Some(if self.is_endpoint { url } else { format!("{repository}.git/info/lfs") }))
+    }
+
+    /// The login that git would send to `endpoint`.
+    fn login(&self, dir: &Path, endpoint: &str) -> Option<(String, String)> {
+        let git = self.remote.equip(Git::new(dir, "credential fill")).with_short_timeout();
+        let answer = git.run_with_input(format!("url={endpoint}\n\n").as_bytes()).ok()?;
+        let answer = String::from_utf8(answer).ok()?;
+        let field = |name: &str| answer.lines().find_map(|line| line.strip_prefix(name)).map(String::from);
+        field("username=").zip(field("password="))
+    }
+
+    fn run_over_http(
+        &self,
+        client: HttpClient<'_>,
+        endpoint: String,
+        dir: &Path,
+        pointers: &[&Pointer],
+    ) -> Result<()> {
+        let objects =
+            pointers.iter().map(|pointer| LfsObject { sha256: pointer.sha256.clone(), size: pointer.size });
+        let objects = Vec::from_iter(BTreeSet::from_iter(objects));
+        let mut outcome = client(&LfsOrder { login: self.login(dir, &endpoint), endpoint, objects, dir });
+        for pointer in pointers {
+            let from = dir.join(&pointer.sha256);
+            if pointer.matches(&from) {
+                self.keep(&from, pointer)?;
+            } else if outcome.is_ok() && !self.cache.join(pointer.object_name()).exists() {
+                outcome = Err("a file does not have the content that its pointer names".into());
+            }
+        }
+        outcome.map_err(|why| Error::RemoteRefuses { url: self.remote.url.clone(), why })
     }
 
     /// Git LFS fetches the files of a commit. It finds no settings here, because the repository has no HEAD and no index.

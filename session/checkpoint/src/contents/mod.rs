@@ -15,6 +15,7 @@ pub(crate) mod tree;
 
 use std::path::PathBuf;
 
+pub use self::lfs::{LfsObject, LfsOrder};
 pub use self::supplier::{Route, Supplier};
 use self::{lfs::LfsFile, submodules::Submodule};
 use crate::error::Result;

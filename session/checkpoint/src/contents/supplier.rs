@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::Contents;
-use super::lfs::{Download, LfsFile, LfsSettings};
+use super::lfs::{Download, HttpClient, LfsFile, LfsSettings};
 use super::submodules::{Submodule, printable, resolve_url};
 use crate::error::{Error, Result, WithPath};
 use crate::git::is_object_id;
@@ -35,6 +35,7 @@ pub struct Supplier<'a> {
     session: &'a PackDir,
     damage_check: Check,
     submodule_count: usize,
+    lfs_client: Option<HttpClient<'a>>,
     unfetched: Vec<String>,
 }
 
@@ -92,7 +93,13 @@ impl<'a> Supplier<'a> {
         damage_check: Check,
         route_to: &'a dyn Fn(&str) -> std::result::Result<Route, String>,
     ) -> Self {
-        Self { route_to, session, damage_check, submodule_count: 0, unfetched: Vec::new() }
+        Self { route_to, session, damage_check, submodule_count: 0, lfs_client: None, unfetched: Vec::new() }
+    }
+
+    /// Has `client` make the Git LFS downloads over HTTP, because `git-lfs` goes to any address that a server names.
+    #[must_use]
+    pub fn with_lfs_client(self, client: HttpClient<'a>) -> Self {
+        Self { lfs_client: Some(client), ..self }
     }
 
     /// Supplies a commit of the repository at `url`, whose mirror must have it. With a `trusted` commit, only the submodules that are
@@ -268,7 +275,14 @@ impl<'a> Supplier<'a> {
             return Ok(route.lfs_refusal);
         }
         let cache = place.route.mirror.0.join("lfs");
-        let download = Download { store, cache, remote: &route.remote, is_endpoint, settings: &settings };
+        let download = Download {
+            store,
+            cache,
+            remote: &route.remote,
+            is_endpoint,
+            settings: &settings,
+            http_client: self.lfs_client,
+        };
         download.run(files).err().map(|error| explain(error, &route.remote)).transpose()
     }
 }
