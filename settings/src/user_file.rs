@@ -75,7 +75,7 @@ pub(crate) fn read_leaves(text: &str) -> Result<Vec<Leaf>, Mistake> {
 /// means something else. Invalid YAML is left to the parser.
 fn check_characters(text: &str) -> Result<(), Mistake> {
     for (event, span) in Parser::new_from_str(text.trim_start_matches('\u{feff}')).map_while(Result::ok) {
-        let Event::Scalar { value, style: ScalarStyle::Plain, .. } = &event else { continue };
+        let Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } = &event else { continue };
         let why = if has_odd_separator(value) {
             ODD_SPACE
         } else if is_in_curly_quotes(value) {

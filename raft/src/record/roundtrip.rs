@@ -356,7 +356,7 @@ fn miscellaneous_rows() -> Vec<Row> {
             version: 3,
             next_node: NodeId(4),
             raised_at_index: 5,
-            lost_period: Some(model::LostPeriod { since: model::Millis(3), until: model::Millis(4) }),
+            lost_period: Some(model::LostPeriod { since: Millis(3), until: Millis(4) }),
             maintenance: Some(model::Maintenance {
                 until: Millis(6),
                 extension_ms: 7,
