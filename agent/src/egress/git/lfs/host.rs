@@ -43,12 +43,11 @@ impl HostNetwork {
         let url = format!("{}/objects/batch", order.endpoint.trim_end_matches('/'));
         let batch_url = Url::parse(&url).map_err(|error| format!("its URL is invalid: {error}"))?;
         let download = Download { network: self, order, batch_url, clients: Mutex::default() };
-        let mut outcome = Ok(());
+        let failure = Mutex::new(None);
         for objects in order.objects.chunks(BATCH_OBJECTS_MAX) {
             let offered = download.ask_for(objects)?;
             let queue = Mutex::new(objects.iter());
             let next = || queue.lock().next();
-            let failure = Mutex::new(None);
             std::thread::scope(|scope| {
                 for _ in 0..THREADS.min(objects.len()) {
                     scope.spawn(|| {
@@ -60,9 +59,8 @@ impl HostNetwork {
                     });
                 }
             });
-            outcome = outcome.and(failure.into_inner().map_or(Ok(()), Err));
         }
-        outcome
+        failure.into_inner().map_or(Ok(()), Err)
     }
 
     /// There are none if only the host's own proxy knows the name.
