@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-pedOBikv.js";var t=e({id:``,notes:[]});export{t};
