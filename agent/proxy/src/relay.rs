@@ -406,19 +406,20 @@ impl Exchange {
 
     /// Admits a free request, or one whose cost cannot be counted if no budget applies (rule S10).
     async fn admit_without_ledger(&self) -> Result<(), Failure> {
-        self.wait_until_running().await?;
-        while self.billing == Billing::Uncounted {
+        loop {
+            self.wait_until_running().await?;
+            if self.billing != Billing::Uncounted {
+                return Ok(());
+            }
             let pending = Arc::clone(&self.pending);
             match spawn_blocking(move || pending.admit_uncounted()).await.map_err(io::Error::other)?? {
-                UncountedDecision::Admitted => break,
+                UncountedDecision::Admitted => return Ok(()),
                 UncountedDecision::AwaitsTerms => sleep(POLL_INTERVAL_MAX).await,
                 UncountedDecision::Refused(message) => {
                     return Err(Failure::Final(Cause::Other, message.into()));
                 }
             }
-            self.wait_until_running().await?;
         }
-        Ok(())
     }
 
     /// Waits until rate limits and budgets admit the request, and at least until the time `not_before`.
