@@ -75,10 +75,7 @@ fn opening_a_link_answers_nothing_and_its_button_works_once() {
     assert!(email.header("Bcc").is_none() && email.header("Content-Type").unwrap().starts_with("text/plain"));
     assert!(email.body.contains("\n.\nBcc: x@example.invalid"), "{email:?}");
     assert_harmless(&email.body);
-    assert!(
-        !program.accepted(&id).body.contains("/answer/"),
-        "webhooks get no answer link; programs use the API"
-    );
+    assert!(!program.accepted(&id).body.contains("/answer/"), "programs answer through the API");
 
     for receiver in [&shared, &shy] {
         let body = receiver.accepted(&id).body;

@@ -34,7 +34,8 @@ fn x3_a_new_project_reaches_the_registries_of_its_first_files_and_no_agent_adds_
     };
     let script =
         "touch Cargo.toml; stratavore launch shop -d --name child --from . -- sleep 3000; sleep 3000";
-    farm.launch("shop", &words("--name parent --from . --isolation sandbox"), &["sh", "-c", script]);
+    let _id =
+        farm.launch("shop", &words("--name parent --from . --isolation sandbox"), &["sh", "-c", script]);
     await_npm_only("parent");
     eventually_true("the child", TIMEOUT, || farm.cli(&words("sessions show child")).code == Some(0));
     await_npm_only("child");
