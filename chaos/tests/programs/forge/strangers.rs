@@ -209,7 +209,8 @@ fn g5_a_persons_hook_still_blocks_after_a_review_and_the_agent_cannot_remove_it(
     assert!(farm.has_model_read("Refused-by-my-hook"));
     assert_eq!(farm.repo.files(&pull.branch), ["README", "a", "allowed", "counts"]);
     assert_eq!(farm.repo.file(&pull.branch, "counts").unwrap(), "1\n0\n");
-    let result = farm.cli(&["wait", "mine"]).to_string();
+    farm.await_session("mine", "closed", |session| session["closed"] == true);
+    let result = farm.cli(&["run", "-c", "mine", "say: Nothing more"]).stdout;
     assert!(result.contains("runs without permissions.allow"), "{result}");
     assert!(!farm.comments_of_bot(pull.number).concat().contains("permissions.allow"));
 }
