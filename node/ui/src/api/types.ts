@@ -24,6 +24,7 @@ export interface AddChannelRequest {
   login: string;
   min_priority: string;
   name: string;
+  personal: boolean;
   projects: string[];
   quiet_hours: string;
   remind_after_ms?: number;
@@ -1086,6 +1087,7 @@ export interface NotifyChannel {
   min_priority: string;
   name: string;
   owner: string;
+  personal: boolean;
   projects: string[];
   quiet_hours: string;
   remind_after_ms: number;
@@ -1093,6 +1095,7 @@ export interface NotifyChannel {
   set_aside: SetAsideMessage[];
   set_aside_count: number;
   state: string;
+  takes_answers: boolean;
   text: string;
   time_zone: string;
   wake_priority: string;
