@@ -152,6 +152,8 @@ pub(super) fn rows(session: &Session, omitted: &[&str]) -> Vec<(&'static str, St
     if let Some(result) = &session.result {
         rows.extend(evidence_rows(session, result));
         rows.extend(note_rows(session, result));
+        let shortfalls = crate::session::latest_report(session).start.unwrap_or_default().shortfalls;
+        rows.extend(shortfalls.into_iter().map(|text| ("note", text)));
     }
     if !rows.is_empty() || session.stage == "needs_you" {
         rows.extend(change::next_commands(session, omitted).into_iter().map(|command| ("next", command)));

@@ -210,7 +210,7 @@ fn g5_a_persons_hook_still_blocks_after_a_review_and_the_agent_cannot_remove_it(
     assert_eq!(farm.repo.files(&pull.branch), ["README", "a", "allowed", "counts"]);
     assert_eq!(farm.repo.file(&pull.branch, "counts").unwrap(), "1\n0\n");
     farm.await_session("mine", "closed", |session| session["closed"] == true);
-    let result = farm.cli(&["run", "-c", "mine", "say: Nothing more"]).stdout;
+    let result = farm.cli(&["sessions", "show", "mine"]).stdout;
     assert!(result.contains("runs without permissions.allow"), "{result}");
     assert!(!farm.comments_of_bot(pull.number).concat().contains("permissions.allow"));
 }
