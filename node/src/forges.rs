@@ -15,10 +15,8 @@ use stratavore_outbound::{AddressError, AddressRule, Reach, port_of};
 use stratavore_proto::v1;
 use stratavore_raft::Handle;
 
+use crate::convert::repository::APPROVALS_VERSION;
 use crate::gate::{Gate, Permit};
-
-/// Earlier cluster versions cannot record who has chosen a repository (rule P22).
-pub(crate) const APPROVALS_VERSION: u32 = 11;
 
 type Client = (ForgeLogin, AddressRule, Arc<dyn Forge>);
 

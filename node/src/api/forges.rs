@@ -19,9 +19,10 @@ use stratavore_proto::v1::{
 use crate::api::Api;
 use crate::api::caller::{Authorized, Manage, Operate};
 use crate::convert::credentials::Run;
+use crate::convert::repository::APPROVALS_VERSION;
 use crate::convert::{forge, id};
 use crate::error::ApiError;
-use crate::forges::{APPROVALS_VERSION, is_on_server_of};
+use crate::forges::is_on_server_of;
 use crate::gate::Permit;
 use crate::outcomes;
 

@@ -10,6 +10,9 @@ use stratavore_proto::v1;
 
 use super::credentials::git_token::TokenServers;
 
+/// Earlier cluster versions cannot record who has chosen a repository (rule P22).
+pub(crate) const APPROVALS_VERSION: u32 = 11;
+
 pub(crate) fn to_proto(repository: &ProjectRepository) -> v1::ProjectRepository {
     let ProjectRepository { url, branch, keep_warm, is_approved: _ } = repository.clone();
     v1::ProjectRepository { url, branch, keep_warm }

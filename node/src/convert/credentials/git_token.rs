@@ -8,7 +8,7 @@ use stratavore_model::session::change::ChangeAction;
 use stratavore_model::{Actor, Code, ProjectName, Rejected, RunnerSpec, State};
 use stratavore_proto::GIT_TOKEN;
 
-use crate::forges::APPROVALS_VERSION;
+use crate::convert::repository::APPROVALS_VERSION;
 
 /// A person's own variable with further servers for their token. A sandbox's proxy gets the complete list under this name.
 pub(super) const SERVERS_VARIABLE: &str = "GIT_TOKEN_SERVERS";
