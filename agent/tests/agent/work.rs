@@ -367,7 +367,7 @@ fn checks_have_three_forms_and_a_mistake_is_named() {
         ("checks: true", "in quotes"),
         ("checks: {command: a}", "no key command"),
         ("checks: {rounds: -1}", "from 0 to 20"),
-        ("checks: {timeout: 5}", "not a time"),
+        ("checks: {timeout: 5}", "with its unit"),
     ] {
         let parsed =
             stratavore_checkpoint::CheckSettings::parse(text.as_bytes()).map(|checks| checks.commands);
