@@ -39,6 +39,11 @@ pub(super) fn has_sandboxes(farm: &LocalFarm) -> bool {
     is_offered
 }
 
+/// The configuration that an upgrade needs for a forge at a private address.
+pub(super) fn trusting(forge: &TestForge) -> String {
+    format!("daemon:\n  trusted_servers: [\"{}\"]\n", forge.url().trim_start_matches("http://"))
+}
+
 #[track_caller]
 fn assert_shown_as_recorded(farm: &LocalFarm, files: &[&str]) {
     for file in files {
@@ -107,7 +112,7 @@ fn stored_pull_requests_go_on_from_every_state_and_repeat_nothing(record: &Path)
     let repo = forge.repo(PROJECT);
     let merged = repo.pulls().into_iter().find(|pull| pull.is_merged).unwrap();
     let farewell = repo.comments(merged.number);
-    stored.start_nodes("");
+    stored.start_nodes(&trusting(&forge));
     let mut farm = ForgeFarm { farm: stored.farm, forge, repo };
     assert_shown_as_recorded(&farm, &["forges.json", "pulls.json", "projects.json"]);
     assert_resting_pulls_go_on(&farm);
@@ -157,7 +162,6 @@ fn assert_conversations_go_on(farm: &ForgeFarm) {
     );
 
     farm.line("cluster finalize");
-    farm.line(&format!("projects set {PROJECT} --repo {}", farm.repo.git_url()));
     farm.answer(STUCK, "Which colour", &["--text", "run: echo green >colour"]);
     let opened = farm.await_pull(STUCK, "draft", "");
     assert_eq!(farm.repo.file(&text(&opened, "branch"), "colour").unwrap(), "green\n");

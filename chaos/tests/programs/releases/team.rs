@@ -52,7 +52,7 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
     let mut stored = open_as_just_recorded(record);
     let forge = TestForge::load(&stored.farm.path(FORGE));
     let repo = forge.repo(PROJECT);
-    stored.start_nodes("");
+    stored.start_nodes(&super::automation::trusting(&forge));
     let mut farm = ForgeFarm { farm: stored.farm, forge, repo };
     let then = read_json(&record.join("export.json"));
     let now = farm.line("cluster export").json();
@@ -81,7 +81,6 @@ fn stored_results_and_outcomes_are_the_same_and_tasks_and_merge_requests_continu
     if has_sandboxes(&farm) {
         assert_merge_request_continues(&farm);
         farm.line("cluster finalize");
-        farm.line(&format!("projects set {PROJECT} --repo {}", farm.repo.git_url()));
         farm.cli(&["run", "--continue", FAILED, "run: echo 'echo 3' >app"]).ok();
         assert_eq!(farm.session(FAILED)["result"]["evidence"]["change"]["holds"], true);
     }
