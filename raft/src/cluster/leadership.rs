@@ -183,8 +183,8 @@ async fn wait_for_other_leader(
 }
 
 /// Follows the core's metrics until the core ends. Publishes changes of leadership to `leadership` and this node's removal from
-/// the cluster to `removed`, and reports a crash of the core to `fatal`. Also pauses the core's timer while this node leads a
-/// single-node cluster, where the timer would needlessly fire fifty times a second.
+/// the cluster to `removed`, and reports a crash of the core to `fatal`. Also pauses the core's heartbeat timer while this node
+/// leads a single-node cluster, so that an idle node does not wake up needlessly.
 pub(crate) async fn watch_core(
     raft: Raft,
     leadership: watch::Sender<Leadership>,
@@ -194,8 +194,14 @@ pub(crate) async fn watch_core(
     let me = *raft.node_id();
     let mut metrics = raft.metrics();
     let mut was_member = false;
+    let mut was_alone = false;
     loop {
-        raft.runtime_config().tick(!leads_alone(&metrics.borrow_watched()));
+        let is_alone = leads_alone(&metrics.borrow_watched());
+        // The call wakes the core, which then publishes its metrics again.
+        if is_alone != was_alone {
+            raft.runtime_config().tick(!is_alone);
+            was_alone = is_alone;
+        }
         let (current, failure) = {
             let latest = metrics.borrow_watched();
             // A node counts as removed only when the membership changes from listing it to not listing it. Being unlisted is not
@@ -220,5 +226,21 @@ pub(crate) async fn watch_core(
         if metrics.changed().await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::three_nodes::{Node, TIMEOUT};
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn the_core_of_a_single_idle_node_comes_to_rest() {
+        let node = Node::start(1).await;
+        let mut metrics = node.handle().raft().metrics();
+        let rest =
+            async { while tokio::time::timeout(Duration::from_secs(1), metrics.changed()).await.is_ok() {} };
+        tokio::time::timeout(TIMEOUT, rest).await.expect("the core keeps publishing its metrics");
+        assert!(leads_alone(&metrics.borrow_watched()));
     }
 }
