@@ -31,6 +31,10 @@ const SECRET_BYTES_MAX: usize = 16 << 10;
 
 pub(super) fn alarm(forge: &ForgeRecord) -> Option<String> {
     let ForgeRecord { project, problem, .. } = forge;
+    // A refused address is no outage that could pass, and a new login does not help.
+    if problem.contains(&stratavore_outbound::AddressError::Private.to_string()) {
+        return Some(format!("project {project} cannot read its forge: {problem}"));
+    }
     forge.is_alarm.then(|| format!("project {project} cannot read its forge: {problem}; `stratavore forge connect {project}` takes a new login"))
 }
 
