@@ -9,7 +9,7 @@ use super::launch::rejected;
 use super::obstacles::Needs;
 use crate::api::Api;
 use crate::api::caller::{Authorized, Operate};
-use crate::convert::credentials::Run;
+use crate::convert::credentials::{Run, names_recipient};
 use crate::convert::defaults::{NewTask, TaskDefaults};
 use crate::convert::{id, isolation, profile, project};
 use crate::error::ApiError;
@@ -72,8 +72,13 @@ fn resolve(
         isolation: level,
         host: Some(request.host.as_str()).filter(|host| !host.is_empty()),
     };
+    let mut obstacles = needs.obstacles(state);
+    // Only the launch has the values that decide whether a key may go there.
+    if request.variables.iter().any(|name| names_recipient(name)) {
+        obstacles.retain(|obstacle| obstacle.kind() != v1::ObstacleKind::Login);
+    }
     Ok(ResolveLaunchResponse {
-        obstacles: needs.obstacles(state),
+        obstacles,
         agent,
         endpoint: credentials.endpoint(),
         has_providers: true,

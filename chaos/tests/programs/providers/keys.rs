@@ -131,3 +131,15 @@ fn storing_a_key_says_at_once_where_it_needs_consent() {
     farm.cli(&words("providers allow http://127.0.0.1:9")).ok();
     assert!(!store().stderr.contains("not sent"));
 }
+
+#[test]
+fn a_task_with_its_own_endpoint_can_be_continued() {
+    let farm = farm();
+    farm.secret("ANTHROPIC_API_KEY", "personal-key");
+    farm.cli(&words(&format!("run --name task -e ANTHROPIC_BASE_URL={} hello", farm.stub.url()))).ok();
+    with_key(&farm, None, "secrets remove ANTHROPIC_API_KEY", "").ok();
+    with_key(&farm, None, "secrets set ANTHROPIC_API_KEY --project web", "project-key").ok();
+    with_key(&farm, None, &format!("providers allow {} --project web", farm.stub.url()), "").ok();
+    farm.cli(&words("run --continue task again")).ok();
+    assert!(farm.request_with("again").contains("hello"));
+}

@@ -90,6 +90,11 @@ fn covers(allowed: &str, url: &str) -> bool {
         && rest.is_some_and(|rest| rest.is_empty() || (rest.starts_with('/') && !rest.contains('%')))
 }
 
+/// Whether the value of the variable `name` says who receives a model key.
+pub(crate) fn names_recipient(name: &str) -> bool {
+    is_among(&PROXIES, name) || ModelApi::ALL.iter().any(|api| api.url_variable() == name)
+}
+
 /// Whether storing the variable `name` beside `rows` could change who receives a model key among them.
 pub(crate) fn can_redirect_key<'a>(name: &str, rows: impl Iterator<Item = &'a SecretRecord>) -> bool {
     let is_for_network = is_among(&PROXIES, name) || is_among(&CA_VARIABLES, name);

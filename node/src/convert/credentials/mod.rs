@@ -16,7 +16,7 @@ use stratavore_model::{Actor, ProjectName, RunnerSpec, State};
 use stratavore_proto::model_api::{ALLOWED_URLS_VARIABLE, Binding, ModelApi};
 use stratavore_proto::v1;
 
-pub(crate) use self::consent::{can_redirect_key, check_shared_variables};
+pub(crate) use self::consent::{can_redirect_key, check_shared_variables, names_recipient};
 use self::git_token::{SERVERS_VARIABLE, TokenServers};
 use self::pairing::{Entry, Pairing, Scope};
 use super::runner::is_for_model_proxy;
