@@ -45,7 +45,9 @@ pub(super) struct Diffs {
 
 impl Diffs {
     pub(super) fn new(data_dir: &Path) -> Self {
+        // Git resolves a relative path to shared packs from the vault, and not from the node's working directory.
         let dir = data_dir.join("diff");
+        let dir = std::path::absolute(&dir).unwrap_or(dir);
         fs::remove_dir_all(&dir).ok();
         Self {
             dir,
@@ -223,5 +225,15 @@ impl Sessions {
             };
             in_background(sweep).await.ok();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn git_gets_absolute_paths_from_a_node_with_a_relative_data_directory() {
+        assert!(Diffs::new(Path::new("no-such-node")).history("web").0.is_absolute());
     }
 }

@@ -109,7 +109,9 @@ pub(super) struct Job {
 
 impl Repositories {
     pub(super) fn new(data_dir: &Path) -> Self {
+        // Git runs in other directories than the node.
         let dir = data_dir.join("repositories");
+        let dir = std::path::absolute(&dir).unwrap_or(dir);
         std::fs::remove_dir_all(&dir).ok();
         Self { dir, caches: parking_lot::Mutex::default() }
     }
