@@ -388,7 +388,7 @@ impl Launch {
     }
 }
 
-/// The next `<project>-<n>` that no live runner has. The caller stores `project`.
+/// The next `<project>-<n>` that no live runner and no session has. A restore sets the counter back. The caller stores `project`.
 pub(super) fn next_free_name(
     state: &crate::State,
     project: &mut ProjectRecord,
@@ -396,7 +396,9 @@ pub(super) fn next_free_name(
     loop {
         project.names_given = project.names_given.saturating_add(1);
         let name = numbered_name(project.name.as_str(), project.names_given)?;
-        if state.live_runner_named(&name).is_none() {
+        let is_of_session = !state.has_old_rule(OldRule::RestoresForgetTasks)
+            && state.sessions_named(name.as_str()).any(|session| session.name == name);
+        if state.live_runner_named(&name).is_none() && !is_of_session {
             return Ok(name);
         }
     }

@@ -295,3 +295,14 @@ fn s17_a_limit_is_restored_only_for_the_newest_run() {
         assert_eq!((budget.amount, budget.increment), (expected, Some(5)));
     }
 }
+
+#[test]
+fn s17_a_new_runner_does_not_get_the_name_of_a_task_that_has_come_back() {
+    let mut lab = Lab::new();
+    lab.create_project("web", 9).unwrap();
+    let adoption = restore_with_ended_task(&mut lab, "exited");
+    lab.apply_as_system(Command::AdoptSession(Box::new(adoption))).unwrap();
+    let runners = lab.launch("web", 2);
+    let names = Vec::from_iter(runners.iter().map(|id| lab.state.runner(*id).unwrap().name.to_string()));
+    assert_eq!(names, ["web-1", "web-3"]);
+}
