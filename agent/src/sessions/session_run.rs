@@ -333,8 +333,17 @@ impl SessionRun {
         let records = journal.records_for(entry);
         if is_end && !records.is_empty() {
             let stop = Stop { was_in_setup: !self.has_started(), ..self.core.lock().describe_stop() };
-            let reports = self.sessions.meter.last_reports(&self.plan.runner, &self.summary());
+            let mut summary = self.summary();
+            let reports = self.sessions.meter.last_reports(&self.plan.runner, &summary);
             journal.queue([reports, Record::Stop(stop.into())]);
+            journal.queue(records);
+            // Only the end tells which calls were cut short. A restored cluster reads the newest of these records.
+            let remarks = journal.interruption_remarks();
+            if let Some(report) = summary.report.as_mut().filter(|report| report.interruptions != remarks) {
+                report.interruptions = remarks;
+                journal.queue([self.sessions.meter.last_reports(&self.plan.runner, &summary)]);
+            }
+            return journal.append([]);
         }
         journal.append(records)
     }

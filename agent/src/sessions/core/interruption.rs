@@ -107,6 +107,14 @@ impl Interruption {
     }
 }
 
+impl super::History {
+    /// What the task's result says about the interruptions of all its runs.
+    #[must_use]
+    pub fn interruption_remarks(&self) -> Vec<String> {
+        self.interruptions.remarks()
+    }
+}
+
 impl InterruptionLog {
     pub(super) fn add(&mut self, interruption: &Interruption) {
         for remark in interruption.remarks() {

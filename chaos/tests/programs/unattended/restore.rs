@@ -137,6 +137,7 @@ fn tasks_stay_whole(runners: Runners) {
         let result = night.result(name, outcome);
         assert!(!result["remarks"].to_string().contains("no checks have run"), "{name}: {result}");
         assert!(warnings(&night, name).contains("a stop"), "{name}");
+        assert!(stage != Stage::Killed || result["remarks"].to_string().contains("cut short"), "{result}");
         let steps = steps(&night, name);
         match stage {
             // Each round of failed checks plays the script again.

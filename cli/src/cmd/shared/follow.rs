@@ -26,6 +26,8 @@ const USUAL_WAIT: Duration = Duration::from_secs(2);
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// One that prints nothing is said to be running this often.
 const HEARTBEAT: Duration = Duration::from_mins(1);
+/// How long after an outage a session may be unknown or `found`. A restored cluster learns of it from its host.
+const RETURN_TIME: Duration = Duration::from_mins(2);
 const OUTPUT_LINES_READ: u64 = 20;
 /// The host begins its own lines in a session's output with this.
 const OWN_PREFIX: &str = "stratavore: ";
@@ -297,13 +299,31 @@ fn status_of(session: &Session) -> Option<String> {
 pub(crate) async fn follow(app: &App, all: &mut [Followed], questions: &mut Questions) -> Result<()> {
     let began = Instant::now();
     let mut is_cut_off = false;
+    let mut last_outage = None::<Instant>;
     all.iter_mut().for_each(|one| one.is_over = false);
     loop {
-        match Box::pin(look_at_all(app, all, questions, began)).await {
+        let looked = Box::pin(look_at_all(app, all, questions, began)).await;
+        let may_return = last_outage.is_some_and(|at| at.elapsed() < RETURN_TIME);
+        match looked {
             Ok(()) => is_cut_off = false,
+            Err(failure) if may_return && failure.exit_status() == Exit::NotFound => {
+                if std::mem::take(&mut is_cut_off) {
+                    print_step(
+                        began,
+                        "the cluster is back without the session; waiting for its host to report it",
+                    );
+                }
+            }
             Err(failure) if !chat::is_transient(&failure) => return Err(failure),
-            Err(_) if std::mem::replace(&mut is_cut_off, true) => {}
-            Err(_) => print_step(began, "the cluster is not responding; trying again"),
+            Err(_) => {
+                last_outage = Some(Instant::now());
+                if !std::mem::replace(&mut is_cut_off, true) {
+                    print_step(began, "the cluster is not responding; trying again");
+                }
+            }
+        }
+        for one in all.iter_mut().filter(|one| may_return && one.session.state() == SessionState::Found) {
+            one.is_over = false;
         }
         if all.iter().all(|one| one.is_over) {
             return Ok(());
