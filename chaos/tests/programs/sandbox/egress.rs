@@ -32,12 +32,14 @@ fn x3_a_new_project_reaches_the_registries_of_its_first_files_and_no_agent_adds_
         });
         assert!(["crates.io", "pypi.org", "debian.org"].iter().all(|other| !list.contains(other)), "{list}");
     };
-    let script =
-        "touch Cargo.toml; stratavore launch shop -d --name child --from . -- sleep 3000; sleep 3000";
+    let script = "touch Cargo.toml; stratavore launch shop -d --name child --no-tty --from . --agent claude; sleep 3000";
     let _id =
         farm.launch("shop", &words("--name parent --from . --isolation sandbox"), &["sh", "-c", script]);
     await_npm_only("parent");
-    eventually_true("the child", TIMEOUT, || farm.cli(&words("sessions show child")).code == Some(0));
+    eventually("the child", TIMEOUT, || match farm.cli(&words("sessions show child")).code {
+        Some(0) => Ok(()),
+        _ => Err(farm.cli(&words("logs parent")).to_string()),
+    });
     await_npm_only("child");
 
     farm.rest("child");
