@@ -8,6 +8,9 @@ use stratavore_settings::yaml_lint::{self, Finding, Usage};
 
 pub const ENTRIES_MAX: usize = 1000;
 
+/// The options that limit what a runner uses.
+const LIMITS: [&str; 5] = ["max-cost", "token-limit", "max-runtime", "cpu", "memory"];
+
 pub type Entry = BTreeMap<String, Value>;
 
 /// The entries that are not empty.
@@ -21,6 +24,29 @@ pub fn parse(text: &str) -> Result<Vec<Entry>, String> {
         1..=ENTRIES_MAX => Ok(entries),
         count => Err(format!("the file has {count} entries; at most {ENTRIES_MAX} are allowed")),
     }
+}
+
+/// The option of `launch` that a key stands for.
+#[must_use]
+pub fn option_name(key: &str) -> String {
+    let name = key.to_lowercase().replace('_', "-");
+    // As .stratavore.yaml spells it.
+    if name == "checks" { "check".into() } else { name }
+}
+
+/// Refuses an entry that gives an option twice, or a limit without exactly one value.
+pub fn refuse_ambiguous(entry: &Entry) -> Result<(), String> {
+    let mut spellings = BTreeMap::new();
+    for (key, value) in entry {
+        let name = option_name(key);
+        if let Some(other) = spellings.insert(name.clone(), key) {
+            return Err(format!("{other} and {key} are the same key; leave out one of them"));
+        }
+        if LIMITS.contains(&name.as_str()) && value.as_str().is_none_or(|text| text.trim().is_empty()) {
+            return Err(format!("{key} needs exactly one value; write the limit, or leave the key out"));
+        }
+    }
+    Ok(())
 }
 
 /// Where YAML changes a prompt or a command.
@@ -49,5 +75,31 @@ pub fn option_values(key: &str, value: &Value) -> Result<Vec<String>, String> {
             pairs.iter().map(|(name, value)| Ok(format!("{name}={}", to_text(value)?))).collect()
         }
         scalar => Ok(vec![to_text(scalar)?]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_given_twice_and_a_limit_without_one_value_are_refused() {
+        let check =
+            |text: &str| parse(text).and_then(|entries| entries.iter().try_for_each(refuse_ambiguous));
+        for (text, words) in [
+            ("- max-cost: 0.01\n  max_cost: 20", "max-cost and max_cost are the same key"),
+            ("- max-cost: 0.01\n  Max-Cost: 20", "the same key"),
+            ("- task: a\n  TASK: b", "the same key"),
+            ("- check: a\n  checks: b", "the same key"),
+            ("- task: a\n  max-cost:", "max-cost needs exactly one value"),
+            ("- Token_Limit: ' '", "exactly one value"),
+            ("- max-runtime: []", "exactly one value"),
+            ("- max-cost: [0.01, 20]", "exactly one value"),
+        ] {
+            let why = check(text).unwrap_err();
+            assert!(why.contains(words), "{text}: {why}");
+        }
+        assert!(check("- max-cost: 0.01\n  max-cost: 20").is_err());
+        assert_eq!(check("- max-cost: 0.01\n  name:\n- max_cost: 20\n  cpu: 2"), Ok(()));
     }
 }

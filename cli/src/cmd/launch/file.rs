@@ -125,6 +125,7 @@ fn merge_entry(
     command_line: &[OsString],
     entry: Entry,
 ) -> std::result::Result<LaunchArgs, String> {
+    task_file::refuse_ambiguous(&entry)?;
     let (mut project, mut command, mut task, mut command_line) =
         (user_args.project.clone(), user_args.command.clone(), None, command_line.to_vec());
     let launch_parser = <LaunchArgs as clap::Args>::augment_args(clap::Command::new("launch"));
@@ -134,9 +135,7 @@ fn merge_entry(
         return Err("the task is empty; write its prompt after `task:`, or leave the key out".into());
     }
     for (key, value) in entry.into_iter().filter(|(_, value)| !value.is_null()) {
-        let key = key.to_lowercase().replace('_', "-");
-        // As .stratavore.yaml spells it.
-        let key = if key == "checks" { "check".into() } else { key };
+        let key = task_file::option_name(&key);
         if key == "attempts" && user_args.workflow.has_attempts() {
             return Err("the command line has --attempts too; leave out one of them".into());
         }
