@@ -98,6 +98,22 @@ pub(crate) fn choose(
     Ok(chosen)
 }
 
+/// Requests each of a restored node's `earlier` ports, unless a flag replaces it or it is taken.
+pub(crate) fn keep_earlier(
+    requested: PortArgs,
+    earlier: Ports,
+    can_bind: impl Fn(PortKind, u16) -> bool,
+) -> PortArgs {
+    let keep = |flag: Option<u16>, kind, port| flag.or_else(|| can_bind(kind, port).then_some(port));
+    PortArgs {
+        grpc_port: keep(requested.grpc_port, PortKind::Tcp, earlier.grpc),
+        quic_port: keep(requested.quic_port, PortKind::Udp, earlier.quic),
+        raft_port: keep(requested.raft_port, PortKind::Tcp, earlier.raft),
+        join_port: keep(requested.join_port, PortKind::Tcp, earlier.join),
+        metrics_port: keep(requested.metrics_port, PortKind::Metrics, earlier.metrics),
+    }
+}
+
 impl Ports {
     /// Returns the ports as command-line flags for a node.
     pub(crate) fn to_flags(self) -> Vec<String> {
@@ -225,6 +241,15 @@ mod tests {
         let requested = PortArgs { metrics_port: None, ..requested };
         let refused = choose(requested, 3, free_except(&[20020])).unwrap_err();
         assert!(refused.render().contains("node 3 needs"), "{}", refused.render());
+    }
+
+    #[test]
+    fn a_restored_node_keeps_its_ports_unless_they_are_replaced_or_taken() {
+        let earlier = Ports { grpc: 20000, quic: 20001, raft: 20002, join: 20003, metrics: 20004 };
+        let flags = PortArgs { raft_port: Some(30000), ..Default::default() };
+        let requested = keep_earlier(flags, earlier, free_except(&[20004]));
+        let chosen = choose(requested, 1, free_except(&[20004])).unwrap();
+        assert_eq!(chosen, [Ports { raft: 30000, metrics: DEFAULT.metrics, ..earlier }]);
     }
 
     #[test]

@@ -92,7 +92,18 @@ pub(crate) async fn create_if_missing(
         None => {
             let (nodes, agents) = resolve_member_counts(args, None)?;
             let is_free = |kind, port| ports::is_free(args.listen, kind, port);
-            let ports = ports::choose(args.ports, nodes, is_free)?;
+            let earlier = restored_ports(layout);
+            let requested =
+                earlier.map_or(args.ports, |earlier| ports::keep_earlier(args.ports, earlier, is_free));
+            let ports = ports::choose(requested, nodes, is_free)?;
+            if let Some((earlier, first)) = earlier.zip(ports.first())
+                && earlier.grpc != first.grpc
+            {
+                view::print_message(&format!(
+                    "the restored node moves from port {} to {}, so earlier logins need `--cluster` with the new port",
+                    earlier.grpc, first.grpc
+                ));
+            }
             let record = LocalClusterRecord::new(layout, args.listen, &ports, agents);
             // A node without a record was put there by `stratavored restore`.
             if record.nodes.iter().any(|node| layout.is_initialised(&node.name)) {
@@ -115,6 +126,13 @@ pub(crate) async fn create_if_missing(
         write_context(globals, layout, &record)?;
     }
     Ok(record)
+}
+
+/// The ports that `stratavored restore` gave the first node, if it has put one there.
+fn restored_ports(layout: &Layout) -> Option<Ports> {
+    let bytes = std::fs::read(layout.data_dir("node-1").join("node.json")).ok()?;
+    let node: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
+    serde_json::from_value(node.get("ports")?.clone()).ok()
 }
 
 /// Writes the record to its file, which is [`Layout::record_file`].

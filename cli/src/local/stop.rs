@@ -9,7 +9,7 @@
 //! cluster's state directory. `LOCAL` is the name of the local cluster's context.
 
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -46,6 +46,9 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The time allowed for stopping an agent's runners, which all stop concurrently.
 const RUNNERS_STOP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The file in which a node records who lost access.
+const REMOVED_KEYS: &str = "removed-keys";
 
 /// Stops all processes in order, and continues after a failure. The supervisor is not stopped if its pid is `spared_pid`, which
 /// lets the supervisor call this function itself.
@@ -224,12 +227,26 @@ fn cannot_stop(what: &str, error: &std::io::Error) -> Failure {
 /// Fails when something cannot be removed.
 pub(crate) fn purge(globals: &Globals, layout: &Layout) -> Result<()> {
     finish_purge(layout)?;
-    salvage_sessions(layout).map_err(|error| {
+    let salvage_dir =
+        layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());
+    salvage_sessions(layout, &salvage_dir).map_err(|error| {
         cannot_remove(
             "the cluster's data, because the session files could not be saved first".into(),
             error.to_string(),
         )
     })?;
+    let revocations = salvage_revocations(layout, &salvage_dir).map_err(|error| {
+        cannot_remove(
+            format!("the cluster's data, because {REMOVED_KEYS} could not be saved first"),
+            error.to_string(),
+        )
+    })?;
+    if let Some(file) = revocations {
+        view::print_message(&format!(
+            "the list of who lost access is kept in {}; to restore a backup, pass it with --removed-keys",
+            file.display()
+        ));
+    }
     // The local cluster's own Postgres server can have its directory outside the state directory.
     servers::remove_external_postgres_dir(layout);
     remove_sockets(layout);
@@ -289,14 +306,12 @@ fn remove_sockets(layout: &Layout) {
 
 /// Moves the working files and transcripts of sessions from the host agents' directories to a `salvage` directory next to the
 /// state directory. The purge deletes the nodes' copies of these files, so without this step the work would be lost.
-fn salvage_sessions(layout: &Layout) -> std::io::Result<()> {
-    let salvage_dir =
-        layout.root().with_file_name("salvage").join(jiff::Timestamp::now().as_second().to_string());
+fn salvage_sessions(layout: &Layout, salvage_dir: &Path) -> std::io::Result<()> {
     for member_dir in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
         let sessions_dir = member_dir.path().join("sessions");
         let salvaged = salvage_dir.join(member_dir.file_name());
         if std::fs::read_dir(&sessions_dir).is_ok_and(|mut entries| entries.next().is_some()) {
-            std::fs::create_dir_all(&salvage_dir)?;
+            std::fs::create_dir_all(salvage_dir)?;
             std::fs::rename(sessions_dir, &salvaged)?;
         }
         if salvaged.exists() || member_dir.path().join("images").exists() {
@@ -320,4 +335,49 @@ fn salvage_sessions(layout: &Layout) -> std::io::Result<()> {
         ));
     }
     Ok(())
+}
+
+/// Copies the nodes' list of revocations, without which a restore would admit those who lost access after the backup. Returns the
+/// copy, or `None` if no node has recorded any. A node that was down has an older list, so the one written last is taken.
+fn salvage_revocations(layout: &Layout, salvage_dir: &Path) -> std::io::Result<Option<PathBuf>> {
+    let mut lists = Vec::new();
+    for member_dir in std::fs::read_dir(layout.root()).into_iter().flatten().flatten() {
+        let list = member_dir.path().join(REMOVED_KEYS);
+        if let Ok(metadata) = list.metadata()
+            && metadata.len() > 0
+        {
+            lists.push((metadata.modified()?, list));
+        }
+    }
+    let Some((_, newest)) = lists.into_iter().max() else { return Ok(None) };
+    let copy = salvage_dir.join(REMOVED_KEYS);
+    std::fs::create_dir_all(salvage_dir)?;
+    std::fs::copy(newest, &copy)?;
+    Ok(Some(copy))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[test]
+    fn a_purge_keeps_the_newest_list_of_revocations_that_is_not_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, salvage_dir) = (Layout::at(dir.path().join("local")), dir.path().join("salvage"));
+        let write = |node: &str, text: &str, second: u64| {
+            let list = layout.data_dir(node).join(REMOVED_KEYS);
+            std::fs::create_dir_all(layout.data_dir(node)).unwrap();
+            std::fs::write(&list, text).unwrap();
+            let file = std::fs::File::options().write(true).open(list).unwrap();
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_secs(second)).unwrap();
+        };
+        write("node-1", "", 30);
+        assert_eq!(salvage_revocations(&layout, &salvage_dir).unwrap(), None);
+        write("node-2", "user/ada removed\nuser/bob removed\n", 20);
+        write("node-3", "user/ada removed\n", 10);
+        let copy = salvage_revocations(&layout, &salvage_dir).unwrap().unwrap();
+        assert_eq!(std::fs::read_to_string(copy).unwrap(), "user/ada removed\nuser/bob removed\n");
+    }
 }

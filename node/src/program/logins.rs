@@ -76,11 +76,7 @@ impl Logins {
 
     /// The logins of the backup's `state` that are not known to be revoked.
     pub(super) fn list(&self, state: &State, now: Millis) -> String {
-        let describe = |login: Login| match login.detail {
-            Some(detail) => format!("{} ({detail})", login.name),
-            None => login.name,
-        };
-        Vec::from_iter(logins(state, &self.known, now).into_iter().map(describe)).join(", ")
+        describe(logins(state, &self.known, now))
     }
 
     pub(super) fn describe_coverage(&self) -> String {
@@ -107,6 +103,9 @@ impl Logins {
         let out =
             Vec::from_iter(all.iter().map(|login| login.name.as_str()).filter(|name| !left.contains(*name)));
         let mut report = Vec::from_iter((!out.is_empty()).then(|| format!("locked out: {}", out.join(", "))));
+        if self.choices.keep && !left.is_empty() {
+            report.push(format!("let back in: {}", describe(logins(state, &revoked, now))));
+        }
         let of_users = limit_users(state, &revoked, &mut report);
         if self.open_doubt().is_some() {
             let of_people = state.keys().filter(|key| !key.removed && matches!(key.identity, Actor::User(_)));
@@ -119,6 +118,14 @@ impl Logins {
         let revoke = |keys: &[RemovedKey]| Command::RevokeKeys(RevokeKeys { keys: keys.to_vec() });
         Ok(Lockout { of_keys: keys.chunks(REVOKE_KEYS_MAX).map(revoke).collect(), of_users, report })
     }
+}
+
+fn describe(logins: Vec<Login>) -> String {
+    let describe_one = |login: Login| match login.detail {
+        Some(detail) => format!("{} ({detail})", login.name),
+        None => login.name,
+    };
+    Vec::from_iter(logins.into_iter().map(describe_one)).join(", ")
 }
 
 /// The logins of `state` that work despite `revoked`.

@@ -123,7 +123,8 @@ async fn p30_without_revocations_no_login_of_the_backup_works_until_the_operator
         Box::pin(restore::restore(fresh.path(), keeping_all_but(&["user/bib"]), &node.config)).await;
     assert_eq!(mistyped.unwrap_err().error, "cannot revoke user/bib");
     let decided = keeping_all_but(&["user/bob", "user/admin", "host/h1"]);
-    Box::pin(restore::restore(fresh.path(), decided, &node.config)).await.unwrap();
+    let outcome = Box::pin(restore::restore(fresh.path(), decided, &node.config)).await.unwrap();
+    assert_eq!(outcome.lockouts.last().unwrap(), "let back in: user/ada (admin)");
     assert_eq!(Box::pin(members_after_start(&mut node, fresh)).await, ["ada: admin", "admin-2: admin"]);
 }
 

@@ -254,7 +254,8 @@ fn one_up_replaces_the_hosts_of_a_restored_cluster() {
     restore.arg("restore").arg("--from").arg(backup).arg("--data-dir").arg(state(&farm).join("node-1"));
     stratavore_chaos::ran::run(&mut restore).refused(2, &["host/agent-1", "--keep-logins"]);
     stratavore_chaos::ran::run(restore.arg("--keep-logins")).ok();
-    farm.up(&[]).ok().says(&[
+    farm.bare(&["up"]).ok().says(&[
+        &format!("(port {})", farm.ports().grpc),
         "removed the earlier host agent-1",
         "removed the earlier host agent-2",
         "agent-1 has joined",
