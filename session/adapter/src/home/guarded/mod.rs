@@ -157,7 +157,8 @@ impl Filter<'_> {
         } else if path == git::IDENTITY_FILE {
             let mut identity = json::parse(&file.bytes).unwrap_or_default();
             if identity.as_object().is_some_and(|keys| keys.keys().any(|key| key != git::HOOKS_KEY)) {
-                self.name("your git identity".into());
+                // An earlier run may have written it to the repository's own configuration, where it stays.
+                self.name("your git identity (unless the working tree already has it)".into());
             }
             let Some(hooks) = identity.get_mut(git::HOOKS_KEY).map(Value::take) else { return false };
             *file = json_file(&json!({ (git::HOOKS_KEY): hooks }));

@@ -73,7 +73,11 @@ fn g5_safeguards_stay_and_grants_are_dropped_by_name() {
             r#"{"name": "SAFE", "mcpServers": {"GRANT": {}}}"#,
             "mcpServers in carried/plugins/a/.claude-plugin/plugin.json",
         ),
-        ("git-identity.json", r#"{"core.hookspath": "SAFE", "user.name": "GRANT"}"#, "your git identity"),
+        (
+            "git-identity.json",
+            r#"{"core.hookspath": "SAFE", "user.name": "GRANT"}"#,
+            "your git identity (unless the working tree already has it)",
+        ),
         (
             "config.toml",
             "sandbox_mode = 'SAFE'\n[mcp_servers.a]\ncommand = 'GRANT'",
