@@ -205,8 +205,14 @@ impl Circumstances {
             advice: "The user might refer to turns that you do not have.".into(),
             is_certain: false, affects_change: true,
         });
-        // The row shows the last of them.
-        let losses = [restored, self.loss_of_files(history), late, gap].into_iter().flatten();
+        // The row shows the last of them, which must not make the calls that it names look like all.
+        let mut files = self.loss_of_files(history);
+        if let Some(files) = files.as_mut().filter(|_| restored.is_some()) {
+            files
+                .about
+                .insert_str(0, "tool calls since the restored backup are unknown, and may run twice; ");
+        }
+        let losses = [restored, files, late, gap].into_iter().flatten();
         losses.filter(|loss| !history.messages.is_known(&loss.id)).collect()
     }
 
