@@ -25,7 +25,9 @@ fn x3_a_new_project_reaches_the_registries_of_its_first_files_and_no_agent_adds_
     farm.laptop("echo '{}' >package.json");
     // The proxy's list is read from its file, so that no connection is made.
     let await_npm_only = |name: &str| {
-        let id = text(&farm.await_session(name, "running", |session| session["state"] == "running"), "id");
+        let is_live =
+            |session: &serde_json::Value| session["state"] == "running" || session["state"] == "idle";
+        let id = text(&farm.await_session(name, "running or idle", is_live), "id");
         let list = eventually("npm on the list", TIMEOUT, || {
             let list = farm.on_host(&format!("cat sessions/{id}/*/*.run/rules.json || true"));
             if list.contains("registry.npmjs.org") { Ok(list) } else { Err(list) }
