@@ -136,7 +136,11 @@ fn storing_a_key_says_at_once_where_it_needs_consent() {
 fn a_task_with_its_own_endpoint_can_be_continued() {
     let farm = farm();
     farm.secret("ANTHROPIC_API_KEY", "personal-key");
-    farm.cli(&words(&format!("run --name task -e ANTHROPIC_BASE_URL={} hello", farm.stub.url()))).ok();
+    farm.cli(&words("new web --path /tmp")).ok();
+    let launch =
+        format!("launch web -d --name task --from . -e ANTHROPIC_BASE_URL={} --task hello", farm.stub.url());
+    farm.cli(&words(&launch)).ok();
+    farm.await_session("task", "finished", |session| !session["result"].is_null());
     with_key(&farm, None, "secrets remove ANTHROPIC_API_KEY", "").ok();
     with_key(&farm, None, "secrets set ANTHROPIC_API_KEY --project web", "project-key").ok();
     with_key(&farm, None, &format!("providers allow {} --project web", farm.stub.url()), "").ok();
