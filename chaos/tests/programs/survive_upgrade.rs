@@ -69,8 +69,10 @@ impl Person {
         if let Some(short) = short {
             self.does(&["wait", &short]);
             let logs = self.does(&["logs", &short]);
-            if logs.is_some_and(|logs| !logs.stdout.contains("it is said")) {
-                self.failed.push(format!("the log of {short} is not whole"));
+            if let Some(logs) = logs.filter(|logs| !logs.stdout.contains("it is said")) {
+                // The time tells which program was stopping.
+                self.failed
+                    .push(format!("at {}, the log of {short} is not whole: {logs}", jiff::Timestamp::now()));
             }
         }
         let reader = self.reader.clone();
