@@ -201,7 +201,7 @@ fn the_page_behind_a_link_in_a_message_is_accessible_and_answers_the_question() 
     let address = format!("127.0.0.1:{}", Ports::free().grpc);
     let web = format!("web:\n  listen: {address}\n  url: http://{address}\n");
     let (farm, slack) = (SessionFarm::start(Plan::default().configured(&web), 1), Webhook::start());
-    farm.cli_with_input(&["notify", "add", "slack"], &slack.url).ok();
+    farm.cli_with_input(&["notify", "add", "slack", "--personal"], &slack.url).ok();
     let session = farm.asking_script();
     let (markup, long_word) = ("<img src=x id=injected>", "long".repeat(80));
     farm.say(&session, &format!(": '{markup}' {long_word} the-end; echo one >>went-on"));
