@@ -253,6 +253,9 @@ pub(crate) async fn cluster_with(timings: RaftTimings) -> BTreeMap<u64, Node> {
     let last = *leader.subscribe_to_applied_index().borrow();
     for node in nodes.values() {
         wait_until_applied(node, last).await;
+        // The core publishes its membership apart from the state machine, which can be ahead of it.
+        let waiter = node.handle().raft().wait(Some(TIMEOUT));
+        waiter.voter_ids([1, 2, 3], "the node knows all voters").await.unwrap();
     }
     nodes
 }
