@@ -110,7 +110,13 @@ async fn serve(app: &App, session: String, args: &PreviewArgs) -> Result<ExitCod
     })?;
     let target = Target { session, base: args.base };
     let previews = Previews::default();
-    let new_link = || show_link(app, "Preview", previews.new_link(target, listener.port, None));
+    let new_link = || {
+        let link = show_link(app, "Preview", previews.new_link(target, listener.port, None))?;
+        view::print_message(
+            "Safari before macOS 26 cannot find this address; there, paste it into Chrome or Firefox",
+        );
+        Ok(link)
+    };
     listener
         .serve(!args.no_open, new_link, |stream, peer| handle_connection(client, &previews, stream, peer))
         .await

@@ -37,6 +37,9 @@ function Links({ session }: { session: Session }) {
       </p>
     );
   }
+  // Safari does not tell the version of macOS.
+  const isInSafari = navigator.vendor === "Apple Computer, Inc.";
+  const isUnderLocalhost = url === local || new URL(url, location.href).hostname.endsWith(".localhost");
   return (
     <p class="note">
       <a href={url} target="_blank" rel="noopener">
@@ -47,6 +50,9 @@ function Links({ session }: { session: Session }) {
         before the change
       </a>
       .
+      {isInSafari &&
+        isUnderLocalhost &&
+        " Safari before macOS 26 cannot open these links; use Chrome or Firefox there."}
     </p>
   );
 }

@@ -1,1 +1,0 @@
-import{Kt as e}from"./index-DXsnPWF8.js";var t=e({id:``,notes:[]});export{t};
