@@ -1,6 +1,7 @@
 #cloud-config
 # Makes a new cloud machine a host. Replace the three values that begin with REPLACE; docs/reference/machines.md explains them.
-packages: [bubblewrap, ca-certificates, curl, git, git-lfs, nftables, npm]
+# Not curl: on Amazon Linux 2023 it conflicts with the installed curl-minimal, and then none of these is installed.
+packages: [bubblewrap, ca-certificates, git, git-lfs, nftables, npm]
 write_files:
   - path: /run/stratavore-token
     permissions: "0600"
@@ -19,6 +20,7 @@ write_files:
       # Before the join, so that a machine without its coding agent never becomes a host. Add the others that you use.
       npm install --global --prefix /usr/local @anthropic-ai/claude-code
       /usr/local/bin/claude --version
+      command -v curl || apt-get install -y curl || dnf install -y curl
       curl -fsS --retry 5 -LO "$release/install.sh"
       sh install.sh "$release"
       cp /usr/local/share/stratavore/systemd/*.service /usr/local/share/stratavore/systemd/*.socket /etc/systemd/system/
