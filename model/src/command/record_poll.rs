@@ -1,5 +1,5 @@
-//! The replicated command `RecordPoll`, which says how far a forge has been read, that it should be read now, or that its default
-//! branch has changed (rule G7 in docs/internals/protocol.md).
+//! The replicated command `RecordPoll`, which says how far a forge has been read, that it should be read now, or that a branch
+//! has taken another's place (rule G7 in docs/internals/protocol.md).
 
 use crate::apply::reply::Reply;
 use crate::apply::tx::Tx;
@@ -24,6 +24,9 @@ pub struct RecordPoll {
     pub default_branch: Option<String>,
     /// The former default branch, if it no longer exists. Work that was meant for it goes into `default_branch`.
     pub removed_branch: Option<String>,
+    /// The id of a merged pull whose base was merged in turn, into `carried_into`. Its session's further work goes there.
+    pub carried_pull: Option<String>,
+    pub carried_into: Option<String>,
 }
 
 impl RecordPoll {
@@ -38,6 +41,8 @@ impl RecordPoll {
             is_poke: false,
             default_branch: None,
             removed_branch: None,
+            carried_pull: None,
+            carried_into: None,
         }
     }
 
@@ -49,6 +54,29 @@ impl RecordPoll {
             tx.state().contributions_of(&self.project).filter(is_affected).cloned().collect();
         for mut pull in affected {
             pull.status.base = default_branch.into();
+            pull.store(tx);
+        }
+    }
+
+    /// It leaves a session alone that a person has given another target, and a pull request that exists.
+    fn retarget_carried_work(&self, tx: &mut Tx<'_>) {
+        let state = tx.state();
+        let Some((id, into)) = self.carried_pull.as_ref().zip(self.carried_into.as_ref()) else { return };
+        let Some(merged) = state.contribution(id).filter(|pull| pull.project == self.project) else { return };
+        let former = merged.status.base.as_str();
+        let Some(session) = merged.session(state).filter(|session| session.source_branch() == Some(former))
+        else {
+            return;
+        };
+        let is_unpublished = |pull: &&ContributionRecord| {
+            pull.is_continued_by(session.id) && pull.status.base == former && pull.status.pushed.is_empty()
+        };
+        let unpublished = state.contribution_of(session).filter(is_unpublished).cloned();
+        let mut session = session.clone();
+        session.task.branch = Some(into.clone());
+        tx.put(session.into());
+        if let Some(mut pull) = unpublished {
+            pull.status.base.clone_from(into);
             pull.store(tx);
         }
     }
@@ -77,6 +105,9 @@ impl CommandHandler for RecordPoll {
         {
             forge.login.default_branch.clone_from(name);
             self.retarget_open_work(tx, name);
+        }
+        if !tx.state().has_old_rule(OldRule::RequestsAndTargetsAreLost) {
+            self.retarget_carried_work(tx);
         }
         tx.put(forge.into());
         Ok(Success::done(Reply::Done))

@@ -1,17 +1,23 @@
 //! Decides what a merge has delivered (rule G9). A pull request into a branch that was itself merged earlier has delivered nothing.
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{Thread, ThreadId, Time};
+use stratavore_forge::{PullRequest, Thread, ThreadId, Time};
 use stratavore_model::SessionRecord;
 
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
+
+/// Teams merge these branches again and again, so even their first merge does not end them.
+const LASTING_BRANCHES: [&str; 10] =
+    ["dev", "devel", "develop", "development", "main", "master", "next", "staging", "testing", "trunk"];
 
 /// What the leader knows about the merge of a pull request.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Delivery {
     pub(crate) arrival: Arrival,
+    /// Set if it was merged into another branch than the project's.
+    pub(crate) merged_at: Option<Time>,
     /// The last examination has found work that could not be pushed.
     pub(crate) was_held_back: bool,
 }
@@ -23,10 +29,13 @@ pub enum Arrival {
     Arrived,
     /// It was merged at this time, into another branch than the project's. The forge has yet to be asked about that branch.
     Unknown(Time),
+    /// That branch was merged before, without the work.
     Stranded(Parent),
+    /// That branch was merged afterwards, with the work, and has ended.
+    Carried(Parent),
 }
 
-/// The pull request that had merged the target branch already.
+/// The pull request that has merged the target branch.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
     pub number: u64,
@@ -38,6 +47,9 @@ pub struct Parent {
 /// What the forge says about the branch that a pull request was merged into.
 #[derive(Debug)]
 pub(crate) struct TargetBranch {
+    pub(crate) name: String,
+    /// When the task began, unless the branch is one of the cluster's own.
+    pub(crate) chosen_at: Option<Time>,
     /// `None` if it is deleted.
     pub(crate) tip: Option<String>,
     pub(crate) is_protected: bool,
@@ -59,17 +71,21 @@ impl TargetBranch {
                 thread.pull_request.as_ref().filter(|request| request.is_merged)?,
             ))
         });
+        // Whoever starts work on a branch that was merged before still uses that branch.
+        let is_lasting = self.chosen_at.is_some_and(|chosen_at| {
+            LASTING_BRANCHES.contains(&self.name.as_str()) || merged.clone().any(|(at, ..)| at < chosen_at)
+        });
         let Some((closed_at, number, request)) = merged.max_by_key(|(at, number, _)| (*at, *number)) else {
             return Arrival::Arrived;
         };
+        if is_lasting && self.tip.is_some() {
+            return Arrival::Arrived;
+        }
         // Forges count whole seconds, so the tip decides where there is one.
         let is_included = closed_at > merged_at
             || self.tip.as_ref().map_or(closed_at == merged_at, |tip| *tip == request.head);
-        if is_included {
-            Arrival::Arrived
-        } else {
-            Arrival::Stranded(Parent { number, base: request.base.clone(), head: request.head.clone() })
-        }
+        let parent = Parent { number, base: request.base.clone(), head: request.head.clone() };
+        if is_included { Arrival::Carried(parent) } else { Arrival::Stranded(parent) }
     }
 }
 
@@ -85,10 +101,30 @@ impl Contribution {
             [&setting.base_branch, &setting.forge.login.default_branch].contains(&&self.status.base);
         let delivery = Delivery {
             arrival: if is_final { Arrival::Arrived } else { Arrival::Unknown(at) },
+            merged_at: (!is_final).then_some(at),
             was_held_back: matches!(kind, Some(ObstacleKind::Refusal | ObstacleKind::Approval(_)))
                 || (self.notes.needs_run && !self.has_unchecked_head()),
         };
         self.notes.delivery = (delivery != Delivery::default()).then_some(delivery);
+    }
+
+    /// Whether `thread` has merged the branch that this was merged into, and may thus have taken its work along.
+    pub(crate) fn may_be_carried_by(&self, thread: &Thread) -> bool {
+        let Some(Delivery { arrival: Arrival::Arrived, merged_at: Some(merged_at), .. }) =
+            self.notes.delivery
+        else {
+            return false;
+        };
+        let merges_base = |request: &PullRequest| {
+            request.is_merged && !request.is_from_fork && request.branch == self.status.base
+        };
+        thread.pull_request.as_ref().is_some_and(merges_base) && thread.closed_at >= Some(merged_at)
+    }
+
+    pub(crate) fn doubt_arrival(&mut self) {
+        if let Some(Delivery { arrival, merged_at: Some(merged_at), .. }) = &mut self.notes.delivery {
+            *arrival = Arrival::Unknown(*merged_at);
+        }
     }
 
     #[must_use]
@@ -144,8 +180,6 @@ impl Contribution {
 
 #[cfg(test)]
 mod tests {
-    use stratavore_forge::PullRequest;
-
     use super::*;
     use crate::Files;
     use crate::revision::RunProgress;
@@ -163,28 +197,40 @@ mod tests {
     }
 
     #[test]
-    fn g9_work_is_stranded_only_on_a_branch_that_was_merged_before_it() {
+    fn g9_work_is_stranded_only_on_a_branch_that_has_ended_before_its_merge() {
         let merged = |number, at| thread(number, Some(at), true);
-        // The work was merged at 10. The target's pull requests, its tip, its protection, and the parent.
+        let parent = |number| Parent { number, base: "main".into(), head: "h".into() };
+        let (stranded, carried) = (|n| Arrival::Stranded(parent(n)), |n| Arrival::Carried(parent(n)));
+        // The task began at 5, and was merged at 10. The target, its pull requests, its tip, and the answer.
         let cases = [
-            (vec![], Some("t"), false, None),
-            (vec![merged(1, 9)], Some("t"), false, Some(1)),
-            (vec![merged(1, 9)], None, false, Some(1)),
-            (vec![merged(1, 10)], Some("t"), false, Some(1)),
-            (vec![merged(1, 10)], Some("h"), false, None),
-            (vec![merged(1, 10)], None, false, None),
-            (vec![merged(1, 11)], Some("t"), false, None),
-            (vec![merged(1, 9)], Some("t"), true, None),
-            (vec![thread(1, Some(9), false)], Some("t"), false, None),
-            (vec![merged(1, 9), thread(3, None, false)], Some("t"), false, None),
-            (vec![merged(1, 9), merged(3, 11)], None, false, None),
-            (vec![merged(3, 9), merged(1, 8)], Some("t"), false, Some(3)),
+            ("feature", vec![], Some("t"), Arrival::Arrived),
+            ("feature", vec![merged(1, 9)], Some("t"), stranded(1)),
+            ("feature", vec![merged(1, 9)], None, stranded(1)),
+            ("feature", vec![merged(1, 10)], Some("t"), stranded(1)),
+            ("feature", vec![merged(1, 10)], Some("h"), carried(1)),
+            ("feature", vec![merged(1, 10)], None, carried(1)),
+            ("feature", vec![merged(1, 11)], Some("t"), carried(1)),
+            ("protected", vec![merged(1, 9)], Some("t"), Arrival::Arrived),
+            ("feature", vec![thread(1, Some(9), false)], Some("t"), Arrival::Arrived),
+            ("feature", vec![merged(1, 9), thread(3, None, false)], Some("t"), Arrival::Arrived),
+            ("feature", vec![merged(1, 9), merged(3, 11)], None, carried(3)),
+            ("feature", vec![merged(3, 9), merged(1, 8)], Some("t"), stranded(3)),
+            ("develop", vec![merged(1, 9)], Some("t"), Arrival::Arrived),
+            ("develop", vec![merged(1, 11)], Some("t"), Arrival::Arrived),
+            ("develop", vec![merged(1, 11)], None, carried(1)),
+            ("weekly", vec![merged(1, 4)], Some("t"), Arrival::Arrived),
+            ("weekly", vec![merged(1, 4), merged(3, 9)], Some("t"), Arrival::Arrived),
+            ("stratavore/own", vec![merged(1, 4)], Some("t"), stranded(1)),
         ];
-        for (threads, tip, is_protected, parent) in cases {
-            let branch = TargetBranch { tip: tip.map(String::from), is_protected, threads };
-            let stranded = parent
-                .map(|number| Arrival::Stranded(Parent { number, base: "main".into(), head: "h".into() }));
-            assert_eq!(branch.arrival(10), stranded.unwrap_or_default(), "{branch:?}");
+        for (name, threads, tip, expected) in cases {
+            let branch = TargetBranch {
+                name: name.into(),
+                chosen_at: (name != "stratavore/own").then_some(5),
+                tip: tip.map(String::from),
+                is_protected: name == "protected",
+                threads,
+            };
+            assert_eq!(branch.arrival(10), expected, "{branch:?}");
         }
     }
 

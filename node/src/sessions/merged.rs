@@ -42,8 +42,11 @@ fn merged_into(pull: &ContributionRecord, base: &str) -> Option<(u64, Vec<String
     }
     let contribution = Contribution::of_row(pull).ok()?;
     match contribution.arrival() {
-        Arrival::Arrived if pull.status.base == base => {
+        Arrival::Arrived | Arrival::Carried(_) if pull.status.base == base => {
             Some((pull.status.number, contribution.merged_commits()))
+        }
+        Arrival::Carried(parent) if parent.base == base => {
+            Some((parent.number, [vec![parent.head.clone()], contribution.merged_commits()].concat()))
         }
         // The session may lack the last commits of that branch.
         Arrival::Stranded(parent) if parent.base == base => Some((

@@ -129,7 +129,7 @@ commands! {
     RecordAction { action, details }
     ConnectForge { project, login, rules, secret_key, since, approved_url }
     DisconnectForge { project }
-    RecordPoll { project, cursor, problem, is_alarm, is_poke, default_branch, removed_branch }
+    RecordPoll { project, cursor, problem, is_alarm, is_poke, default_branch, removed_branch, carried_pull, carried_into }
     PublishSession { session, wording, target, includes_commits }
     AdvancePull { id, project, revision, runner, status, notes, adopts, launch, messages, stops, withdraws, asks, measures }
     RecordOverlaps { session, overlaps }

@@ -127,3 +127,27 @@ fn g9_work_that_is_merged_into_a_merged_branch_is_published_again_and_is_then_do
     farm.line("sessions delete note --yes --abandon-pr");
     assert!(farm.repo.pull(open.number).is_open);
 }
+
+#[test]
+fn g9_a_follow_up_goes_where_its_merged_target_has_gone() {
+    let farm = checked_farm();
+    farm.repo.commit("writer", "feature", "Begin the feature", &[("src/feature", "draft\n")]);
+    let parent = farm.repo.open_pull("writer", "feature", "A feature", "");
+    farm.laptop("git fetch -q; git switch -q feature");
+    farm.cli(&["run", "--pr", "--name", "note", "run: echo note >src/note"]).ok();
+    let first = farm.await_ready("note");
+    farm.repo.squash("writer", first.number);
+    await_merge(&farm, &first);
+    farm.repo.commit("writer", "feature", "Follow the review", &[("src/feature", "reviewed\n")]);
+    farm.repo.squash("writer", parent);
+    farm.repo.delete_branch("writer", "feature");
+    farm.await_session("note", "targeting main", |session| session["change"]["branch"] == "main");
+
+    farm.cli(&["run", "-c", "note", "run: rm src/note; echo more >src/more"]).ok();
+    let (second, commits) = publish(&farm);
+    assert_eq!((second.base.as_str(), commits), ("main", 1));
+    assert_eq!(changed_paths(&farm, "note"), ["src/more", "src/note"]);
+    farm.repo.squash("writer", second.number);
+    assert_eq!(farm.repo.file("main", "src/note"), None);
+    assert_eq!(farm.repo.file("main", "src/feature").unwrap(), "reviewed\n");
+}

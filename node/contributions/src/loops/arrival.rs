@@ -1,12 +1,13 @@
-//! Asks the forge whether a pull request was merged into a branch that had been merged already.
+//! Asks the forge whether a pull request was merged into a branch that was itself merged, before or since.
 
 use stratavore_forge::{Error, ThreadId, Time};
+use stratavore_model::command::RecordPoll;
 
 use super::{Cluster, Project, Result, Retries};
 use crate::arrival::{Arrival, TargetBranch};
 use crate::contribution::Contribution;
 
-/// How far back the merge of one of the cluster's own branches is looked for.
+/// How long before a task the merges of its target are looked for.
 const LOOKBACK_SECONDS: Time = 30 * 24 * 3600;
 
 #[derive(Debug, Default)]
@@ -41,10 +42,14 @@ async fn settle(
 ) -> Result<()> {
     let Project { forge, setting, .. } = project;
     let name = &contribution.status.base;
-    let is_protected = forge.branch_rules(name).await?.is_protected;
-    // A person who starts work on a branch that was merged before, such as `develop`, still uses that branch.
-    let is_own = name.starts_with(setting.forge.rules.branch_prefix());
-    let since = if is_own { merged_at - LOOKBACK_SECONDS } else { began.unwrap_or(merged_at) };
+    let tip = match forge.branch_head(name).await {
+        Ok(tip) => Some(tip),
+        Err(Error::Gone(_)) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let is_protected = tip.is_some() && forge.branch_rules(name).await?.is_protected;
+    let chosen_at = began.unwrap_or(merged_at);
+    let since = chosen_at - LOOKBACK_SECONDS;
     let numbers = if is_protected { Vec::new() } else { forge.pull_requests_from(name, since).await? };
     let mut threads = Vec::new();
     for number in numbers {
@@ -55,12 +60,17 @@ async fn settle(
             Err(error) => return Err(error.into()),
         }
     }
-    let tip = match forge.branch_head(name).await {
-        Ok(tip) => Some(tip),
-        Err(Error::Gone(_)) => None,
-        Err(error) => return Err(error.into()),
-    };
-    let arrival = TargetBranch { tip, is_protected, threads }.arrival(merged_at);
+    let chosen_at = (!name.starts_with(setting.forge.rules.branch_prefix())).then_some(chosen_at);
+    let arrival =
+        TargetBranch { name: name.clone(), chosen_at, tip, is_protected, threads }.arrival(merged_at);
+    if let Arrival::Carried(parent) = &arrival {
+        let poll = RecordPoll {
+            carried_pull: Some(contribution.id.clone()),
+            carried_into: Some(parent.base.clone()),
+            ..RecordPoll::new(setting.forge.project.clone())
+        };
+        project.cluster.record(poll).await?;
+    }
     let has_session = began.is_some();
     project.update(&contribution.id, |row| row.settle_arrival(arrival.clone(), has_session, setting)).await
 }

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_forge::{CiState, Error, StatusState, Thread, ThreadId, Time};
+use stratavore_forge::{Error, StatusState, Thread, ThreadId, Time};
 use stratavore_model::command::RecordPoll;
 
 use super::ci::test;
 use super::{Cluster, Failure, Project, Result};
-use crate::ci::CiOutcome;
+use crate::ci::{CiReading, Class};
 use crate::contribution::Contribution;
 use crate::events::{EventReader, trust};
 use crate::statuses::{APPROVAL_STATUS, approval_status};
@@ -142,13 +142,17 @@ impl PollLoop {
             }
             *rights = reader.trust.rights;
         }
+        for row in project.cluster.contributions() {
+            if row.may_be_carried_by(&thread) {
+                project.update(&row.id, Contribution::doubt_arrival).await?;
+            }
+        }
         Ok(())
     }
 
     fn is_watched(&self, contribution: &Contribution, now_ms: u64) -> bool {
         let head = &contribution.notes.head;
-        let (age, is_decided) =
-            (now_ms.saturating_sub(head.since_ms), head.ci.outcome != CiOutcome::Open && !head.ci.is_running);
+        let (age, is_decided) = (now_ms.saturating_sub(head.since_ms), head.ci.is_decided());
         let is_young = age < if is_decided { WATCH_DECIDED_MS } else { WATCH_UNDECIDED_MS };
         match self.tested.get(&contribution.id) {
             None => is_young || !is_decided,
@@ -252,8 +256,8 @@ async fn look_up(
     }
     let is_asked = !reader.is_own && thread.is_open() && reader.admitted().next().is_some();
     if let Some(theirs) = thread.pull_request.as_ref().filter(|theirs| is_asked && !theirs.is_from_fork) {
-        reader.found.failing_jobs = forge.ci_jobs(&theirs.head).await?;
-        reader.found.failing_jobs.retain(|job| job.state == CiState::Failed);
+        let reading = CiReading::new(forge.ci_jobs(&theirs.head).await?, &[], &setting.forge.rules);
+        reader.found.failing_jobs = reading.with(Class::Failing).cloned().collect();
     }
     let Some(row) = reader.row.clone() else { return Ok(()) };
     for (comment, person, act) in reader.acts() {
