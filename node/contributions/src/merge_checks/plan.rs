@@ -74,12 +74,14 @@ struct Planner<'a> {
     plan: Plan,
     /// Something suggests that the target itself fails.
     doubts_target: bool,
+    /// The checks of a launch that the target has passed when that task began, and fails now.
+    broken_checks: BTreeSet<String>,
 }
 
 impl Candidate {
-    pub(super) fn of_target(onto: &TargetCommit) -> Self {
-        let (members, heads, checks) = Default::default();
-        Self { onto: onto.clone(), tree: onto.tree.clone(), members, heads, checks }
+    pub(super) fn of_target(onto: &TargetCommit, checks: &BTreeSet<String>) -> Self {
+        let (members, heads) = Default::default();
+        Self { onto: onto.clone(), tree: onto.tree.clone(), members, heads, checks: checks.clone() }
     }
 }
 
@@ -90,16 +92,23 @@ pub(crate) fn plan(
     merges: &Merges,
     ledger: &Ledger<'_>,
 ) -> std::result::Result<Plan, MissingMerge> {
-    let mut planner =
-        Planner { survey, members, merges, ledger, plan: Plan::default(), doubts_target: false };
+    let mut planner = Planner {
+        survey,
+        members,
+        merges,
+        ledger,
+        plan: Plan::default(),
+        doubts_target: false,
+        broken_checks: BTreeSet::new(),
+    };
     let mut mergeable = planner.find_conflicts()?;
     planner.recall_failures();
     mergeable.retain(|at| members[*at].is_tested);
     if mergeable.iter().any(|at| members[*at].own != OwnChecks::None) {
         let sound = planner.judge_each(mergeable)?;
         planner.judge_together(sound)?;
-        let Planner { plan, doubts_target, .. } = &mut planner;
-        let search = red::search(&survey.history, ledger, *doubts_target);
+        let Planner { plan, doubts_target, broken_checks, .. } = &mut planner;
+        let search = red::search(&survey.history, broken_checks, ledger, *doubts_target);
         plan.red = search.red;
         plan.next = plan.next.take().or(search.next);
     }
@@ -217,10 +226,44 @@ impl Planner<'_> {
             Some(Outcome::Failed { summary, has_regressions: true }) => Ok(Some(summary)),
             Some(Outcome::Failed { summary, .. }) => match self.known(&[])? {
                 None => self.want(&[]),
-                Some(Outcome::Passed | Outcome::Excused) => Ok(Some(summary)),
+                Some(Outcome::Passed | Outcome::Excused) => {
+                    self.rule_out_broken_checks(set)?;
+                    Ok(Some(summary))
+                }
                 Some(Outcome::Failed { .. }) => Err(Open::CannotTell(TARGET_FAILS.into())),
                 Some(Outcome::Unknown { why }) => Err(Open::CannotTell(why)),
             },
+        }
+    }
+
+    /// A launch's own check may be meant to fail without its change. So the target is at fault only if it fails such a check now, and
+    /// has passed it where the task began.
+    fn rule_out_broken_checks(&mut self, set: &[usize]) -> Result<()> {
+        let (survey, members) = (self.survey, self.members);
+        for member in set.iter().map(|at| &members[*at]).filter(|member| !member.checks.is_empty()) {
+            let mut older = survey.history.iter().skip(1);
+            let Some(fork) = older.find(|older| survey.forks.get(&member.head) == Some(&older.commit)) else {
+                continue;
+            };
+            let checks = BTreeSet::from_iter(member.checks.iter().cloned());
+            if self.fails_alone(&survey.history[0], &checks)? && !self.fails_alone(fork, &checks)? {
+                self.broken_checks = checks;
+                return Err(Open::CannotTell(TARGET_FAILS.into()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a commit of the target fails with these further checks.
+    fn fails_alone(&mut self, commit: &TargetCommit, checks: &BTreeSet<String>) -> Result<bool> {
+        let candidate = Candidate::of_target(commit, checks);
+        match self.ledger.outcome(&candidate) {
+            Some(Outcome::Unknown { why }) => Err(Open::CannotTell(why)),
+            Some(outcome) => Ok(matches!(outcome, Outcome::Failed { .. })),
+            None => {
+                self.plan.next.get_or_insert(candidate);
+                Err(Open::Check)
+            }
         }
     }
 

@@ -1,5 +1,7 @@
 //! Finds out whether a target fails its own checks, and since which commit.
 
+use std::collections::BTreeSet;
+
 use stratavore_checkpoint::TargetCommit;
 
 use super::{Candidate, Ledger, Outcome, RedTarget};
@@ -10,13 +12,18 @@ pub(super) struct Search {
     pub(super) next: Option<Candidate>,
 }
 
-/// `history` begins with the tip. That is checked only if it `is_doubted`.
-pub(super) fn search(history: &[TargetCommit], ledger: &Ledger<'_>, is_doubted: bool) -> Search {
-    let candidate = |at: usize| Candidate::of_target(&history[at]);
+/// `history` begins with the tip. That is checked only if it `is_doubted`. `checks` are run beside the project's own.
+pub(super) fn search(
+    history: &[TargetCommit],
+    checks: &BTreeSet<String>,
+    ledger: &Ledger<'_>,
+    is_doubted: bool,
+) -> Search {
+    let candidate = |at: usize| Candidate::of_target(&history[at], checks);
     // Before the project had a file, there was nothing to fail.
     let outcome = |at: usize| match history[at].settings {
-        Some(_) => ledger.outcome(&candidate(at)),
-        None => Some(Outcome::Passed),
+        None if checks.is_empty() => Some(Outcome::Passed),
+        _ => ledger.outcome(&candidate(at)),
     };
     let summary = match outcome(0) {
         Some(Outcome::Failed { summary, .. }) => summary,

@@ -125,7 +125,10 @@ pub(crate) fn section(contribution: &Contribution, setting: &Setting) -> String 
         Some(rest) => format!("- {}", sentence(&format!("the target itself{rest}"))),
         None => format!("- {}", sentence(part)),
     };
-    format!("**Once merged**\n\n{}", Vec::from_iter(parts.iter().map(item)).join("\n"))
+    format!(
+        "**Once merged** (by the project's checks, without CI)\n\n{}",
+        Vec::from_iter(parts.iter().map(item)).join("\n")
+    )
 }
 
 /// The state and description of the head's commit status, if it has a finding.

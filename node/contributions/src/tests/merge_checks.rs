@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_checkpoint::TargetCommit;
+use stratavore_checkpoint::{Merge, TargetCommit, TargetSurvey};
 use stratavore_forge::{CiState, StatusState, Update};
 use stratavore_model::session::check_run::Verdict;
 use stratavore_model::session::checks::{CheckReport, CheckResult, CheckStatus, TestSummary};
@@ -11,7 +11,8 @@ use stratavore_model::session::checks::{CheckReport, CheckResult, CheckStatus, T
 use super::{Scene, told};
 use crate::Turn;
 use crate::merge_checks::{
-    Candidate, Clash, ClashCause, Conclusion, Finding, Ledger, Outcome, Partner, Record, Standing,
+    Candidate, Clash, ClashCause, Conclusion, Finding, Ledger, Member, Merges, Outcome, Partner, Record,
+    Standing, plan,
 };
 use crate::messages::for_forge;
 
@@ -107,6 +108,41 @@ fn ready() -> Scene {
     super::ci::report(&mut scene, &[("a", CiState::Passed)], &[], 0);
     assert_eq!(scene.state(), "ready");
     scene
+}
+
+#[test]
+fn g10_a_target_that_breaks_a_launchs_own_check_is_blamed_for_that() {
+    let commit = |name: &str| TargetCommit { commit: name.into(), tree: name.into(), settings: None };
+    let survey = TargetSurvey {
+        history: ["tip", "middle", "fork"].map(commit).into(),
+        forks: [("c2".into(), "fork".into())].into(),
+    };
+    let merged = Merge::Clean { commit: "merged".into(), tree: "merged".into() };
+    let merges = Merges::from([(("tip".into(), "c2".into()), merged)]);
+    let mut scene = ready();
+    scene.session().own_checks = vec!["make test".into()];
+    let session = scene.session().clone();
+    let members = [Member::of(&scene.row, Some(&session))];
+    // The trees on which the check fails, the pull request's result, and since when the target is red.
+    for (failing, result, since) in [
+        (&["merged"][..], "failed", None),
+        (&["merged", "tip", "middle", "fork"], "failed", None),
+        (&["merged", "tip"], "unknown", Some("tip")),
+        (&["merged", "tip", "middle"], "unknown", Some("middle")),
+    ] {
+        let mut records = Vec::new();
+        let settled = loop {
+            let plan = plan(&survey, &members, &merges, &Ledger::new(&records, 0)).unwrap();
+            let Some(next) = &plan.next else { break plan.standing(0, &members, &survey) };
+            let mut record = Record::new(records.len().to_string(), next, 0);
+            let fails = failing.contains(&next.tree.as_str());
+            record.outcome = Some(if fails { failed(false) } else { Outcome::Passed });
+            records.push(record);
+            assert!(records.len() <= 4, "{failing:?}");
+        };
+        assert_eq!(settled.finding.unwrap().conclusion.as_str(), result, "{failing:?}");
+        assert_eq!(settled.red.as_ref().map(|red| red.since.as_str()), since, "{failing:?}");
+    }
 }
 
 fn standing(commit: &str, conclusion: Conclusion) -> Standing {
