@@ -1,4 +1,4 @@
-//! Live sessions whose changes conflict.
+//! Sessions whose unmerged changes conflict.
 
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{eventually, eventually_true};
@@ -119,4 +119,25 @@ fn a_successor_overlaps_with_a_resumed_predecessor_only_over_what_that_has_chang
     farm.await_session("c", "running", |session| session["state"] == "running");
     farm.cli(&["restart", "b"]).ok();
     await_overlaps(&farm, &json!([["b", "c", ["late"]]]));
+}
+
+#[test]
+fn finished_work_counts_but_not_against_what_may_have_merged_it() {
+    let farm = farm();
+    let finish = |name: &str| {
+        let script = format!("echo {name} >README");
+        farm.cli(&["launch", "web", "-d", "--from", ".", "--name", name, "--", "sh", "-c", &script]).ok();
+        farm.cli(&["wait", name]).ok();
+    };
+    finish("one");
+    finish("two");
+    await_overlaps(&farm, &json!([["one", "two", ["README"]]]));
+
+    farm.cli(&["pull", "one"]).ok();
+    farm.laptop("git merge -q stratavore/one");
+    finish("three");
+    finish("four");
+    await_overlaps(&farm, &json!([["four", "three", ["README"]], ["one", "two", ["README"]]]));
+    farm.cli(&["sessions", "delete", "one", "-y"]).ok();
+    await_overlaps(&farm, &json!([["four", "three", ["README"]]]));
 }

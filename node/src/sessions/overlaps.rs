@@ -1,4 +1,4 @@
-//! The leader's search for live sessions and open pull requests whose changes conflict, with each other or with their project's base branch.
+//! The leader's search for unmerged changes that conflict, with each other or with their project's base branch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -7,11 +7,11 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use stratavore_checkpoint::{Contender, Pairing, Remote};
 use stratavore_model::command::RecordOverlaps;
-use stratavore_model::forge::ContributionRecord;
 use stratavore_model::session::Workspace;
 use stratavore_model::session::overlap::{FILES_MAX, OVERLAPS_MAX, Overlap};
+use stratavore_model::session::status::Stage;
 use stratavore_model::workflow::Handed;
-use stratavore_model::{Actor, Command, HostId, ProjectName, SessionRecord, State};
+use stratavore_model::{Actor, Command, DAY_MS, HostId, Millis, ProjectName, SessionRecord, State};
 use stratavore_settings::backoff::doubled;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
@@ -19,6 +19,7 @@ use uuid::Uuid;
 use super::Sessions;
 use super::repositories::{GitFailure, in_background};
 use super::trail::Trail;
+use crate::paged::PAGE_ROWS;
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 const BASE_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,6 +28,8 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_mins(2);
 const PROJECTS_AT_ONCE: usize = 4;
 /// Pairs grow with the square of this.
 const SESSIONS_MAX: usize = 100;
+/// Finished work without a pull request counts for this long, since nothing tells when a person has merged it by hand.
+const FINISHED_MS: u64 = 7 * DAY_MS;
 const PATH_BYTES_MAX: usize = 200;
 /// Begins a note among a node's alarms. Nothing is at risk, so `sessions overlaps` shows it and `status` does not.
 pub(crate) const NOTE_PREFIX: &str = "overlaps of ";
@@ -37,7 +40,7 @@ pub(super) type Problems = parking_lot::Mutex<BTreeMap<ProjectName, String>>;
 /// What the state says about a project.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Field {
-    /// The sessions that have changed files, and are live or have an open pull request.
+    /// The sessions that have changed files, and are live, have an open pull request, or wait for a review.
     members: BTreeMap<Uuid, Member>,
     /// Its URL and base branch.
     repository: Option<(String, String)>,
@@ -53,6 +56,13 @@ struct Member {
     task: Uuid,
     /// What it has got from the tasks before it, directly or not, by their `task`.
     builds_on: BTreeMap<Uuid, Handed>,
+    /// `None` for the project's base branch.
+    target: Option<String>,
+    /// The commit that it builds on.
+    base: Option<String>,
+    began_at: Millis,
+    /// Set if it has ended without a pull request.
+    finished_at: Option<Millis>,
 }
 
 /// What the leader remembers of a project between two rounds.
@@ -91,34 +101,27 @@ impl Pause {
 /// The projects in which there is something to compare.
 fn fields(state: &State) -> BTreeMap<ProjectName, Field> {
     let mut fields = BTreeMap::<_, Field>::new();
-    let goes_into_base = |pull: &&ContributionRecord| {
-        pull.status.state.is_open()
-            && state.forge(&pull.project).is_some_and(|forge| forge.base_branch(state) == pull.status.base)
-    };
-    let unmerged = state.contributions().filter(goes_into_base);
-    for session in state
-        .owned_sessions()
-        .chain(unmerged.filter_map(|pull| pull.session(state)))
-        .filter(|session| session.summary.files_changed > 0 && !session.spec.is_helper())
-    {
-        let member = Member {
-            name: session.name.to_string(),
-            checkpoint: session.summary.checkpoint.clone(),
-            place: (session.resume_point.map(|point| point.host), session.summary.tree.clone()),
-            works_in_place: session
-                .spec
-                .session
-                .as_ref()
-                .is_some_and(|spec| spec.workspace == Workspace::Path),
-            task: session.attempt().map_or(session.id, |attempt| attempt.task),
-            builds_on: builds_on(state, session),
-        };
-        fields.entry(session.project.clone()).or_default().members.insert(session.id, member);
+    let counts = |session: &&SessionRecord| session.summary.files_changed > 0 && !session.spec.is_helper();
+    let open = state.contributions().filter(|pull| pull.status.state.is_open());
+    for session in state.owned_sessions().chain(open.filter_map(|pull| pull.session(state))).filter(counts) {
+        let members = &mut fields.entry(session.project.clone()).or_default().members;
+        members.insert(session.id, Member::of(state, session));
+    }
+    let recent = state.sessions_active_since(Millis(state.now().0.saturating_sub(FINISHED_MS)));
+    for session in recent.take(PAGE_ROWS).filter(counts) {
+        let members = &mut fields.entry(session.project.clone()).or_default().members;
+        if members.len() < SESSIONS_MAX
+            && !members.contains_key(&session.id)
+            && session.status(state).stage == Stage::Review
+        {
+            let member = Member { finished_at: Some(session.active_at), ..Member::of(state, session) };
+            members.extend((!member.works_in_place).then_some((session.id, member)));
+        }
     }
     fields.retain(|name, field| {
         let repository = state.project(name).and_then(|project| project.repository.as_ref());
         field.repository = repository.map(|repository| (repository.url.clone(), repository.branch.clone()));
-        field.members.len() > 1 || field.repository.is_some()
+        field.members.len() > usize::from(field.repository.is_none())
     });
     fields
 }
@@ -311,8 +314,11 @@ impl Sessions {
         drop(job);
 
         let unknown = failures.keys().copied().chain(is_base_unknown.then_some(None)).collect();
-        let files =
-            found.files.into_iter().map(|((one, other), files)| ((ids[one], other.map(|at| ids[at])), files));
+        let files = found
+            .files
+            .into_iter()
+            .map(|((one, other), files)| ((ids[one], other.map(|at| ids[at])), files))
+            .filter(|((id, other), _)| other.is_some() || field.members[id].target.is_none());
         self.record_field(field, files.collect(), unknown).await?;
         match failures.pop_first() {
             Some((Some(id), why)) => Err(GitFailure::Passing(format!("{}: {why}", field.members[&id].name))),
@@ -371,6 +377,32 @@ impl Sessions {
 }
 
 impl Member {
+    fn of(state: &State, session: &SessionRecord) -> Self {
+        let base_branch = state.forge(&session.project).map(|forge| forge.base_branch(state));
+        Self {
+            name: session.name.to_string(),
+            checkpoint: session.summary.checkpoint.clone(),
+            place: (session.resume_point.map(|point| point.host), session.summary.tree.clone()),
+            works_in_place: session
+                .spec
+                .session
+                .as_ref()
+                .is_some_and(|spec| spec.workspace == Workspace::Path),
+            task: session.attempt().map_or(session.id, |attempt| attempt.task),
+            builds_on: builds_on(state, session),
+            target: session.pull_base(state).filter(|name| Some(*name) != base_branch).map(String::from),
+            base: session.base().map(String::from),
+            began_at: session.created_at,
+            finished_at: None,
+        }
+    }
+
+    /// Whether a person may have pulled and merged the work of `other` into what this began with.
+    fn may_contain(&self, other: &Self) -> bool {
+        other.finished_at.is_some_and(|at| at < self.began_at)
+            && (self.base.is_none() || self.base != other.base)
+    }
+
     fn is_at(&self, trail: &Trail) -> bool {
         trail.newest.as_ref().is_some_and(|newest| newest.commit == self.checkpoint)
     }
@@ -385,8 +417,11 @@ fn pair(ids: &[Uuid], field: &Field, trails: &BTreeMap<Uuid, Trail>) -> Vec<(Uui
         if left.place == right.place && (left.works_in_place || right.works_in_place) {
             return None;
         }
-        // Of the attempts at a task only one counts, so their work is never merged.
-        if left.task == right.task {
+        // Of the attempts at a task only one counts, so their work is never merged. Neither is that for different branches.
+        if left.task == right.task || left.target != right.target {
+            return None;
+        }
+        if left.may_contain(right) || right.may_contain(left) {
             return None;
         }
         for (earlier, later) in [(one, right), (other, left)] {

@@ -1,4 +1,4 @@
-//! `stratavore sessions overlaps`: lists the live sessions and open pull requests whose changes conflict.
+//! `stratavore sessions overlaps`: lists the sessions whose unmerged changes conflict.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -71,7 +71,7 @@ pub(super) async fn run(app: &App, args: OverlapsArgs, project_flag: Option<Stri
     let mut notes: Vec<_> =
         status.nodes.into_iter().flat_map(|node| node.alarms).filter(is_asked_for).collect();
     if pairs.is_empty() && notes.is_empty() && app.output() == Output::Table {
-        notes.push("no changes of live sessions or open pull requests conflict".into());
+        notes.push("no unmerged changes conflict".into());
     }
     notes.iter().for_each(|note| view::print_message(&one_line(note)));
     Ok(())
