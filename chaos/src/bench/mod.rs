@@ -21,6 +21,7 @@ pub mod inbox;
 pub mod large_tree;
 pub mod launch;
 pub mod memory;
+pub mod merge_checks;
 pub mod open_pages;
 pub mod output;
 pub mod page;
@@ -105,7 +106,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 56] = [
+pub const ALL: [Benchmark; 57] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -136,6 +137,7 @@ pub const ALL: [Benchmark; 56] = [
     Benchmark { name: "burst", run: |_| burst::run() },
     Benchmark { name: "environment", run: |_| start::environment() },
     Benchmark { name: "label", run: |_| forge::label() },
+    Benchmark { name: "merge-checks", run: |_| merge_checks::run() },
     Benchmark { name: "quiet-pulls", run: forge::quiet },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
     Benchmark { name: "previews", run: previews::run },
