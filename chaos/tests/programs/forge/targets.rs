@@ -1,7 +1,10 @@
 //! A pull request goes into the branch that its task began on, and has only that task's commits.
 
-use stratavore_chaos::farm::text;
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::{Plan, text};
 use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_test_forge::{Kind, TestForge};
 
 use super::changes::{checked_farm, push_to_main};
 
@@ -100,4 +103,20 @@ fn a_colleagues_commit_is_pulled_and_its_repair_is_explained() {
     farm.line("pull note");
     farm.laptop(&format!("git merge-base --is-ancestor {theirs} stratavore/note"));
     assert_eq!(farm.laptop("git show stratavore/note:src/theirs"), "good\n");
+}
+
+#[test]
+fn a_colleagues_commit_is_pulled_also_without_checks() {
+    let forge = TestForge::start(Kind::Gitea);
+    let farm = ForgeFarm::start(SessionFarm::start(Plan::default(), 1), forge, &[("README", "first\n")]);
+    farm.laptop(&format!("git clone -q {} .", farm.repo.git_url_as("writer")));
+    let (_, name) = farm.assign("Note", "run: echo note >note");
+    let pull = farm.await_ready(&name);
+    let requests = farm.stub.requests().len();
+    let theirs = farm.repo.commit("writer", &pull.branch, "Add mine", &[("theirs", "good\n")]);
+    eventually_true("a pull with the colleague's commit", TIMEOUT, || {
+        farm.line(&format!("pull {name} -o json")).json()["commit"] == theirs
+    });
+    assert_eq!(farm.await_ready(&name).head, theirs);
+    assert_eq!(farm.stub.requests().len(), requests);
 }
