@@ -174,6 +174,7 @@ impl Contribution {
         self.notes.rounds = 0;
         self.notes.attempts = 0;
         self.notes.retries += 1;
+        self.notes.head.ci.hear_person();
     }
 
     pub(crate) fn go_on(&mut self, id: String, cause: Cause) {
@@ -289,7 +290,11 @@ impl Contribution {
         } else if !has_person && self.notes.rounds >= setting.forge.rules.rounds {
             self.block(ObstacleKind::Head, &messages::gave_up(self), "");
         } else if self.may_deliver(session) {
-            self.notes.rounds += u32::from(!has_person);
+            if has_person {
+                self.notes.head.ci.hear_person();
+            } else {
+                self.notes.rounds += 1;
+            }
             self.deliver(Some(session), orders);
         }
     }
@@ -422,6 +427,7 @@ impl Contribution {
         }
         let held = self.held_by_checks();
         let standing = messages::standing::line(self, setting);
+        let remarks = messages::ci::line(&notes.head.ci, &standing);
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
             // Whoever waits for the work to settle is to find its draft.
             (Some(_), _) if self.is_about_to_open(setting) => (Working, notes.problem.as_str()),
@@ -446,7 +452,7 @@ impl Contribution {
                 (Draft, notes.head.ci.alert.as_deref().unwrap_or("waits for CI"))
             }
             _ if !notes.outbox.is_marked_ready => (Draft, notes.problem.as_str()),
-            _ => (Ready, if notes.problem.is_empty() { standing.as_str() } else { notes.problem.as_str() }),
+            _ => (Ready, if notes.problem.is_empty() { remarks.as_str() } else { notes.problem.as_str() }),
         };
         (self.status.state, self.status.detail) = (state, detail.into());
     }

@@ -8,6 +8,7 @@ use stratavore_forge::{NewPullRequest, Place, ThreadId, Update, Upload, WRITE_TI
 use stratavore_journal::publishing::Image;
 use stratavore_model::forge::ContributionState;
 
+use crate::ci::Drafts;
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::Setting;
 use crate::marker::{Memo, digest, marker, sealed_footer, sealed_prose};
@@ -50,6 +51,7 @@ pub(crate) struct Outbox {
     pub(crate) statuses: BTreeMap<String, Update>,
     pub(crate) has_asked_for_review: bool,
     pub(crate) is_marked_ready: bool,
+    pub(crate) drafts: Drafts,
     #[serde(rename = "has_taken_leave")]
     pub(crate) has_posted_closing_comment: bool,
     /// All is written, for good.

@@ -124,11 +124,11 @@ impl Contribution {
         self.notes.pushed_checks.is_some() && self.notes.head.commit != self.status.pushed
     }
 
-    /// Has the session take up and check a commit that somebody else has pushed, once for each. Whatever was wrong with its own
-    /// last commit, that one may have mended.
+    /// Has the session take up a commit that somebody else has pushed, and check it if it has checks, once for each. Whatever was
+    /// wrong with its own last commit, that one may have mended.
     pub(crate) fn check_foreign_head(&mut self, session: &Session) {
         let head = &self.notes.head;
-        let is_due = (self.has_unchecked_head() || self.has_unassessed_head())
+        let is_due = (self.has_unchecked_head() || self.has_unassessed_head() || (session.has_model && !self.status.pushed.is_empty()))
             && head.commit != self.status.pushed
             && !head.is_check_asked
             // A forge can show a push before its result is recorded, or the head before it afterwards.
@@ -175,7 +175,8 @@ impl Contribution {
     /// Whether the cluster must take back its word that the pull request is ready. It leaves a person's own commit to them.
     pub(crate) fn must_be_draft(&self) -> bool {
         let is_unfit = self.notes.pushed_checks.is_some_and(|checks| !checks.allow_ready())
-            || self.notes.head.fails_on_target();
+            || self.notes.head.fails_on_target()
+            || (self.notes.head.ci.has_failed() && !self.notes.outbox.drafts.miss_ci && !self.is_stopped());
         is_unfit && self.is_open() && self.notes.outbox.is_marked_ready && !self.has_unchecked_head()
     }
 }

@@ -279,6 +279,9 @@ impl From<Status> for CiJob {
 pub(crate) struct Job {
     pub(crate) id: u64,
     pub(crate) name: String,
+    pub(crate) status: Option<String>,
     pub(crate) conclusion: Option<String>,
     pub(crate) html_url: Option<String>,
+    /// Not of a check run.
+    pub(crate) steps: Option<Vec<Value>>,
 }

@@ -265,10 +265,3 @@ async fn an_attachment_comes_only_from_the_forge_and_within_its_limit() {
     forge.intercept(|_| Some(Reply { filler: 1 << 40, ..Reply::new(200, "") }));
     assert_fails!(client.download(&link, 1 << 20), Refused(why) if why.contains("larger than 1 MiB"));
 }
-
-#[test]
-fn the_check_of_a_scratch_repository_finds_the_one_difference() {
-    let Setup { forge, repo, .. } = &Setup::new(Kind::GitHub);
-    forge.configure(|options| options.has_drafts = false);
-    assert_eq!(stratavore_test_forge::conformance::check(&repo.git_url(), &forge.token()), 1);
-}

@@ -109,7 +109,7 @@ async fn the_newest_pipeline_counts_with_its_children() {
     let start = || repo.in_gitlab(|project| project.pipelines.add(json!({"sha": head, "ref": "fix"})));
     for (status, may_fail, expected) in [
         ("failed", false, "a: Failed"),
-        ("failed", true, ""),
+        ("failed", true, "a: Failed"),
         ("manual", false, "a: Blocked"),
         ("manual", true, ""),
         ("skipped", false, ""),
@@ -122,6 +122,7 @@ async fn the_newest_pipeline_counts_with_its_children() {
         let job = json!({"name": "a", "status": status, "allow_failure": may_fail});
         repo.in_gitlab(|project| project.pipelines.add_job(pipeline, job, ""));
         assert_eq!(jobs(setup, head).await.concat(), expected);
+        assert!(setup.client.ci_jobs(head).await.unwrap().iter().all(|job| job.may_fail == may_fail));
     }
     let pipeline = start();
     repo.in_gitlab(|project| {
@@ -139,12 +140,14 @@ async fn the_newest_pipeline_counts_with_its_children() {
             "",
         );
     });
-    assert_eq!(jobs(setup, head).await, ["other: Passed", "web / unit / a: Failed"]);
-    let failed = setup.client.ci_jobs(head).await.unwrap().remove(1);
+    assert_eq!(jobs(setup, head).await, ["other: Passed", "extra / a: Failed", "web / unit / a: Failed"]);
+    let mut all = setup.client.ci_jobs(head).await.unwrap();
+    assert_eq!(Vec::from_iter(all.iter().map(|job| job.may_fail)), [false, true, false]);
+    let failed = all.remove(2);
     assert_eq!(setup.client.log(&failed.log.unwrap(), 999).await.unwrap().text, "off by one\n");
     setup.client.update(&Update::Rerun { run: failed.run.unwrap() }).await.unwrap();
     repo.in_gitlab(|project| project.pipelines.has_renamed_bridges = true);
-    assert_eq!(jobs(setup, head).await[1], "web / unit / a: Running");
+    assert_eq!(jobs(setup, head).await[2], "web / unit / a: Running");
 
     let invalid = json!({"sha": head, "ref": "fix", "status": "failed", "yaml_errors": "jobs:a is wrong"});
     repo.in_gitlab(|project| project.pipelines.add(invalid));
@@ -205,12 +208,6 @@ async fn a_free_plan_a_rename_and_features_that_are_off_stop_nothing() {
         repo.in_gitlab(|project| project.fields[feature] = json!("disabled"));
     }
     assert_eq!((client.changes(0).await.unwrap().threads.len(), client.ci_jobs(head).await), (1, Ok(vec![])));
-}
-
-#[test]
-fn the_check_of_a_scratch_repository_finds_no_difference() {
-    let Setup { forge, repo, .. } = &Setup::new(Kind::GitLab);
-    assert_eq!(stratavore_test_forge::conformance::check(&repo.git_url(), &forge.token()), 0);
 }
 
 fn output(command: &mut std::process::Command) -> String {

@@ -1,6 +1,6 @@
 //! Reads what the decisions about CI need, and no more.
 
-use stratavore_forge::{CiJob, Forge};
+use stratavore_forge::{CiJob, CiState, Forge};
 
 use super::{Cluster, Project, Result};
 use crate::ci::{CiReading, failed_step};
@@ -15,19 +15,29 @@ pub(super) async fn test(project: &Project<'_, impl Cluster>, contribution: &Con
     let Project { forge, setting, cluster } = project;
     let head = &contribution.notes.head;
     let now_ms = cluster.now_ms();
+    let (rules, base) = (&setting.forge.rules, &contribution.status.base);
     let jobs = jobs_of(*forge, contribution).await?;
-    let mut reading = CiReading::new(jobs.clone(), Vec::new(), &setting.forge.rules);
+    let mut reading = CiReading::new(jobs.clone(), &[], rules);
+    let may_pass = reading.has_ended && !head.ci.has_passed() && !contribution.is_settling(rules, now_ms);
+    // A job that the base requires blocks a merge, whatever its workflow allows.
+    let may_excuse = |job: &CiJob| {
+        job.state == CiState::Failed && job.run_state.is_some_and(|state| state != CiState::Failed)
+    };
+    if may_pass || jobs.iter().any(may_excuse) {
+        let required = forge.branch_rules(base).await?.required_jobs;
+        reading = CiReading::new(jobs, &required, rules);
+        if may_pass {
+            reading.await_required(required, rules);
+        }
+    }
     if !head.ci.new_failures(&reading).is_empty() {
-        reading.of_base = forge.ci_jobs(&forge.branch_head(contribution.trunk()).await?).await?;
+        let of_base = forge.ci_jobs(&forge.branch_head(contribution.trunk()).await?).await?;
+        reading.compare_with(of_base);
     }
     let due = Vec::from_iter(contribution.due_failures(&reading, now_ms).into_iter().cloned());
-    let may_pass = due.is_empty() && reading.has_ended;
-    if may_pass && !head.ci.has_passed() {
-        let required = forge.branch_rules(&contribution.status.base).await?.required_jobs;
-        reading.jobs = CiReading::new(jobs, required, &setting.forge.rules).jobs;
-        if !contribution.notes.outbox.is_marked_ready && head.ci.lift.is_none() {
-            reading.depends_on_draft = forge.ci_definition(&contribution.status.base).await?.depends_on_draft;
-        }
+    let is_draft = !contribution.notes.outbox.is_marked_ready && head.ci.lift.is_none();
+    if may_pass && is_draft && head.ci.own_failures(&reading).is_empty() {
+        reading.definition = forge.ci_definition(base).await?;
     }
     for job in due {
         let excerpt = if reading.excerpts.len() < LOGS_MAX {

@@ -8,7 +8,7 @@ use stratavore_forge::{CiState, Error, ThreadId, Update, Upload};
 use stratavore_journal::publishing::image_extension;
 
 use super::{Cluster, Failure, Project, Result, Retries};
-use crate::ci::CiReading;
+use crate::ci::{CiReading, Class};
 use crate::contribution::Contribution;
 use crate::marker::{self, Memo, digest, marker, splice};
 use crate::outbox::{BEGIN_MS, Comment, DESCRIPTION, Placement, Receipt, Screenshot, Write};
@@ -239,7 +239,7 @@ async fn start_ci(
 ) -> Result<Option<String>> {
     let jobs = project.forge.ci_jobs(&contribution.notes.head.commit).await?;
     // An earlier attempt may have started it.
-    if CiReading::new(jobs, Vec::new(), &project.setting.forge.rules).has(CiState::Running) {
+    if CiReading::new(jobs, &[], &project.setting.forge.rules).has(Class::Running) {
         return Ok(None);
     }
     match project.forge.start_ci(contribution.status.number).await {

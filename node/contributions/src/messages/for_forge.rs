@@ -199,30 +199,15 @@ pub(crate) fn description(contribution: &Contribution, setting: &Setting) -> Opt
         .then(|| paragraphs([notes.report.story.clone(), issue.unwrap_or_default()]))
 }
 
-fn skipped_jobs(contribution: &Contribution) -> Option<String> {
-    let (names, count) = &contribution.notes.head.ci.skipped;
-    let more = (*count > names.len()).then(|| format!("and {} more", count - names.len()));
-    let list = Vec::from_iter(names.iter().map(|name| code(name)).chain(more)).join(", ");
-    (*count > 0).then(|| format!("CI skipped these jobs, so they did not test this commit: {list}."))
-}
-
-/// What the cluster adds to the description.
+/// What the cluster adds to the description. An edit can start CI, so nothing here follows the clock or a running job (rule G11).
 pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     let Contribution { status, notes, .. } = contribution;
     let requester = (!notes.requester.is_empty()).then(|| format!(" for {}", inert_line(&notes.requester)));
     let now = match status.state {
         ContributionState::Merged | ContributionState::Closed => "It has ended.".into(),
-        ContributionState::Working if notes.answering.is_some() => format!("It {}.", working(contribution)),
+        ContributionState::Working if notes.answering.is_some() => "It is working on this.".into(),
         _ => format!("To request changes, leave a review or mention {}.", mention(setting, "")),
     };
-    let set_aside =
-        Vec::from_iter(notes.head.ci.set_aside.values().take(20).map(|name| code(name))).join(", ");
-    let set_aside = (!set_aside.is_empty()).then(|| {
-        format!(
-            "These jobs fail on {} too, so the agent will not try to fix them: {set_aside}.",
-            code(contribution.trunk())
-        )
-    });
     let held = contribution
         .held_by_checks()
         .filter(|_| contribution.is_open() && notes.pushed_checks != Some(PushedChecks::FAILED));
@@ -253,8 +238,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
         super::assessment::advice(contribution),
         super::standing::section(contribution, setting),
         results,
-        set_aside.unwrap_or_default(),
-        skipped_jobs(contribution).unwrap_or_default(),
+        super::ci::section(contribution),
         origin,
     ]))
 }

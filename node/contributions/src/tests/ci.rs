@@ -4,26 +4,29 @@ use stratavore_forge::{CiJob, JobKey, Update};
 
 use super::{Outcome, Scene, comment, told, turn};
 use crate::ci::{CiReading, failed_step};
+use crate::messages::for_forge::footer;
 
 const HOUR_MS: u64 = 3_600_000;
+const SETTLING_MS: u64 = 60_000;
 
 type Jobs<'a> = &'a [(&'a str, CiState)];
 
-/// Each is the job `build` of that workflow. The one of `audit` fails on the base. Returns what the model is told.
-pub(super) fn report(scene: &mut Scene, jobs: Jobs<'_>, required: &[&str], now_ms: u64) -> String {
-    let job = |&(workflow, state): &(&str, _)| CiJob {
+fn job(&(workflow, state): &(&str, CiState)) -> CiJob {
+    CiJob {
         key: JobKey { workflow: Some(workflow.into()), ..JobKey::named("build") },
         state,
         run: Some(7),
         ..CiJob::default()
-    };
-    let rules = &scene.setting.forge.rules;
-    let mut reading = CiReading::new(
-        jobs.iter().map(job).collect(),
-        required.iter().copied().map(String::from).collect(),
-        rules,
-    );
-    reading.of_base = vec![job(&("audit", Failed))];
+    }
+}
+
+/// The job of `audit` fails on the base. Returns what the model is told.
+fn read(scene: &mut Scene, jobs: Vec<CiJob>, required: &[&str], now_ms: u64) -> String {
+    let (rules, required) =
+        (&scene.setting.forge.rules, Vec::from_iter(required.iter().copied().map(String::from)));
+    let mut reading = CiReading::new(jobs, &required, rules);
+    reading.await_required(required, rules);
+    reading.compare_with(vec![job(&("audit", Failed))]);
     reading.excerpts = scene
         .row
         .due_failures(&reading, now_ms)
@@ -32,6 +35,16 @@ pub(super) fn report(scene: &mut Scene, jobs: Jobs<'_>, required: &[&str], now_m
         .collect();
     scene.row.tested(&reading, rules, now_ms);
     told(&scene.step())
+}
+
+/// Each is the job `build` of that workflow. The time counts from when the head has settled.
+pub(super) fn report(scene: &mut Scene, jobs: Jobs<'_>, required: &[&str], now_ms: u64) -> String {
+    read(scene, jobs.iter().map(job).collect(), required, SETTLING_MS + now_ms)
+}
+
+/// As [`report`], for jobs that have been started again.
+fn repeat(scene: &mut Scene, jobs: Jobs<'_>, attempt: u64) -> String {
+    read(scene, jobs.iter().map(|one| CiJob { attempt, ..job(one) }).collect(), &[], HOUR_MS)
 }
 
 #[test]
@@ -47,7 +60,7 @@ fn g6_only_what_is_known_to_have_passed_is_ready_and_every_wait_ends() {
         (&[("a", Failed), ("b", Running)], &[], 1, "working failed"),
         (&[("a", Running)], &[], 2, "stuck overdue"),
         (&[("a", Cancelled), ("b", Passed)], &[], 0, "stuck cancelled"),
-        (&[("a", Blocked)], &[], 0, "stuck cancelled"),
+        (&[("a", Blocked)], &[], 0, "stuck pending"),
         (&[("a", Unreadable), ("b", Passed)], &[], 0, "stuck unreadable"),
         (&[("audit", Failed)], &[], 0, "stuck fails_on_base"),
         (&[("audit", Failed), ("b", Passed)], &[], 0, "ready fails_on_base"),
@@ -147,7 +160,7 @@ fn g6_a_draft_that_ci_skips_is_lifted_and_reviewers_wait_for_the_result() {
         assert_eq!((scene.state(), has_asked(&scene)), (state, state == "ready"), "{later:?}");
         assert_eq!(scene.row.status.detail.contains("CI was skipped"), state == "stuck");
         assert_eq!(scene.row.status.ci.as_str() == "skipped", state == "stuck");
-        let footer = crate::messages::for_forge::footer(&scene.row, &scene.setting);
+        let footer = footer(&scene.row, &scene.setting);
         assert_eq!(footer.contains("`a / build`"), later == mixed && state == "ready", "{footer}");
     }
 }
@@ -176,5 +189,101 @@ fn on_gitlab_a_status_waits_for_the_pipeline() {
         report(&mut scene, jobs, &[], hours * HOUR_MS);
         let is_set = scene.updates.iter().any(|update| matches!(update, Update::Status { .. }));
         assert_eq!(is_set, expected, "{kind} {jobs:?} {hours}");
+    }
+}
+
+#[test]
+fn g6_a_new_head_gets_time_for_its_workflows_to_appear() {
+    for (poll_ms, ci_wait_ms, settling_ms) in
+        [(30_000, 120_000, 60_000), (1000, HOUR_MS, 10_000), (1000, 5, 5)]
+    {
+        let mut scene = Scene::with_pull_request();
+        scene.setting.forge.rules.poll_ms = poll_ms;
+        scene.setting.forge.rules.ci_wait_ms = ci_wait_ms;
+        for (now_ms, is_ready) in [(settling_ms - 1, false), (settling_ms, true)] {
+            read(&mut scene, vec![job(&("app", Passed))], &[], now_ms);
+            assert_eq!(
+                (scene.state() == "ready", scene.row.notes.outbox.is_marked_ready),
+                (is_ready, is_ready)
+            );
+        }
+    }
+}
+
+#[test]
+fn g6_what_does_not_wake_the_agent_reaches_a_person_with_its_reason() {
+    let with = |state, summary: &str| CiJob { summary: Some(summary.into()), ..job(&("a", state)) };
+    for (other, state, words) in [
+        (CiJob { may_fail: true, ..job(&("a", Failed)) }, "ready", "failed, but CI allows that"),
+        (
+            with(Failed, "The job was not started because of billing"),
+            "stuck",
+            "not started because of billing",
+        ),
+        (with(Blocked, "environment production"), "stuck", "environment production"),
+        (with(Cancelled, "It took too long"), "stuck", "It took too long"),
+    ] {
+        let mut scene = Scene::with_pull_request();
+        assert_eq!(read(&mut scene, vec![other, job(&("b", Passed))], &[], HOUR_MS), "");
+        let on_forge = scene.comments.concat() + &footer(&scene.row, &scene.setting);
+        assert_eq!(scene.state(), state);
+        assert!(scene.row.status.detail.contains(words) && on_forge.contains(words), "{on_forge}");
+    }
+}
+
+#[test]
+fn g11_a_verdict_and_the_description_stand_while_jobs_run_again() {
+    let mut scene = Scene::with_pull_request();
+    for _ in 0..2 {
+        repeat(&mut scene, &[("deploy", Skipped), ("title", Passed)], 0);
+    }
+    let written = footer(&scene.row, &scene.setting);
+    assert!(written.contains("`deploy / build`"));
+    for (attempt, title) in [(1, Running), (1, Passed), (2, Running)] {
+        repeat(&mut scene, &[("deploy", Skipped), ("other", Skipped), ("title", title)], attempt);
+        assert_eq!((scene.state(), footer(&scene.row, &scene.setting)), ("ready", written.clone()));
+    }
+    // A job that has no result yet is no repetition, and is not overdue however old the commit is.
+    report(&mut scene, &[("deploy", Running), ("title", Passed)], &[], 9 * HOUR_MS);
+    assert_eq!((scene.state(), footer(&scene.row, &scene.setting)), ("draft", written));
+}
+
+#[test]
+fn g11_a_job_that_fails_after_every_edit_is_told_once() {
+    let mut scene = Scene::with_pull_request();
+    assert!(repeat(&mut scene, &[("title", Failed)], 0).contains("title / build"));
+    scene.end_turn(Outcome::Published("c1".into()), turn("Made.", json!({})));
+    let comments = scene.comments.len();
+    for (attempt, state) in [(1, Running), (1, Failed), (2, Skipped), (3, Running), (3, Failed)] {
+        assert_eq!((repeat(&mut scene, &[("title", state)], attempt).as_str(), scene.state()), ("", "stuck"));
+    }
+    assert_eq!(scene.comments.len(), comments);
+    repeat(&mut scene, &[("title", Passed)], 4);
+    assert_eq!(scene.state(), "ready");
+}
+
+#[test]
+fn g11_a_verdict_that_keeps_changing_is_left_to_a_person() {
+    let mut scene = Scene::with_pull_request();
+    for attempt in 0..10 {
+        repeat(&mut scene, &[("a", if attempt % 2 == 0 { Cancelled } else { Passed })], attempt);
+    }
+    assert!(scene.state() == "stuck" && scene.row.status.detail.contains("keeps changing"));
+    scene.act("writer", comment("@bot retry"));
+    repeat(&mut scene, &[("a", Passed)], 10);
+    assert_eq!(scene.state(), "ready");
+}
+
+#[test]
+fn a_ready_pull_request_that_fails_is_a_draft_again_unless_drafts_miss_ci() {
+    for (at_first, is_draft) in [(Passed, true), (Skipped, false)] {
+        let mut scene = Scene::with_pull_request();
+        for _ in 0..2 {
+            repeat(&mut scene, &[("a", at_first), ("b", Passed)], 0);
+        }
+        assert_eq!(scene.state(), "ready");
+        assert!(repeat(&mut scene, &[("a", Failed), ("b", Passed)], 1).contains("a / build"));
+        assert_eq!(scene.row.notes.outbox.is_marked_ready, !is_draft);
+        assert_eq!(scene.comments.concat().matches("is no longer ready").count(), 1);
     }
 }

@@ -12,6 +12,7 @@ mod revisions;
 mod sequences;
 mod texts;
 mod turns;
+mod upkeep;
 
 use std::sync::Arc;
 

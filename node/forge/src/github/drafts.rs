@@ -4,6 +4,7 @@
 //! skipped until the next push, unless it also lists `ready_for_review`.
 
 use super::graphql;
+use crate::CiDefinition;
 use crate::api::Api;
 
 /// Whether a pull request into `base` must not begin as a draft.
@@ -14,10 +15,19 @@ pub(super) async fn miss_ci(api: &Api, base: &str) -> bool {
     workflows.iter().any(|workflow| stays_skipped(workflow))
 }
 
+/// A workflow may start only when the draft ends. One that cannot be read may be such a one.
+pub(super) async fn definition(api: &Api, base: &str) -> CiDefinition {
+    let workflows = graphql::workflows(api, base).await.ok();
+    let depends_on_draft =
+        workflows.is_none_or(|all| all.iter().any(|one| mentions(one, "ready_for_review")));
+    CiDefinition { depends_on_draft, ..CiDefinition::default() }
+}
+
 fn stays_skipped(workflow: &str) -> bool {
-    let mentions = |word: &str| {
-        let mut lines = workflow.lines().filter(|line| !line.starts_with('#'));
-        lines.any(|line| line.split_once(" #").map_or(line, |(code, _)| code).contains(word))
-    };
-    mentions("pull_request.draft") && !mentions("ready_for_review")
+    mentions(workflow, "pull_request.draft") && !mentions(workflow, "ready_for_review")
+}
+
+fn mentions(workflow: &str, word: &str) -> bool {
+    let mut lines = workflow.lines().filter(|line| !line.starts_with('#'));
+    lines.any(|line| line.split_once(" #").map_or(line, |(code, _)| code).contains(word))
 }

@@ -15,9 +15,9 @@ use crate::api::{Api, Assigned, List, Request, in_time};
 use crate::http::{self, escaped, escaped_ref};
 use crate::wire::{self, Sha};
 use crate::{
-    Access, Account, Attachment, BranchRules, Call, Changes, CiJob, Error, Forge, Limitation, LineComment,
-    Log, LogSource, NewPullRequest, Place, Post, PostKind, Result, Thread, ThreadId, Time, Update, Upload,
-    text,
+    Access, Account, Attachment, BranchRules, Call, Changes, CiDefinition, CiJob, Error, Forge, Limitation,
+    LineComment, Log, LogSource, NewPullRequest, Place, Post, PostKind, Result, Thread, ThreadId, Time,
+    Update, Upload, text,
 };
 
 const IMAGE_HOSTS: [&str; 2] =
@@ -298,6 +298,10 @@ impl Forge for GitHub {
 
     fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>> {
         Box::pin(ci::jobs(&self.api, commit))
+    }
+
+    fn ci_definition<'a>(&'a self, branch: &'a str) -> Call<'a, CiDefinition> {
+        Box::pin(async move { Ok(drafts::definition(&self.api, branch).await) })
     }
 
     fn log<'a>(&'a self, source: &'a LogSource, bytes_max: usize) -> Call<'a, Log> {

@@ -17,6 +17,9 @@ const EXTERNAL: &str = "external";
 /// Of one commit, with their children. GitLab's own default limit is the same.
 const PIPELINES_MAX: usize = 1000;
 const SUMMARY_CHARS: usize = 255;
+/// For a pipeline that has failed without a job, although its definition is valid. The API gives no reason.
+const NOT_STARTED: &str =
+    "The pipeline was not started. On GitLab.com, the bot's account may lack identity verification.";
 /// A pipeline appears a moment after its push.
 const PIPELINE_WAIT: Duration = Duration::from_secs(8);
 
@@ -71,7 +74,7 @@ struct Visit {
 fn state(status: &str, may_fail: bool) -> Option<CiState> {
     Some(match status {
         "skipped" => return None,
-        "manual" | "canceled" | "failed" | "scheduled" if may_fail => return None,
+        "manual" | "canceled" | "scheduled" if may_fail => return None,
         "success" => CiState::Passed,
         "failed" => CiState::Failed,
         "canceled" => CiState::Cancelled,
@@ -96,10 +99,12 @@ impl Pipeline {
 
 impl Job {
     fn read(self, key: &JobKey, may_fail: bool) -> Option<CiJob> {
+        let may_fail = may_fail || self.allow_failure;
         Some(CiJob {
             key: JobKey { name: self.name, ..key.clone() },
             attempt: self.id,
-            state: state(&self.status, may_fail || self.allow_failure)?,
+            state: state(&self.status, may_fail)?,
+            may_fail,
             summary: non_empty(self.description).or(self.failure_reason),
             url: self.web_url.or_else(|| non_empty(self.target_url)),
             ..CiJob::default()
@@ -116,7 +121,7 @@ pub(super) async fn definition(api: &Api, branch: &str) -> Result<CiDefinition> 
     let depends_on_draft = yaml.contains("ci_merge_request_draft")
         || (yaml.contains("ci_merge_request_title")
             && ["draft", "]raft"].iter().any(|word| yaml.contains(word)));
-    Ok(CiDefinition { error, depends_on_draft })
+    Ok(CiDefinition { error, depends_on_draft, needs_start: depends_on_draft })
 }
 
 /// Whether a definition is invalid because its pipeline's user cannot read what it includes. GitLab says so only in words.
@@ -237,7 +242,8 @@ impl Visit {
                 key,
                 attempt: id,
                 state,
-                summary: yaml_errors,
+                summary: yaml_errors.or_else(|| (state == CiState::Failed).then(|| NOT_STARTED.into())),
+                may_fail,
                 url: web_url,
                 ..CiJob::default()
             };
