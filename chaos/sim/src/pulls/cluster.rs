@@ -17,6 +17,7 @@ use stratavore_model::session::checks::CheckStatus;
 use stratavore_model::{Millis, RunnerId};
 use uuid::Uuid;
 
+use super::workflows::Habit;
 use super::world::{Conversation, State, World};
 use crate::executor::OUTSIDE;
 
@@ -91,7 +92,8 @@ impl World {
             (heard.len(), state.branches.get(&contribution.status.branch).into_iter().flatten());
         heard.extend(orders.messages.iter().map(|message| (message.id.clone(), message.text.clone())));
         let theirs = Vec::from_iter(remote.filter(|commit| !commits.contains(commit)).cloned());
-        let has_news = heard.len() > known || !theirs.is_empty();
+        let commits_again = state.actions.as_ref().is_none_or(|actions| actions.habit == Habit::Commits);
+        let has_news = (heard.len() > known && (commits_again || commits.is_empty())) || !theirs.is_empty();
         let commit = has_news.then(|| commit + if run.merges_base { "-merge" } else { "" });
         if let Some((code, commit)) = state.code.as_mut().zip(commit.as_ref()) {
             let passes = code.work(contribution.status.issue, commits.last(), commit);
@@ -240,6 +242,7 @@ impl Cluster for Leader {
             self.world.start_merge_check(order);
         }
         super::together::judge_claim(&self.world, &contribution);
+        super::reactions::judge_row(&self.world, &contribution);
         let (is_lost, mut state) = (self.world.fault("unknown outcome"), self.world.state());
         if let Some(at) = index_of(&contribution).filter(|_| orders.stops) {
             state.conversations[at].facts.is_woken = false;
@@ -377,7 +380,9 @@ impl Cluster for Leader {
             index_of(contribution).into_iter().flat_map(|at| &state.conversations[at].review_threads);
         let replies =
             threads.map(|id| ThreadReply { thread: *id, body: "Done.".into(), resolve: true }).collect();
-        let statement = Statement { title: Some("The wishes".into()), replies, ..Statement::default() };
+        let rerun_ci = state.actions.as_ref().map(|actions| actions.habit == Habit::Reruns);
+        let statement =
+            Statement { title: Some("The wishes".into()), replies, rerun_ci, ..Statement::default() };
         Ok(Turn {
             answer: Some(answer.clone()),
             report: TurnReport { id: answer, statement, images: vec![screenshot()], ..TurnReport::default() },

@@ -1,11 +1,12 @@
 //! A forge in memory. A call takes time, and may fail before its effect, after it, or have it after the caller has given up or died.
 
 use stratavore_forge::{
-    Access, Account, Attachment, BranchRules, Call, Changes, CiJob, Error, EventKind, Forge, JobKey,
-    Limitation, LineComment, Log, LogSource, NewPullRequest, Place, Post, PullRequest, ReviewState, Thread,
-    ThreadId, Time, Update, Upload,
+    Access, Account, Attachment, BranchRules, Call, Changes, CiDefinition, CiJob, Error, EventKind, Forge,
+    JobKey, Limitation, LineComment, Log, LogSource, NewPullRequest, Place, Post, PullRequest, ReviewState,
+    Thread, ThreadId, Time, Update, Upload,
 };
 
+use super::workflows::{Actions, Trigger};
 use super::world::{BOT, World};
 use crate::executor::OUTSIDE;
 
@@ -34,6 +35,38 @@ impl World {
             self.wait_up_to(LATENCY_MS).await;
             answer.filter(|_| !self.fault("lost answer")).ok_or(away)
         })
+    }
+
+    fn write<T: Send + 'static>(
+        &self,
+        trigger: Trigger,
+        effect: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Call<'_, T> {
+        self.call(move |world| {
+            let answer = effect(world);
+            world.react(trigger);
+            answer
+        })
+    }
+
+    /// As GitHub's client does, it makes no draft that CI would never test.
+    fn allows_drafts(&self) -> bool {
+        !self.state().actions.as_ref().is_some_and(Actions::misses_drafts)
+    }
+
+    fn set_draft(&self, number: u64, is_draft: bool) {
+        let mut was_draft = is_draft;
+        self.change(number, |thread| {
+            if let Some(pull) = &mut thread.pull_request {
+                was_draft = std::mem::replace(&mut pull.is_draft, is_draft);
+            }
+        });
+        if was_draft && !is_draft {
+            super::reactions::judge_end_of_draft(self);
+            self.react(Trigger::ReadyForReview);
+        } else if is_draft && !was_draft {
+            self.react(Trigger::ConvertedToDraft);
+        }
     }
 }
 
@@ -85,6 +118,9 @@ impl Forge for World {
     fn ci_jobs<'a>(&'a self, commit: &'a str) -> Call<'a, Vec<CiJob>> {
         let commit = commit.to_owned();
         self.call(move |world| {
+            if let Some(actions) = &world.state().actions {
+                return actions.jobs(&commit, world.now_ms());
+            }
             Vec::from_iter(world.state().ci.get(&commit).map(|state| CiJob {
                 key: JobKey::named("ci"),
                 state: *state,
@@ -93,6 +129,14 @@ impl Forge for World {
                 ..CiJob::default()
             }))
         })
+    }
+
+    fn ci_definition<'a>(&'a self, _: &'a str) -> Call<'a, CiDefinition> {
+        // The other scenarios have no workflows to ask about.
+        let Some(depends_on_draft) = self.state().actions.as_ref().map(Actions::depends_on_draft) else {
+            return Box::pin(async { Ok(CiDefinition::default()) });
+        };
+        self.call(move |_| CiDefinition { depends_on_draft, ..CiDefinition::default() })
     }
 
     fn log<'a>(&'a self, _: &'a LogSource, _: usize) -> Call<'a, Log> {
@@ -185,12 +229,23 @@ impl Forge for World {
 
     fn update<'a>(&'a self, update: &'a Update) -> Call<'a, ()> {
         let update = update.clone();
-        self.call(move |world| world.state().updates.push(update))
+        let trigger = match &update {
+            Update::Status { .. } => Trigger::Status,
+            Update::Label { .. } => Trigger::Labeled,
+            _ => Trigger::Other,
+        };
+        self.write(trigger, move |world| {
+            let mut state = world.state();
+            if let (Update::Rerun { run }, Some(actions)) = (&update, &mut state.actions) {
+                actions.rerun(*run, world.now_ms());
+            }
+            state.updates.push(update);
+        })
     }
 
     fn edit_title<'a>(&'a self, number: u64, title: &'a str) -> Call<'a, ()> {
         let title = title.to_owned();
-        self.call(move |world| world.change(number, |thread| thread.title = title))
+        self.write(Trigger::Edited, move |world| world.change(number, |thread| thread.title = title))
     }
 
     fn pull_requests_from<'a>(&'a self, branch: &'a str, since: Time) -> Call<'a, Vec<u64>> {
@@ -209,12 +264,12 @@ impl Forge for World {
 
     fn comment<'a>(&'a self, ThreadId { number, .. }: ThreadId, body: &'a str) -> Call<'a, u64> {
         let comment = EventKind::Comment(body.into());
-        self.call(move |world| world.act(BOT, number, comment))
+        self.write(Trigger::Comment, move |world| world.act(BOT, number, comment))
     }
 
     fn edit_comment<'a>(&'a self, _: ThreadId, id: u64, body: &'a str) -> Call<'a, ()> {
         let comment = EventKind::Comment(body.into());
-        self.call(move |world| {
+        self.write(Trigger::Comment, move |world| {
             let mut state = world.state();
             let events = state.threads.values_mut().flat_map(|(thread, _)| &mut thread.events);
             events.filter(|event| event.id == id).for_each(|event| event.kind = comment.clone());
@@ -224,14 +279,14 @@ impl Forge for World {
     /// Unlike a real forge, it also opens a second one for a branch.
     fn open_pull_request<'a>(&'a self, pull: &'a NewPullRequest) -> Call<'a, (u64, String)> {
         let NewPullRequest { branch, base, body, title } = pull.clone();
-        self.call(move |world| {
-            let number = world.open_issue(BOT, &body);
+        self.write(Trigger::Opened, move |world| {
+            let (number, is_draft) = (world.open_issue(BOT, &body), world.allows_drafts());
             let head = world.state().branches[&branch].last().cloned().unwrap_or_default();
             world.change(number, |thread| {
                 thread.id = ThreadId::pull_request(number);
                 thread.title = title;
                 thread.pull_request =
-                    Some(PullRequest { branch, head, base, is_draft: true, ..PullRequest::default() })
+                    Some(PullRequest { branch, head, base, is_draft, ..PullRequest::default() })
             });
             (number, world.state().threads[&number].0.url.clone())
         })
@@ -239,21 +294,18 @@ impl Forge for World {
 
     fn edit_description<'a>(&'a self, number: u64, body: &'a str) -> Call<'a, ()> {
         let body = body.to_owned();
-        self.call(move |world| world.change(number, |thread| thread.body = body))
+        self.write(Trigger::Edited, move |world| world.change(number, |thread| thread.body = body))
     }
 
     fn mark_draft<'a>(&'a self, number: u64, _base: &'a str) -> Call<'a, ()> {
         self.call(move |world| {
-            world
-                .change(number, |thread| thread.pull_request.iter_mut().for_each(|pull| pull.is_draft = true))
+            if world.allows_drafts() {
+                world.set_draft(number, true);
+            }
         })
     }
 
     fn mark_ready(&self, number: u64) -> Call<'_, ()> {
-        self.call(move |world| {
-            world.change(number, |thread| {
-                thread.pull_request.iter_mut().for_each(|pull| pull.is_draft = false)
-            })
-        })
+        self.call(move |world| world.set_draft(number, false))
     }
 }

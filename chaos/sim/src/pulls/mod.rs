@@ -1,4 +1,4 @@
-//! `stratavore-sim pulls`: issues become merged pull requests, in virtual time (rules G1 to G7, and G10).
+//! `stratavore-sim pulls`: issues become merged pull requests, in virtual time (rules G1 to G7, G10 and G11).
 //!
 //! The decisions and the lanes are the product's. Simulated are the forge, git, the sessions, apply and the people. The tests in
 //! `chaos/tests/programs/forge` ask the same of the real ones.
@@ -7,7 +7,9 @@ mod cluster;
 mod code;
 mod forge;
 mod people;
+pub mod reactions;
 pub mod together;
+mod workflows;
 mod world;
 
 use std::collections::BTreeMap;
@@ -38,7 +40,7 @@ pub fn play(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 pub fn run(&Arguments { seeds: (from, to) }: &Arguments) -> bool {
     let mut total = BTreeMap::<_, u64>::new();
     for seed in from..to {
-        for scenario in [play, together::play] {
+        for scenario in [play, together::play, reactions::play] {
             let Ok(tally) = scenario(seed).inspect_err(|complaint| println!("seed {seed}: {complaint}"))
             else {
                 return false;
@@ -53,6 +55,9 @@ pub fn run(&Arguments { seeds: (from, to) }: &Arguments) -> bool {
         "held        one conversation and pull request for each issue, each request heard once, no comment repeated"
     );
     println!("held        no pass claimed for an untested tree, each clash named, no merge has broken main");
+    println!(
+        "held        bot and CI come to rest, and nothing is ready before its blocking jobs have passed"
+    );
     total.iter().for_each(|(kind, count)| println!("  {kind:<24}{count:>9}"));
     true
 }

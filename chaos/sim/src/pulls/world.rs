@@ -11,6 +11,7 @@ use stratavore_model::forge::{ContributionStatus, ForgeLogin, ForgeRecord, Forge
 use stratavore_model::{Millis, SecretBytes};
 
 use super::code::Code;
+use super::workflows::{Actions, Trigger};
 use crate::executor::Executor;
 use crate::random::Random;
 
@@ -61,6 +62,8 @@ pub struct State {
     pub(super) conflicting: BTreeSet<String>,
     /// Set in the scenarios whose commits have files, and whose project has checks.
     pub(super) code: Option<Code>,
+    /// Set in the scenarios whose CI reacts to events. It takes the place of `ci`.
+    pub(super) actions: Option<Actions>,
 
     pub(super) tally: BTreeMap<&'static str, u64>,
     pub(super) complaints: Vec<String>,
@@ -129,6 +132,7 @@ impl World {
             faults: 0,
             last_id: 0,
             code: None,
+            actions: None,
             conversations,
             threads,
             branches,
@@ -237,6 +241,16 @@ impl World {
             }
         }
         state.branches.insert(name.into(), commits);
+        if let Some(actions) = &mut state.actions {
+            actions.push(head, self.now_ms());
+        }
+    }
+
+    /// The bot has written something that GitHub reports as this event.
+    pub(super) fn react(&self, trigger: Trigger) {
+        if let Some(actions) = &mut self.state().actions {
+            actions.start(trigger, self.now_ms());
+        }
     }
 
     /// What `stratavore pr` shows for an issue.

@@ -4,7 +4,7 @@ use stratavore_contributions::Answer;
 use stratavore_forge::{CiState, EventKind};
 use stratavore_model::forge::ContributionState;
 use stratavore_sim::pulls::together::{self, Backlog, Runs, count_runs};
-use stratavore_sim::pulls::{World, play};
+use stratavore_sim::pulls::{World, play, reactions};
 
 /// Enough for a poll, a run and its publication.
 const STEP_S: u64 = 200;
@@ -228,4 +228,37 @@ fn g10_no_pass_is_claimed_for_an_untested_tree_through_lost_runs_and_new_leaders
     for kind in ["lost merge check", "two leaders", "red target"] {
         assert!(all.iter().any(|tally| tally.get(kind) > Some(&0)), "no {kind}");
     }
+}
+
+fn assert_rest(seeds: std::ops::Range<u64>, kinds: &[&str]) {
+    let (mut all, mut complaints) = (Vec::new(), Vec::new());
+    for seed in seeds {
+        match reactions::play(seed) {
+            Ok(tally) => all.push(tally),
+            Err(complaint) => complaints.push(format!("seed {seed}: {complaint}")),
+        }
+    }
+    assert!(complaints.is_empty(), "\n{}", complaints.join("\n"));
+    for kind in kinds {
+        assert!(all.iter().any(|tally| tally.get(kind) > Some(&0)), "no {kind}");
+    }
+}
+
+#[test]
+fn g11_bot_and_ci_come_to_rest_and_nothing_is_ready_before_its_blocking_jobs() {
+    assert_rest(1..21, &["rest when ready", "rest when stuck", "run started by a write"]);
+}
+
+#[test]
+fn g11_many_combinations_of_workflows_come_to_rest() {
+    let kinds = [
+        "advisory failure",
+        "superseded run",
+        "approval",
+        "failure beyond code",
+        "failure when ready",
+        "restless CI",
+        "rounds used up",
+    ];
+    assert_rest(21..301, &kinds);
 }
