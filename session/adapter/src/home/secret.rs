@@ -25,7 +25,7 @@ pub(super) fn is_secret_name(name: &str) -> bool {
 pub(super) fn contains_credential(text: &str) -> bool {
     let is_api_key = |word: &str| {
         word.len() > 12
-            && ["sk-", "ghp_", "gho_", "github_pat_", "glpat-", "xox", "AKIA", "AIza"]
+            && ["sk-", "ghp_", "gho_", "ghu_", "ghs_", "ghr_", "github_pat_", "glpat-", "xox", "AKIA", "AIza"]
                 .iter()
                 .any(|prefix| word.starts_with(prefix))
     };

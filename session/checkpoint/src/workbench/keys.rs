@@ -44,6 +44,11 @@ pub fn find(text: &str) -> Vec<(String, &'static str)> {
         }
     }
 
+    for (at, prefix) in text.match_indices("ghs_") {
+        let body = app_token(after(at + prefix.len()));
+        keys.extend(body.map(|body| ([prefix, body].concat(), "a GitHub token")));
+    }
+
     for (at, start) in text.match_indices("-----BEGIN ") {
         let mut parts = after(at + start.len()).split("-----");
         if parts.next().is_some_and(|kind| kind.contains("PRIVATE KEY")) {
@@ -56,6 +61,15 @@ pub fn find(text: &str) -> Vec<(String, &'static str)> {
         }
     }
     keys
+}
+
+/// The beginning of `text` that has the form `APPID_JWT`. Its characters alone would also match `weighs_` in a long name.
+fn app_token(text: &str) -> Option<&str> {
+    let body = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c)).next()?;
+    let body = body.trim_end_matches('.');
+    let (_, token) = body.split_once('_')?;
+    let signature = token.split('.').nth(2)?;
+    (token.starts_with("eyJ") && signature.len() >= 20 && !is_placeholder(signature)).then_some(body)
 }
 
 fn is_placeholder(body: &str) -> bool {
