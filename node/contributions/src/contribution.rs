@@ -22,6 +22,7 @@ use crate::readiness::PushedChecks;
 use crate::resting::RestingCommit;
 use crate::revision::Revision;
 use crate::statuses::{Approval, Assessed};
+use crate::upkeep::Upkeep;
 
 /// More is cut off, so that a row and a mailbox stay within an entry of the log.
 const MESSAGE_BYTES_MAX: usize = 96 << 10;
@@ -113,6 +114,8 @@ pub struct Notes {
     pub(crate) replaced: Option<String>,
     /// Why the session must undo its rewrite of the branch.
     pub(crate) refused_rewrite: Option<String>,
+    #[serde(skip_serializing_if = "Upkeep::is_empty")]
+    pub(crate) upkeep: Upkeep,
     /// The commits that a writer other than the requester has approved.
     pub(crate) approved_commits: BTreeSet<String>,
     /// Who has requested changes, and is asked again when those are ready.
@@ -393,6 +396,7 @@ impl Contribution {
             signs_off: setting.forge.rules.signs_off,
             runs_hooks: !setting.forge.rules.skips_hooks,
             may_rewrite: has_branch && self.notes.refused_rewrite.is_none(),
+            rebases: self.notes.upkeep.host_rebases(),
             pushed_from: self.pushed_from().cloned(),
             follows_base: !has_branch && self.origin().is_some(),
             target: self.notes.target.clone(),
@@ -470,6 +474,7 @@ impl Contribution {
             (self.notes.obstacle, self.notes.rounds, self.notes.attempts) = (None, 0, 0);
             self.notes.rest = None;
             self.notes.closing_questions.clear();
+            self.notes.upkeep.allow_another_rebase();
             self.notes.relayed.iter_mut().for_each(|question| question.is_answered = true);
         }
         // Nobody passes on what their question did not show. What is wrong with the head holds up no other work on it.

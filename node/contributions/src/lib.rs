@@ -31,6 +31,7 @@ mod revision;
 mod statuses;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 pub mod warnings;
 
 pub use arrival::{Arrival, Parent};

@@ -171,7 +171,8 @@ impl Contribution {
         // The session may only have caught up with what a person has pushed.
         let is_persons = self.status.number > 0
             && (self.notes.has_persons_commit || self.notes.sources.contains_key(commit))
-            && self.notes.own_commits.iter().all(|own| own != commit);
+            && self.notes.own_commits.iter().all(|own| own != commit)
+            && self.notes.replaced.is_none();
         let has_pushed = is_new && !is_persons;
         self.take_assessment(session);
         self.notes.pushed_checks = PushedChecks::of(session, turn.has_checks);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_checkpoint::{Ownership, Push, Target};
+use stratavore_checkpoint::{Ownership, Push, Target, WorkflowRefusal};
 use stratavore_forge::text;
 use stratavore_model::forge::CiSummary;
 
@@ -42,6 +42,10 @@ pub(crate) enum Outcome {
     /// With the diff of the CI definitions.
     NeedsApproval(Vec<Hazard>, String),
     RewriteRefused(String),
+    /// It has merge commits, and the repository could not merge those.
+    NeedsRebase,
+    /// With GitHub's answer.
+    WorkflowsRefused(WorkflowRefusal, String),
     /// Why the change does not go to the branch of the author who has asked for it.
     NotToAuthor(&'static str),
     Refused(String),
@@ -76,6 +80,7 @@ impl Contribution {
             pushed: status.pushed.clone(),
             follows_base: self.commit_rules(setting).follows_base,
             ownership,
+            is_rebased: self.notes.upkeep.is_rebased(),
             ..Target::default()
         }
     }
@@ -93,6 +98,7 @@ impl Contribution {
         self.notes.sources.retain(|head, _| *head == self.status.pushed);
         self.notes.sources.insert(push.commit.clone(), push.source.clone());
         self.notes.report.is_empty = push.is_empty;
+        self.notes.upkeep.record(push);
         self.notes.replaced = push.over.clone().filter(|_| push.is_rewrite);
     }
 
@@ -125,6 +131,29 @@ impl Contribution {
         all.iter().any(|hazard| !self.notes.approved.contains(&hazard.digest)).then_some(all)
     }
 
+    /// Forgets what the attempt has settled, and notes how far the steps before a push have got.
+    fn note_progress(&mut self, outcome: &Outcome, attempts: u32) {
+        let notes = &mut self.notes;
+        notes.obstacle = None;
+        notes.problem.clear();
+        // The run makes the merge that the host has not.
+        notes.merges_base &= *outcome == Outcome::Unfit && notes.resting_commit == Some(RestingCommit::Due);
+        match outcome {
+            Outcome::RewriteRefused(why) => notes.refused_rewrite = Some(why.clone()),
+            Outcome::Published(_) => notes.upkeep.published(),
+            _ => {}
+        }
+        notes.resting_commit = match (outcome, notes.resting_commit) {
+            (Outcome::Committed, _) => Some(RestingCommit::Made),
+            (Outcome::Unchecked, Some(RestingCommit::Made)) => Some(RestingCommit::Checking),
+            (Outcome::Unfit | Outcome::RewriteRefused(_), Some(_)) if attempts <= ATTEMPTS_MAX => {
+                Some(RestingCommit::LeftToSession)
+            }
+            (Outcome::Unchecked | Outcome::Taken | Outcome::NotToAuthor(_), step) => step,
+            _ => None,
+        };
+    }
+
     /// `session` and `requests` are as they were when the attempt began.
     pub(crate) fn examined(
         &mut self,
@@ -135,20 +164,7 @@ impl Contribution {
     ) {
         let was_requested = requests != self.notes.requests_served;
         let attempts = std::mem::take(&mut self.notes.attempts) + 1;
-        (self.notes.obstacle, self.notes.merges_base) = (None, false);
-        self.notes.problem.clear();
-        if let Outcome::RewriteRefused(why) = &outcome {
-            self.notes.refused_rewrite = Some(why.clone());
-        }
-        self.notes.resting_commit = match (&outcome, self.notes.resting_commit) {
-            (Outcome::Committed, _) => Some(RestingCommit::Made),
-            (Outcome::Unchecked, Some(RestingCommit::Made)) => Some(RestingCommit::Checking),
-            (Outcome::Unfit | Outcome::RewriteRefused(_), Some(_)) if attempts <= ATTEMPTS_MAX => {
-                Some(RestingCommit::LeftToSession)
-            }
-            (Outcome::Unchecked | Outcome::Taken | Outcome::NotToAuthor(_), step) => step,
-            _ => None,
-        };
+        self.note_progress(&outcome, attempts);
         match outcome {
             Outcome::Committed => return,
             Outcome::NotToAuthor(why) => {
@@ -186,6 +202,13 @@ impl Contribution {
                 self.notes.attempts = attempts;
             }
             Outcome::Conflicted(files) => self.queue_notice(Cause::Merge, for_model::merge(&files)),
+            Outcome::NeedsRebase if session.is_live => return self.order_rebase(session),
+            Outcome::NeedsRebase => self.order_rebase(session),
+            Outcome::WorkflowsRefused(cause, answer) => {
+                if self.workflows_refused(session, &cause, &answer) {
+                    return;
+                }
+            }
             Outcome::Refused(reason) => self.block(ObstacleKind::Refusal, &reason, ""),
             Outcome::NeedsApproval(hazards, diff) => {
                 let (digests, all): (_, Vec<_>) =
@@ -229,6 +252,9 @@ impl Contribution {
             ..Head::default()
         };
         self.status.ci = CiSummary::NoResult;
+        if commit != self.status.pushed && !self.notes.sources.contains_key(commit) {
+            self.notes.upkeep.forget_shape();
+        }
         self.forget(&Cause::Ci);
         self.forget(&Cause::Conflict);
     }
@@ -256,6 +282,7 @@ impl Contribution {
         if commit != self.notes.head.commit || !self.is_open() {
             return;
         }
+        self.tell_of_merge_commits();
         match (std::mem::replace(&mut self.notes.head.conflicts, !files.is_empty()), files) {
             (false, [_, ..]) => {
                 self.queue_notice(Cause::Conflict, for_model::conflict(&self.status.base, files))

@@ -5,6 +5,7 @@ use stratavore_model::forge::ForgeRules;
 
 use crate::ci::is_named;
 use crate::statuses::{APPROVAL_STATUS, EVIDENCE_STATUS, OWN_STATUSES};
+use crate::upkeep::UpdateMethod;
 
 /// What the forge says about a repository and the bot's login.
 #[derive(Debug, Default)]
@@ -62,6 +63,7 @@ impl Survey {
 
         let branches = format!("{}*", rules.branch_prefix());
         let is_unsigned = rules.signing_key.is_none();
+        let method = UpdateMethod::choose(of_base.merging, of_branch.merging);
         vec![
             (
                 of_branch.refuses_pushes,
@@ -93,6 +95,20 @@ impl Survey {
                 of_branch.refuses_rewrites && !of_branch.refuses_pushes,
                 format!(
                     "{branches} takes no forced push, so the agent cannot reword or rebase what is published"
+                ),
+            ),
+            (
+                method == UpdateMethod::Rebase && of_branch.refuses_rewrites,
+                format!(
+                    "{base} takes no branch with merge commits, so a person will have to rebase after each \
+                     conflict; next: allow forced pushes to {branches}"
+                ),
+            ),
+            (
+                method == UpdateMethod::Unknown,
+                format!(
+                    "the forge does not show the bot whether {base} takes a branch with merge commits; \
+                     conflicts will be resolved by merging, and the pull request will say so"
                 ),
             ),
             (

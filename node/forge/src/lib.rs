@@ -11,6 +11,7 @@ mod github;
 mod gitlab;
 mod http;
 mod limits;
+mod merging;
 mod signing;
 pub mod text;
 mod thread;
@@ -24,7 +25,8 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 pub use address::{Address, Kind, locate, parse_repository_url};
-pub use ci::{CiDefinition, CiJob, CiState, JobKey, LogSource};
+pub use ci::{CiDefinition, CiJob, CiRun, CiState, JobKey, LogSource};
+pub use merging::Merging;
 pub use signing::SigningKey;
 pub use stratavore_outbound::AddressRule;
 pub use thread::{
@@ -119,6 +121,7 @@ pub struct BranchRules {
     pub requires_all_jobs: bool,
     /// Sentences about what messages, addresses and names must look like.
     pub patterns: Vec<String>,
+    pub merging: Merging,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -58,6 +58,7 @@ impl From<GitFailure> for Failure {
         match failure {
             GitFailure::Passing(reason) => Self::Transient(reason),
             GitFailure::Refused(reason) => Self::Refused(reason),
+            GitFailure::Workflows { cause, answer } => Self::Workflows { cause, answer },
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use stratavore_checkpoint::{Checkpoint, Error, Examination, Target, Workbench};
+use stratavore_checkpoint::{Checkpoint, Error, Examination, Target, Workbench, WorkflowRefusal};
 use stratavore_journal::progress::format_size;
 use stratavore_journal::trees::Trees;
 use stratavore_model::{ProjectName, State};
@@ -39,12 +39,16 @@ pub(crate) enum GitFailure {
     /// A person has to change something.
     #[error("{0}")]
     Refused(String),
+    /// See [`Error::WorkflowRefused`].
+    #[error("{answer}")]
+    Workflows { cause: WorkflowRefusal, answer: String },
 }
 
 impl From<Error> for GitFailure {
     fn from(error: Error) -> Self {
         match error {
             Error::PushRefused { .. } => Self::Refused(error.to_string()),
+            Error::WorkflowRefused { cause, answer, .. } => Self::Workflows { cause, answer },
             Error::NoGit => {
                 Self::Passing("the leading node has no git; install git 2.39 or newer on every node".into())
             }

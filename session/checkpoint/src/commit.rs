@@ -50,6 +50,29 @@ impl Commit {
         String::from_utf8_lossy(id.unwrap_or_default().trim_ascii()).into()
     }
 
+    #[must_use]
+    pub fn parents(&self) -> Vec<String> {
+        let ids = self.headers.iter().filter_map(|header| header.strip_prefix(b"parent "));
+        ids.map(|id| String::from_utf8_lossy(id.trim_ascii()).into()).collect()
+    }
+
+    /// What a rebase keeps: the author with the time, and the message.
+    #[must_use]
+    pub fn authorship(&self) -> (Option<&[u8]>, &[u8]) {
+        (self.headers.iter().find_map(|header| header.strip_prefix(b"author ")), &self.message)
+    }
+
+    /// Gives it one parent and other files. A signature would no longer hold, so it goes. `committer` is `NAME <ADDRESS> TIME`.
+    pub fn move_onto(&mut self, parent: &str, tree: &str, committer: &str) {
+        let outdated: [&[u8]; 4] = [b"tree ", b"parent ", b"gpgsig", b"mergetag "];
+        self.headers.retain(|header| !outdated.iter().any(|name| header.starts_with(name)));
+        self.headers.insert(0, format!("tree {tree}\n").into());
+        self.headers.insert(1, format!("parent {parent}\n").into());
+        for header in self.headers.iter_mut().filter(|header| header.starts_with(b"committer ")) {
+            *header = format!("committer {committer}\n").into();
+        }
+    }
+
     pub fn set_tree(&mut self, id: &str) {
         for header in self.headers.iter_mut().filter(|header| header.starts_with(b"tree ")) {
             *header = format!("tree {id}\n").into();

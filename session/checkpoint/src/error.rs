@@ -55,6 +55,9 @@ pub enum Error {
     SubmoduleCannotFollow { path: String, why: &'static str },
     #[error("the push to {branch} is refused ({why}); check the repository's rules for that branch")]
     PushRefused { branch: String, why: String },
+    /// `answer` is in GitHub's words.
+    #[error("the push to {branch} is refused ({answer}); let the login change workflows")]
+    WorkflowRefused { branch: String, answer: String, cause: crate::WorkflowRefusal },
     #[error("the branch {branch}, or the node's copy of it, has changed since the work was examined")]
     PushOutdated { branch: String },
     #[error(

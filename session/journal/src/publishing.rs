@@ -130,6 +130,8 @@ pub struct CommitRules {
     pub runs_hooks: bool,
     /// Otherwise a rewrite of published commits is turned into a further commit.
     pub may_rewrite: bool,
+    /// The repository cannot merge a branch with merge commits, so each commit ends with a rebase that removes them.
+    pub rebases: bool,
     /// The session's own id of the commit that was pushed last, which signing has changed.
     pub pushed_from: Option<String>,
     /// The session has no branch on the forge yet, and keeps to the tip of its base.

@@ -120,8 +120,8 @@ impl Steward<'_> {
         let before = files()?;
         let was_merging = branch.is_merging();
         guard::unmask(git)?;
-        branch.commit(&self.commit_message())?;
-        let is_new = !was_merging && files()? != before;
+        let is_rebased = branch.conclude(&self.commit_message())?;
+        let is_new = !was_merging && !is_rebased && files()? != before;
         self.early_commit = git.commit_of("HEAD").filter(|_| is_new);
         Ok(())
     }

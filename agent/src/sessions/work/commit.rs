@@ -13,6 +13,12 @@ use super::{guard, hooks};
 use crate::sessions::core::verdict::Finding;
 
 impl Branch<'_> {
+    /// Makes the commit that is to be pushed. Returns whether the branch was rebased for that.
+    pub(super) fn conclude(&self, message: &str) -> io::Result<bool> {
+        self.commit(message)?;
+        self.rebase()
+    }
+
     /// Commits the delivered files, and concludes a merge.
     pub(super) fn commit(&self, message: &str) -> io::Result<()> {
         self.stage()?;
@@ -67,8 +73,10 @@ impl Branch<'_> {
                 &[&String::from_utf8_lossy(&message)],
             )?;
         }
+        let others = self.commits_of_others()?;
         self.edit_commits(&self.own_commits(), BTreeMap::new(), |commit| {
-            if !commit.is_of_session() {
+            if !commit.is_of_session() && others.iter().all(|other| other.authorship() != commit.authorship())
+            {
                 commit.message = self.with_trailers(&commit.message)?;
             }
             Ok(())
@@ -104,7 +112,7 @@ impl Branch<'_> {
         self.git.run("config --global user.email", &[email]).map(drop)
     }
 
-    fn with_trailers(&self, message: &[u8]) -> io::Result<Vec<u8>> {
+    pub(super) fn with_trailers(&self, message: &[u8]) -> io::Result<Vec<u8>> {
         let identity = self
             .publishing
             .rules

@@ -35,7 +35,7 @@ impl Steward<'_> {
         branch.merge(&|| self.commit_message(), &mut Vec::new())?;
         let conflicts = branch.conflicts()?;
         if conflicts.is_empty() {
-            branch.commit(&self.commit_message())?;
+            branch.conclude(&self.commit_message())?;
             self.report.statement.commit_message = None;
         }
         self.finish_report();
@@ -57,7 +57,7 @@ impl Steward<'_> {
             return Err(io::Error::other(format!("{} {}", found.result.command, found.result.failure)));
         }
         unmask(Git(&self.start.tree))?;
-        self.any_branch().commit(&self.commit_message())?;
+        self.any_branch().conclude(&self.commit_message())?;
         self.report.statement.commit_message = None;
         for rest in notes.iter().filter_map(|note| note.strip_prefix(OVERRULED)) {
             self.report.notes.push(format!("the agent's changes to{rest}"));

@@ -23,6 +23,7 @@ mod live_commit;
 mod merged;
 mod plan;
 pub(super) mod planning;
+mod rebase;
 mod rewrite;
 mod round;
 mod rounds;
@@ -387,7 +388,7 @@ impl<'a> Steward<'a> {
         let unmerged =
             self.merge_problem.take().map(|error| format!("new commits cannot be merged: {error}"));
         let commit = |branch: Branch<'_>| {
-            unmask(branch.git).and_then(|()| branch.commit(&self.commit_message())).err()
+            unmask(branch.git).and_then(|()| branch.conclude(&self.commit_message())).err()
         };
         let uncommitted = self
             .branch()

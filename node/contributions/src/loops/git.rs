@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use stratavore_checkpoint::Examination;
+use stratavore_checkpoint::{Examination, Push, Target, WorkflowRefusal};
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
@@ -13,6 +13,7 @@ use crate::messages::for_forge;
 use crate::readiness::PushedChecks;
 use crate::resting::RestingCommit;
 use crate::results::Outcome;
+use crate::upkeep::UpdateMethod;
 
 #[derive(Debug, Default)]
 pub struct GitLoop {
@@ -83,6 +84,11 @@ impl GitLoop {
             match &conflicts {
                 Ok(conflicts) => {
                     let files = conflicts.get(&contribution.status.branch).map_or(&[][..], Vec::as_slice);
+                    if !files.is_empty() && !head.conflicts {
+                        // It is read again before a merge commit is pushed. Knowing it now saves a second run of the checks.
+                        let target = contribution.target(&project.setting);
+                        learn_update_method(project, &contribution, &target).await.ok();
+                    }
                     project
                         .update(&contribution.id, |contribution| contribution.compared(&head.commit, files))
                         .await?;
@@ -141,9 +147,8 @@ async fn why_not_to_author(
 
 /// Whatever keeps the host from committing, such as a conflict, a hook or its own loss, a run of the session can deal with.
 async fn commit_at_rest(cluster: &impl Cluster, contribution: &Contribution, session: &Session) -> Outcome {
-    let merges_base = false;
     if contribution.may_commit_at_rest(session)
-        && cluster.commit_tree(contribution, merges_base).await == Ok(None)
+        && cluster.commit_tree(contribution, contribution.notes.merges_base).await == Ok(None)
     {
         Outcome::Committed
     } else {
@@ -216,8 +221,38 @@ async fn attempt(
     if let Some(hazards) = contribution.unapproved(&push, project.setting.dialect()) {
         return Ok(Outcome::NeedsApproval(hazards, push.ci_diff));
     }
+    Box::pin(send(project, contribution, target, push)).await
+}
+
+async fn learn_update_method(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    target: &Target,
+) -> Result<UpdateMethod> {
+    let method = UpdateMethod::read(project.forge, &target.base, &target.branch).await?;
+    project.update(&contribution.id, |row| row.notes.upkeep.method = Some(method)).await?;
+    Ok(method)
+}
+
+async fn send(
+    project: &Project<'_, impl Cluster>,
+    contribution: &Contribution,
+    target: Target,
+    push: Push,
+) -> Result<Outcome> {
+    if push.has_merges
+        && contribution.notes.upkeep.awaits_rebase(learn_update_method(project, contribution, &target).await?)
+    {
+        return Ok(Outcome::NeedsRebase);
+    }
     project.update(&contribution.id, |row| row.record(&push)).await?;
-    match cluster.push(contribution, target, push.clone()).await {
+    match project.cluster.push(contribution, target.clone(), push.clone()).await {
+        Err(Failure::Workflows { cause, answer }) => {
+            if cause == WorkflowRefusal::Outdated {
+                learn_update_method(project, contribution, &target).await?;
+            }
+            Ok(Outcome::WorkflowsRefused(cause, answer))
+        }
         Err(Failure::Refused(why)) if push.is_rewrite => Ok(Outcome::RewriteRefused(why)),
         result => result.map(|()| Outcome::Published(push.commit)),
     }

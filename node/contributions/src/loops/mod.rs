@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use stratavore_checkpoint::{Examination, Merge, Push, Target, TargetSurvey};
+use stratavore_checkpoint::{Examination, Merge, Push, Target, TargetSurvey, WorkflowRefusal};
 use stratavore_forge::Forge;
 use stratavore_journal::publishing::Image;
 use stratavore_model::command::RecordPoll;
@@ -41,6 +41,9 @@ pub enum Failure {
     /// Trying again would not help.
     #[error("{0}")]
     Refused(String),
+    /// GitHub has refused a push, because the login may not change workflows.
+    #[error("{answer}")]
+    Workflows { cause: WorkflowRefusal, answer: String },
     /// The row has changed since it was read.
     #[error("the contribution has changed meanwhile")]
     Outdated,

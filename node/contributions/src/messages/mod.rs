@@ -1,12 +1,14 @@
 //! All that a contribution says. The reasons here are shown both in the cluster and on the forge.
 
 pub(crate) mod assessment;
+pub(crate) mod ci;
 pub(crate) mod for_forge;
 pub(crate) mod for_model;
 mod preview;
 pub(crate) mod standing;
+pub(crate) mod upkeep;
 
-use stratavore_forge::{CiJob, CiState, Update, text};
+use stratavore_forge::{CiJob, Update, text};
 use stratavore_model::session::checks;
 use stratavore_settings::amount::{format_dollars, round_up_to_cents};
 
@@ -18,7 +20,6 @@ pub(crate) const TITLE_BYTES_MAX: usize = 200;
 pub(crate) const REASON_BYTES_MAX: usize = 800;
 /// Escaping can make a text eight times as long, and a forge takes 65,536 characters.
 pub(crate) const ANSWER_BYTES_MAX: usize = 6000;
-const JOBS_NAMED_MAX: usize = 3;
 /// What fits into a question beside its reason.
 const QUOTE_BYTES_MAX: usize = 2500;
 const FILES_MAX: usize = 50;
@@ -129,10 +130,6 @@ pub(crate) fn unmended(contribution: &Contribution) -> String {
     format!("{}, and {NO_CHANGE}", trouble(contribution))
 }
 
-pub(crate) fn fails_on_base(base: &str) -> String {
-    format!("CI fails, but the same jobs fail on {base}, so the session leaves them alone")
-}
-
 pub(crate) const WARNINGS_UNKNOWN: &str = "a host of an earlier release ran a part of this work, so warnings of the tasks that it builds on may be missing";
 pub(crate) const CHECKS_RUN: &str = "its checks are running";
 
@@ -182,7 +179,7 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
     let what = match write {
         Write::Open(_) => "the pull request could not be opened",
         Write::MarkReady | Write::Lift { .. } => "the draft could not be marked ready",
-        Write::MarkDraft => "its checks have not passed, but it could not be made a draft again",
+        Write::MarkDraft => "it is no longer ready, but could not be made a draft again",
         Write::EditComment(_) => "a question has ended, but its comment could not be updated",
         Write::EditTitle(_) => "the title could not be updated",
         Write::Upload(_, image) => &format!("the screenshot {} could not be published", image.name),
@@ -270,29 +267,4 @@ pub(crate) fn file_name(name: &str) -> String {
 
 pub(crate) fn job_name(job: &CiJob) -> String {
     cut(&text::plain(&job.key.to_string()).replace('\n', " "), 100)
-}
-
-/// Why these jobs need a person.
-pub(crate) fn ci_alert<'a>(state: CiState, jobs: impl Iterator<Item = &'a CiJob>) -> String {
-    let describe = |job: &CiJob| match job.summary.as_ref().filter(|_| state == CiState::Unreadable) {
-        Some(why) => format!("{} ({})", job_name(job), cut(why, 100)),
-        None => job_name(job),
-    };
-    let mut names = Vec::from_iter(jobs.map(describe));
-    if names.len() > JOBS_NAMED_MAX {
-        let more = names.split_off(JOBS_NAMED_MAX).len();
-        names.push(format!("and {more} more"));
-    }
-    let what = match state {
-        CiState::Running => "CI is overdue, with no result of",
-        CiState::Cancelled => "CI was cancelled, or has exceeded its time limit, in",
-        CiState::Skipped => {
-            "CI was skipped, so it has not tested this commit. If it skips drafts, a new push starts it, and \
-             on GitHub its workflow should also run on `ready_for_review`. If it need not run, use \
-             `stratavore forge set --ignore-job`. Skipped:"
-        }
-        CiState::Blocked => "CI waits for a person to allow",
-        _ => "CI cannot be read in",
-    };
-    format!("{what} {}", names.join(", "))
 }

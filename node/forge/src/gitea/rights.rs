@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::api::{Api, Request, if_allowed};
 use crate::http::{escaped, escaped_ref};
 use crate::wire::{Key, Permission, User, non_empty, null_as_empty};
-use crate::{Access, Account, BranchRules, Error, Limitation, Result};
+use crate::{Access, Account, BranchRules, Error, Limitation, Result, merging};
 
 #[derive(Deserialize)]
 struct Team {
@@ -115,7 +115,8 @@ pub(super) async fn signing_keys(api: &Api) -> Result<Vec<String>> {
 
 /// A branch tells its approvals and jobs to everybody. The other rules are for admins.
 pub(super) async fn branch_rules(api: &Api, name: &str) -> Result<BranchRules> {
-    let mut rules = BranchRules::default();
+    let merging = api.get::<merging::Settings>("").await?.into();
+    let mut rules = BranchRules { merging, ..BranchRules::default() };
     if let Some(branch) = if_allowed(api.get::<Branch>(&format!("/branches/{}", escaped_ref(name)?)).await)? {
         if !branch.protected {
             return Ok(rules);

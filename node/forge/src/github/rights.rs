@@ -6,7 +6,7 @@ use serde::de::IgnoredAny;
 use crate::api::{Api, Identity, List, Request, if_allowed};
 use crate::http::{self, Answer, escaped};
 use crate::wire::{Key, Permission, Repository, User};
-use crate::{Access, Account, BranchRules, Error, Limitation, Result};
+use crate::{Access, Account, BranchRules, Error, Limitation, Result, merging};
 
 const APP_PERMISSIONS: [(&str, &str); 6] = [
     ("contents", "write"),
@@ -31,6 +31,9 @@ struct Parameters {
     operator: Option<String>,
     pattern: Option<String>,
     negate: Option<bool>,
+    allowed_merge_methods: Option<Vec<String>>,
+    /// Of a merge queue.
+    merge_method: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -50,6 +53,7 @@ struct Protection {
     required_status_checks: Option<Contexts>,
     required_pull_request_reviews: Option<Parameters>,
     required_signatures: Option<Switch>,
+    required_linear_history: Option<Switch>,
 }
 
 #[derive(Deserialize)]
@@ -149,7 +153,8 @@ pub(super) async fn may_write(api: &Api, login: &str) -> Result<bool> {
 /// Everybody may read rulesets. Of the older protections, only an admin gets more than the required jobs.
 pub(super) async fn branch_rules(api: &Api, branch: &str) -> Result<BranchRules> {
     let path = format!("/branches/{}", escaped(branch));
-    let mut rules = BranchRules::default();
+    let merging = api.get::<merging::Settings>("").await?.into();
+    let mut rules = BranchRules { merging, ..BranchRules::default() };
     if let Some(Branch { protected, protection }) = if_allowed(api.get(&path).await)? {
         rules.is_protected = protected;
         rules
@@ -158,6 +163,9 @@ pub(super) async fn branch_rules(api: &Api, branch: &str) -> Result<BranchRules>
         if protection.enabled == Some(true) {
             let whole = if_allowed(api.get::<Protection>(&format!("{path}/protection")).await)?;
             rules.is_incomplete = whole.is_none();
+            rules.merging.needs_linear_history = whole
+                .as_ref()
+                .map(|whole| whole.required_linear_history.as_ref().is_some_and(|switch| switch.enabled));
             if let Some(whole) = whole {
                 rules.needs_signatures = whole.required_signatures.is_some_and(|switch| switch.enabled);
                 rules.approvals = whole
@@ -176,6 +184,13 @@ pub(super) async fn branch_rules(api: &Api, branch: &str) -> Result<BranchRules>
         let parameters = parameters.unwrap_or_default();
         rules.needs_signatures |= kind == "required_signatures";
         rules.refuses_rewrites |= kind == "non_fast_forward";
+        if kind == "required_linear_history" {
+            rules.merging.needs_linear_history = Some(true);
+        }
+        let of_queue = parameters.merge_method.map(|method| vec![method]);
+        if let Some(methods) = parameters.allowed_merge_methods.or(of_queue) {
+            rules.merging.restrict_to(&methods);
+        }
         rules.refuses_pushes |=
             ["creation", "update", "pull_request", "required_status_checks"].contains(&kind.as_str());
         rules.approvals = rules.approvals.max(parameters.required_approving_review_count.unwrap_or(0));

@@ -6,7 +6,7 @@ use super::wire::{Feature, Project, User};
 use crate::api::{Api, if_allowed};
 use crate::http::escaped;
 use crate::wire::{Label, non_empty};
-use crate::{Access, Account, BranchRules, Error, Limitation, Result};
+use crate::{Access, Account, BranchRules, Error, Limitation, Merging, Result};
 
 /// The lowest access level that may push. A reporter can set labels too.
 const DEVELOPER: u64 = 30;
@@ -164,7 +164,8 @@ pub(super) async fn branch_rules(api: &Api, branch: &str) -> Result<BranchRules>
     ];
     let patterns =
         patterns.into_iter().filter_map(|(words, pattern)| Some(format!("{words} {}", non_empty(pattern)?)));
-    let needs_rebase = is_default && project.merge_method.is_some_and(|method| method != "merge");
+    let merging = merging(&project);
+    let needs_rebase = is_default && merging.by_rebase == Some(true);
     Ok(BranchRules {
         is_protected,
         is_incomplete,
@@ -180,5 +181,18 @@ pub(super) async fn branch_rules(api: &Api, branch: &str) -> Result<BranchRules>
         required_jobs: Vec::new(),
         requires_all_jobs: project.requires_pipeline,
         patterns: patterns.chain(needs_rebase.then(|| "whoever merges must rebase first".into())).collect(),
+        merging,
     })
+}
+
+/// The methods `ff` and `rebase_merge` are there to keep the history linear. Squashing counts only if it is the default, since the
+/// branch's merge commits would otherwise get into the target unnoticed.
+fn merging(project: &Project) -> Merging {
+    let method = project.merge_method.as_deref();
+    Merging {
+        by_merge_commit: method.map(|method| method == "merge"),
+        by_squash: project.squash_option.as_deref().map(|option| matches!(option, "always" | "default_on")),
+        by_rebase: method.map(|method| method != "merge"),
+        needs_linear_history: Some(false),
+    }
 }

@@ -41,6 +41,7 @@ pub(super) struct Project {
     pub(super) issues_access_level: Feature,
     pub(super) builds_access_level: Feature,
     pub(super) merge_method: Option<String>,
+    pub(super) squash_option: Option<String>,
     pub(super) ci_config_path: Option<String>,
     #[serde(default, rename = "only_allow_merge_if_pipeline_succeeds", deserialize_with = "null_as_empty")]
     pub(super) requires_pipeline: bool,

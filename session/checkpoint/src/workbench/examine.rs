@@ -1,10 +1,11 @@
 //! Decides whether a checkpoint can be pushed, and over what.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::leaks::{Finding, Search};
 use super::signing::{self, Signer, read_commit};
-use super::{ForeignCommits, Workbench, contains, has_commit, lfs, merge_base};
+use super::{ForeignCommits, Workbench, contains, has_commit, lfs, merge_base, rebased};
 use crate::commit::SEEN_REF;
 use crate::delivery::{ABSENT, Work, differences};
 use crate::error::Result;
@@ -14,6 +15,7 @@ use crate::store::Store;
 use crate::{Checkpoint, Remote};
 
 const COMMITS_MAX: usize = 1000;
+const PUSHED_TO: &str = "somebody else has pushed to it";
 const UNFINISHED: [&str; 5] =
     ["MERGE_HEAD", "CHERRY_PICK_HEAD", "REVERT_HEAD", "rebase-merge/", "rebase-apply/"];
 /// How the paths of CI definitions begin, in lower case.
@@ -39,6 +41,8 @@ pub struct Target {
     pub signer: Option<Arc<dyn Signer>>,
     /// The files that define CI, besides those at the usual paths. Each may have one `*`, which matches anything.
     pub ci_files: Vec<String>,
+    /// The branch is kept up to date by rebasing, so other people's commits may be replaced by exact copies.
+    pub is_rebased: bool,
 }
 
 /// Whose the target's branch is.
@@ -72,8 +76,11 @@ pub struct Push {
     pub ci_files: Vec<(String, String)>,
     /// How those differ from the base's.
     pub ci_diff: String,
-    /// The ids of the new commits, the oldest first, like `messages`.
+    /// The branch then has a merge commit that its base lacks.
+    pub has_merges: bool,
+    /// The ids of the new commits, the oldest first, without the copies of other people's.
     pub commits: Vec<String>,
+    /// Of all new commits, in the same order.
     pub messages: Vec<String>,
     /// What it has of [`Target::given`].
     pub foreign: Option<ForeignCommits>,
@@ -209,9 +216,10 @@ impl Comparison<'_> {
             return Ok(Examination::UpToDate { commit: head });
         }
         let commits = self.list_new(IN_ORDER, &head)?;
-        if let Some(obstacle) = self.find_obstacle(&head, &commits)? {
-            return Ok(obstacle);
-        }
+        let copies = match self.find_obstacle(&head, &commits)? {
+            Ok(copies) => copies,
+            Err(obstacle) => return Ok(obstacle),
+        };
         let objects = self.list_new("rev-list --objects --no-object-names", &head)?;
         let uploads = match search.run(&commits, &objects)? {
             Finding::Refused(why) => return Ok(Examination::Refused(why)),
@@ -224,6 +232,7 @@ impl Comparison<'_> {
         }
         lfs::record(store, &head, &uploads)?;
         let messages = self.list_new("log -z --reverse --topo-order --format=%B", &head)?;
+        let merges = store.git("rev-list --merges -1").args([head.as_str(), "--not", self.base, "--"]);
         let ci_files = changed_ci_files(store, &head, fork, &search.published, &target.ci_files)?;
         let ci_diff = store
             .git("diff-tree -p --text")
@@ -237,32 +246,41 @@ impl Comparison<'_> {
             is_rewrite: !over.map_or(Ok(true), |over| contains(store, &head, over))?,
             ci_diff: if ci_files.is_empty() { String::new() } else { ci_diff.run_to_string()? },
             ci_files,
-            commits: commits.lines().map(Into::into).collect(),
+            has_merges: !merges.run_to_string()?.is_empty(),
+            commits: commits.lines().filter(|id| !copies.contains(*id)).map(Into::into).collect(),
             messages: messages.split_terminator('\0').map(|message| message.trim().into()).collect(),
             foreign: ForeignCommits::find(store, source, &target.given, (&target.base, self.base))?,
             commit: head,
         }))
     }
 
-    fn find_obstacle(&self, head: &str, commits: &str) -> Result<Option<Examination>> {
+    fn find_obstacle(&self, head: &str, commits: &str) -> Result<Judged<Examination>> {
         let Self { store, target, base, .. } = *self;
+        let unless = |obstacle: Option<Examination>| match obstacle {
+            Some(obstacle) => Ok(Err(obstacle)),
+            None => Ok(Ok(BTreeSet::new())),
+        };
         if target.ownership == Ownership::Person {
-            return self.compare_with_persons_branch(head, commits);
+            return unless(self.compare_with_persons_branch(head, commits)?);
         }
-        let Some(over) = self.over else { return Ok(None) };
+        let Some(over) = self.over else { return unless(None) };
         let obstacle = compare_with_branch(store, head, base, over, &target.pushed)?;
         let Some(seen) = self.seen.filter(|_| obstacle.is_some() && !target.pushed.is_empty()) else {
-            return Ok(obstacle);
+            return unless(obstacle);
         };
         // An earlier leader may have pushed the rewrite.
         let is_pushed = contains(store, over, head)? && !contains(store, over, seen)?;
         if is_pushed || contains(store, self.source, seen)? {
-            return Ok(obstacle);
+            return unless(obstacle);
         }
-        if contains(store, base, head)? {
-            return Ok(Some(Examination::RewriteRefused("that would leave it without a commit")));
-        }
-        Ok(why_not_replace(store, target, over, &[head, base])?.map(Examination::RewriteRefused))
+        let judged = if contains(store, base, head)? {
+            Err("that would leave it without a commit")
+        } else if over != target.pushed && over != seen {
+            Err(PUSHED_TO)
+        } else {
+            judge_replacement(store, target, over, head, Some(base))?
+        };
+        Ok(judged.map_err(Examination::RewriteRefused))
     }
 
     fn compare_with_persons_branch(&self, head: &str, commits: &str) -> Result<Option<Examination>> {
@@ -282,22 +300,34 @@ impl Comparison<'_> {
     }
 }
 
-/// Why the cluster must not take the commits off the branch at `over` that are in none of `kept`.
-pub(super) fn why_not_replace(
+/// The new commits that are copies of other people's, or what keeps the push from being made.
+type Judged<Obstacle> = std::result::Result<BTreeSet<String>, Obstacle>;
+
+/// Whether `head` may replace the branch at `over`, which takes those commits off it that neither `head` nor `base` has.
+pub(super) fn judge_replacement(
     store: &Store,
     target: &Target,
     over: &str,
-    kept: &[&str],
-) -> Result<Option<&'static str>> {
+    head: &str,
+    base: Option<&str>,
+) -> Result<Judged<&'static str>> {
     let Ownership::Cluster { commits, .. } = &target.ownership else {
-        return Ok(Some("it is a person's branch"));
+        return Ok(Err("it is a person's branch"));
     };
-    if over != target.pushed {
-        return Ok(Some("somebody else has pushed to it"));
-    }
-    let dropped = store.git("rev-list").args([over, "--not"]).args(kept).args(["--"]).run_to_string()?;
-    let are_own = dropped.lines().all(|id| commits.iter().any(|own| own == id));
-    Ok((!are_own).then_some("it has commits that are not on record as the cluster's own"))
+    let dropped = store.git("rev-list").args([over, "--not", head]).args(base).args(["--"]);
+    let mut foreign = Vec::from_iter(dropped.run_to_string()?.lines().map(String::from));
+    foreign.retain(|id| !commits.contains(id));
+    Ok(if target.is_rebased && !foreign.is_empty() {
+        let published = Vec::from_iter(base.into_iter().chain([over]));
+        rebased::find_copies(store, &foreign, head, &published)?
+            .ok_or("somebody else's commit would be lost or changed")
+    } else if over != target.pushed {
+        Err(PUSHED_TO)
+    } else if foreign.is_empty() {
+        Ok(BTreeSet::new())
+    } else {
+        Err("it has commits that are not on record as the cluster's own")
+    })
 }
 
 fn is_unfinished(state: &RepositoryState) -> bool {

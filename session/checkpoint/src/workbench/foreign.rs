@@ -45,19 +45,18 @@ impl ForeignCommits {
         if given.is_empty() {
             return Ok(None);
         }
-        let lacking = store.git("rev-list").args(&given).args(["--not", tip, "--"]).run_to_string()?;
-        let lacking = BTreeSet::from_iter(lacking.lines());
+        // A rebase gives a commit another id, but keeps its author, its date and its subject.
+        let log = || store.git("log --topo-order --format=%H%x00%ae%x20%at%x00%s");
+        let lacking = log().args(&given).args(["--not", tip, "--"]).run_to_string()?;
+        let lacking = BTreeSet::from_iter(lacking.lines().filter_map(|line| Some(line.split_once('\0')?.1)));
         if lacking.is_empty() {
             return Ok(None);
         }
-        let all = store
-            .git("log --topo-order --format=%H%x20%s")
-            .args([head, "--not", tip, "--"])
-            .run_to_string()?;
+        let all = log().args([head, "--not", tip, "--"]).run_to_string()?;
         let mut found = Vec::new();
-        for line in all.lines() {
-            let (id, subject) = line.split_once(' ').unwrap_or((line, ""));
-            if lacking.contains(id) {
+        for (id, identity) in all.lines().filter_map(|line| line.split_once('\0')) {
+            if lacking.contains(identity) {
+                let subject = identity.split_once('\0').unwrap_or_default().1;
                 found.push(format!("{id:.10} \"{:.72}\"", subject.replace(char::is_control, " ")));
             }
         }

@@ -10,7 +10,9 @@ mod leaks;
 mod lfs;
 mod merges;
 mod overlaps;
+mod rebased;
 mod signing;
+mod workflows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -24,6 +26,7 @@ pub use merges::{Merge, TargetCommit, TargetSurvey};
 pub(crate) use overlaps::commit_tree;
 pub use overlaps::{Conflicts, Contender, Pairing};
 pub use signing::Signer;
+pub use workflows::WorkflowRefusal;
 
 use crate::error::{Error, Result, damaged_error};
 use crate::git::{Git, is_object_id, lossy_string, split_at_nul};
@@ -166,8 +169,7 @@ impl Workbench {
             && !contains(&store, commit, over)?
         {
             let base = self.fetch(remote, &[&target.base])?.remove(&target.base);
-            let kept = Vec::from_iter(base.as_deref().into_iter().chain([commit]));
-            if let Some(why) = examine::why_not_replace(&store, target, over, &kept)? {
+            if let Err(why) = examine::judge_replacement(&store, target, over, commit, base.as_deref())? {
                 return Err(refused(&format!("that would drop commits from it, and {why}")));
             }
         }
@@ -184,10 +186,21 @@ impl Workbench {
                 Error::PushOutdated { branch: branch.clone() }
             }
             Error::RemoteAway { why, .. } | Error::RemoteRefuses { why, .. }
-                if is_final(&why.replace(branch, "").replace(&remote.url, "")) =>
+                if workflows::is_refusal(&why)
+                    || is_final(&why.replace(branch, "").replace(&remote.url, "")) =>
             {
                 let said = why.split("error: failed to push").next().unwrap_or_default().split_whitespace();
-                refused(&Vec::from_iter(said.filter(|word| *word != "remote:")).join(" "))
+                let answer = Vec::from_iter(said.filter(|word| *word != "remote:")).join(" ");
+                if !workflows::is_refusal(&answer) {
+                    return Err(refused(&answer));
+                }
+                // A session on a person's branch keeps to that branch, and not to its target.
+                let base = match target.ownership {
+                    Ownership::Cluster { .. } => self.fetch(remote, &[&target.base])?.remove(&target.base),
+                    Ownership::Person => over.map(Into::into),
+                };
+                let cause = workflows::explain(&store, &answer, commit, over, base.as_deref())?;
+                Error::WorkflowRefused { branch: branch.clone(), answer, cause }
             }
             other => other,
         })

@@ -1,6 +1,8 @@
 //! What a node pushes, and what it refuses to (rule G2).
 
-use stratavore_checkpoint::{Error, Examination, Ownership, Push, Remote, Target, Workbench};
+use stratavore_checkpoint::{
+    Error, Examination, Ownership, Push, Remote, Target, Workbench, WorkflowRefusal, find_keys,
+};
 use stratavore_needs as needs;
 
 use crate::world::{GIT_CRYPT, SECRET, SMALL, World};
@@ -305,6 +307,109 @@ fn g2_only_recorded_commits_are_replaced_and_only_by_a_session_that_has_had_them
 }
 
 #[test]
+fn g2_a_rebase_replaces_commits_of_people_only_by_exact_copies() {
+    const REBASE: &str = "git rebase -q origin/main";
+    const LOST: &str = "lost or changed";
+    let update = "git merge -q --no-commit --no-ff origin/main";
+    // Whether the repository needs rebases, what the person pushes, what the session does with it, and the finding.
+    for (is_rebased, pushed, script, expected) in [
+        (true, String::new(), REBASE.to_owned(), "is_rewrite: true"),
+        (true, format!("{update}; save Update"), REBASE.into(), "is_rewrite: true"),
+        (true, format!("{update}; touch hidden; save Update"), REBASE.into(), LOST),
+        (true, String::new(), format!("git reset -q --hard HEAD^; {REBASE}"), LOST),
+        (
+            true,
+            String::new(),
+            format!("{REBASE}; echo other >theirs; git commit -qa --amend --no-edit"),
+            LOST,
+        ),
+        (true, String::new(), format!("{REBASE}; git commit -q --amend -m Reworded"), LOST),
+        (true, String::new(), format!("{REBASE}; git commit -q --amend --no-edit --author 'A <a@b>'"), LOST),
+        (
+            true,
+            String::new(),
+            format!("git update-ref refs/stratavore/seen HEAD^; {REBASE}"),
+            "somebody else has",
+        ),
+        (false, String::new(), REBASE.into(), "somebody else has"),
+    ] {
+        let mut scene = Scene::new(":");
+        let own = scene.publish("echo 2 >f; save second");
+        scene.target.ownership = Ownership::Cluster { prefix: "stratavore/".into(), commits: vec![own] };
+        scene.target.is_rebased = is_rebased;
+        scene.person("main", "touch moved; save Moved");
+        scene.person("stratavore/s", &format!("touch theirs; save Theirs\n{pushed}\n:"));
+        let found = scene.after(&format!(
+            "git remote add origin ../remote; git fetch -q origin; git merge -q --ff-only origin/stratavore/s
+            git update-ref refs/stratavore/seen HEAD; git rebase -qf start; {script}"
+        ));
+        assert!(format!("{found:?}").contains(expected), "{pushed}; {script}: {found:?}");
+        if let Examination::Ready(Push { commit, over, commits, has_merges, .. }) = found {
+            assert!(
+                commits.len() == 1 && !commits.contains(&commit) && !has_merges,
+                "the copy is not the cluster's"
+            );
+            scene.bench.push(&scene.target, &commit, over.as_deref()).unwrap();
+            assert_eq!(scene.world.sh("remote", "git log --format=%s main..stratavore/s"), "Theirs\nsecond");
+        }
+    }
+}
+
+#[test]
+fn g2_a_refusal_for_workflows_is_traced_to_the_session_or_to_its_base() {
+    const PATH: &str = ".github/workflows/internal.yml";
+    let refusing = |login: &str, lacks: &str| {
+        format!("refusing to allow {login} to create or update workflow `{PATH}` without {lacks}")
+    };
+    let [oauth, token, app] = [
+        refusing("an OAuth App", "`workflow` scope"),
+        refusing("a Personal Access Token", "`workflow` scope"),
+        refusing("a GitHub App", "`workflows` permission"),
+    ];
+    let timeout = "Unable to determine if workflow can be created or updated due to timeout; `workflows` scope may be required.";
+    let (edit, add) = (format!("echo 2 >{PATH}"), "touch .github/workflows/new.yml");
+    let changed = || WorkflowRefusal::Changed(vec![PATH.into()]);
+    // GitHub's answer, and the changes of the base and of the session.
+    for (answer, of_base, own, expected) in [
+        (oauth.as_str(), edit.as_str(), ":", WorkflowRefusal::Outdated),
+        (token.as_str(), edit.as_str(), ":", WorkflowRefusal::Outdated),
+        (app.as_str(), edit.as_str(), add, WorkflowRefusal::Outdated),
+        (app.as_str(), ":", edit.as_str(), changed()),
+        (token.as_str(), add, edit.as_str(), changed()),
+        (token.as_str(), ":", ":", WorkflowRefusal::Unexplained),
+        (timeout, ":", ":", WorkflowRefusal::TimedOut),
+    ] {
+        let mut scene = Scene::new(&format!("mkdir -p .github/workflows; echo 1 >{PATH}; save CI"));
+        scene.person("main", &format!("{of_base}; touch moved; save Moved"));
+        let (commit, _) = scene.ready(&format!("{own}; echo 2 >f; save second"));
+        std::fs::write(scene.world.at("remote").join("answer"), answer).unwrap();
+        scene.world.sh(
+            "remote",
+            "mkdir -p hooks; printf '#!/bin/sh\ncat answer; exit 1' >hooks/pre-receive; chmod +x hooks/*",
+        );
+        let error = scene.bench.push(&scene.target, &commit, None).unwrap_err();
+        assert!(
+            matches!(&error, Error::WorkflowRefused { cause, .. } if *cause == expected),
+            "{of_base}; {own}: {error:?}"
+        );
+    }
+}
+
+#[test]
+fn a_token_of_an_app_is_found_whole_and_a_long_name_is_none() {
+    let token =
+        ["ghs", "4711", "eyJhbGciOiJFUzI1NiJ9.eyJhdWQiOiJtYWRlLXVwIn0.m4de-up_s1gnature-0f-a-t3st"].join("_");
+    for text in [token.clone(), format!("https://x-access-token:{token}@host/"), format!("It is {token}.")] {
+        assert_eq!(find_keys(&text), [(token.clone(), "a GitHub token")], "{text}");
+    }
+    for text in
+        ["ghs_APPID_JWT", "a_rare_word_outweighs_a_common_one.and_a_long_session.gains_nothing_by_its_length"]
+    {
+        assert_eq!(find_keys(text), [], "{text}");
+    }
+}
+
+#[test]
 fn g2_commits_that_the_session_was_given_and_the_base_lacks_are_named() {
     let one = Some("1 commit that is neither the task's nor in main: ");
     // What the session is given, what it does then, and the beginning and the end of the finding.
@@ -313,6 +418,13 @@ fn g2_commits_that_the_session_was_given_and_the_base_lacks_are_named() {
         ("touch x; save Bump", ":", one, "\"Bump\""),
         ("touch x; save Bump; git push -q ../remote main", ":", None, ""),
         ("touch x; save Bump", "git reset -q --hard start", None, ""),
+        ("touch x; save Bump", "git commit -q --amend --allow-empty -m Bump -m More", one, "\"Bump\""),
+        (
+            "touch x; save Bump",
+            "git tag bump; git reset -q --hard start; touch z; save First; git cherry-pick bump",
+            one,
+            "\"Bump\"",
+        ),
         ("touch x; save Bump; touch y; save Draft", "git reset -q --hard HEAD^", one, "\"Bump\""),
         (
             "for n in 1 2 3 4 5 6 7; do touch $n; save $n; done",
