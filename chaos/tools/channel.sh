@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Copies packages from conda-forge into a channel that tests serve themselves. Usage: channel.sh languages|servers
-# languages = one version each of Node.js, Python, Go and Java; servers = the database servers, and an index with py-rattler.
+# Copies packages from conda-forge into a channel that tests serve themselves. Usage: channel.sh languages|servers|more-servers
+# languages = one version each of Node.js, Python, Go and Java; servers = the database servers, and an index with py-rattler;
+# more-servers = PostGIS, and later versions of MySQL and Redis.
 set -euo pipefail
 case "${1:-}" in
   languages) packages=(nodejs=18.18.2 python=3.12.4 go-nocgo=1.23 openjdk=21) ;;
-  servers) packages=("postgresql=16 pgvector" redis-server=7.2 valkey-server=9.0 "mysql-server=8.0 mysql-client=8.0") ;;
-  *) echo "usage: $0 languages|servers" >&2; exit 2 ;;
+  servers) packages=("postgresql=16 pgvector" redis-server=7.2 valkey-server=9.0 "mysql-server=8.0 mysql-client=8.0 tzdata tzcode") ;;
+  more-servers) packages=("postgresql=16 postgis" redis-server=8 "mysql-server=8.4 mysql-client=8.4 tzdata tzcode") ;;
+  *) echo "usage: $0 languages|servers|more-servers" >&2; exit 2 ;;
 esac
 dir=$HOME/.cache/stratavore/$1
 

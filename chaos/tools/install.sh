@@ -35,7 +35,7 @@ for extra in "${@:2}"; do
   case $extra in
     embedder) attempt ./venv.sh embedder ;;
     stacks) attempt ./stacks.sh languages; attempt ./channel.sh languages ;;
-    servers) attempt ./channel.sh servers ;;
+    servers) attempt ./channel.sh servers; attempt ./channel.sh more-servers ;;
     reports) attempt ./reports.sh ;;
     recordings) attempt ./recordings.sh ;;
   esac

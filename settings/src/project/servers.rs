@@ -62,8 +62,10 @@ impl Engine {
     const fn unused_keys(self) -> &'static [&'static str] {
         match self {
             Self::Postgres => &["root_password"],
-            Self::Mysql => &["extensions"],
-            Self::Redis | Self::Valkey => &["user", "database", "databases", "root_password", "extensions"],
+            Self::Mysql => &["extensions", "init_options"],
+            Self::Redis | Self::Valkey => {
+                &["user", "database", "databases", "root_password", "extensions", "init_options", "time_zone"]
+            }
         }
     }
 }
@@ -108,6 +110,12 @@ pub struct Server {
     /// Further arguments for the server's command line.
     #[schemars(with = "Texts", extend("examples" = [["-c", "max_connections=200"]]))]
     pub options: Vec<String>,
+    /// For PostgreSQL, further arguments for `initdb`, like the image's `POSTGRES_INITDB_ARGS`.
+    #[schemars(with = "Texts", extend("examples" = [["--lc-collate=C"]]))]
+    pub init_options: Vec<String>,
+    /// The server's time zone, like the image's `TZ`. The default is UTC.
+    #[schemars(example = &"Europe/Berlin")]
+    pub time_zone: Option<String>,
 }
 
 impl Server {
@@ -137,11 +145,14 @@ impl Server {
     /// Whether a file with these values would be read back.
     #[must_use]
     pub fn is_valid(&self) -> bool {
-        let mut names = self.user.iter().chain(&self.databases).chain(&self.extensions);
-        let mut values = self.password.iter().chain(&self.root_password).chain(&self.options);
+        let mut names =
+            self.user.iter().chain(&self.databases).chain(&self.extensions).chain(&self.time_zone);
+        let mut values =
+            self.password.iter().chain(&self.root_password).chain(&self.options).chain(&self.init_options);
         names.all(|name| is_name(name))
             && values.all(|value| is_value(value))
             && self.options.len() <= ITEMS_MAX
+            && self.init_options.len() <= ITEMS_MAX
             && self.port.is_none_or(|port| port >= 1024)
     }
 
@@ -181,6 +192,8 @@ impl Server {
             Some("database" | "databases") => self.databases = list()?,
             Some("extensions") => self.extensions = list()?,
             Some("options") => self.options = list()?,
+            Some("init_options") => self.init_options = list()?,
+            Some("time_zone") => self.time_zone = text()?,
             Some(key) => {
                 return Err(format!(
                     "services.{} has no key {key:.60}, only {}",
@@ -233,6 +246,8 @@ mod tests {
                 "services.postgres.user is empty, too long or has a line break",
             ),
             ("{redis: {database: a}}", "has no effect for Redis"),
+            ("{redis: {time_zone: UTC}}", "has no effect for Redis"),
+            ("{mysql: {init_options: [-k]}}", "has no effect for MySQL"),
             ("{mongo: 7}", "has no key mongo"),
         ] {
             let describe = |(&engine, server): (_, &super::Server)| {

@@ -24,7 +24,7 @@ pub(super) struct Section {
     /// A PostgreSQL server in the sandbox, as its version or a map.
     #[schemars(default, with = "Either<Amount, Server>", example = &"16")]
     postgres: (),
-    /// A MySQL server in the sandbox, with the keys of `postgres` except `extensions`.
+    /// A MySQL server in the sandbox, with the keys of `postgres` except `extensions` and `init_options`.
     #[schemars(default, with = "Either<Amount, Server>", example = &"8.4")]
     mysql: (),
     /// A Redis server in the sandbox, with the keys `version`, `port`, `password` and `options`.

@@ -82,6 +82,7 @@ fn a_validator_and_the_parser_accept_the_same_files() {
     let services = &mut full["workspace"]["services"];
     services["postgres"].as_object_mut().unwrap().remove("root_password");
     services["mysql"].as_object_mut().unwrap().remove("extensions");
+    services["mysql"].as_object_mut().unwrap().remove("init_options");
     services["redis"] = json!(7);
     services["valkey"] = json!({"port": 6380});
     // `servers` replaces the keys of a single server.

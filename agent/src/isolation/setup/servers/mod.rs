@@ -2,6 +2,8 @@
 //! All of this happens inside the sandbox, with the session's rights and destinations.
 
 mod commands;
+mod mysql;
+mod postgres;
 mod running;
 
 use std::collections::BTreeMap;
@@ -23,12 +25,17 @@ use super::variables::Places;
 pub(crate) const DATA_DIR: &str = "/var/tmp/services";
 /// The extensions that PostgreSQL does not include, each with its package.
 const EXTENSIONS: [(&str, &str); 2] = [("vector", "pgvector"), ("postgis", "postgis")];
+/// MySQL's named time zones are made from these packages.
+const TIME_ZONES: [&str; 2] = ["tzdata", "tzcode"];
+const REDIS_MODULES_NOTE: &str = "Redis runs without the modules of its Docker image, because conda-forge does not have them, so \
+    commands such as JSON.SET, FT.SEARCH, TS.ADD and BF.ADD are unknown; if the tests need them, start Redis from a Compose file";
 
 /// What has to be installed for a server. Its login and port are not part of the environment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Packages {
     engine: Engine,
     version: Option<Version>,
+    /// Further packages.
     extensions: Vec<String>,
 }
 
@@ -40,6 +47,10 @@ pub(crate) struct Installed {
 }
 
 impl Installed {
+    fn read(home: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(home.with_extension("json")).ok()?).ok()
+    }
+
     /// Such as "PostgreSQL 16.4".
     pub(crate) fn name(&self) -> String {
         format!("{} {}", self.wanted.engine, self.version)
@@ -52,7 +63,9 @@ impl Installed {
             .version
             .clone()
             .filter(|wanted| !Requirement::from(wanted.clone()).matches(&self.version))?;
-        let with = String::from_iter(self.wanted.extensions.iter().map(|package| format!(" with {package}")));
+        let extensions =
+            self.wanted.extensions.iter().filter(|package| !TIME_ZONES.contains(&package.as_str()));
+        let with = String::from_iter(extensions.map(|package| format!(" with {package}")));
         Some(format!(
             "conda-forge has no {} {wanted}{with}, so {} is used instead",
             self.wanted.engine,
@@ -65,9 +78,13 @@ impl Packages {
     fn of(engine: Engine, server: &Server) -> Self {
         let is_wanted =
             |name: &str| server.extensions.iter().any(|wanted| wanted.split('_').next() == Some(name));
-        let extensions =
-            EXTENSIONS.iter().filter(|(name, _)| is_wanted(name)).map(|(_, package)| (*package).into());
-        Self { engine, version: server.version.clone(), extensions: extensions.collect() }
+        let extensions = EXTENSIONS.iter().filter(|(name, _)| is_wanted(name)).map(|(_, package)| *package);
+        let time_zones = TIME_ZONES.into_iter().filter(|_| engine == Engine::Mysql);
+        Self {
+            engine,
+            version: server.version.clone(),
+            extensions: commands::words(extensions.chain(time_zones)),
+        }
     }
 
     /// The server's own package comes first.
@@ -162,9 +179,9 @@ pub(crate) fn install(
 
 fn provide(wanted: Packages, places: &Places, store: &Store) -> Result<Installed, InstallError> {
     let link = home(wanted.engine, places);
-    let record = link.with_extension("json");
-    let earlier = fs::read(&record).ok().and_then(|json| serde_json::from_slice::<Installed>(&json).ok());
-    if let Some(installed) = earlier.filter(|installed| installed.wanted == wanted && link.exists()) {
+    if let Some(installed) =
+        Installed::read(&link).filter(|installed| installed.wanted == wanted && link.exists())
+    {
         return Ok(installed);
     }
     let dir = wanted.install(store)?;
@@ -176,13 +193,35 @@ fn provide(wanted: Packages, places: &Places, store: &Store) -> Result<Installed
         replace_link(&link.join("bin").join(client), &places.own.join("bin").join(client))?;
     }
     let installed = Installed { wanted, version };
-    fs::write(record, serde_json::to_vec(&installed).map_err(io::Error::other)?)?;
+    fs::write(link.with_extension("json"), serde_json::to_vec(&installed).map_err(io::Error::other)?)?;
     Ok(installed)
 }
 
 fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
     fs::remove_file(link).ok();
     symlink(target, link)
+}
+
+/// What the installation at `home` lacks for this server, compared with its Docker image.
+fn shortfalls(engine: Engine, server: &Server, home: &Path) -> Vec<String> {
+    let mut notes = Vec::new();
+    if engine == Engine::Redis
+        && Installed::read(home).is_some_and(|installed| installed.version.parts().first() >= Some(&8))
+        && !server.options.iter().any(|option| option == "--loadmodule")
+    {
+        notes.push(REDIS_MODULES_NOTE.into());
+    }
+    let zones = home.join(commands::ZONEINFO);
+    // One with a number, such as `CST-8`, needs no file.
+    if let Some(zone) = server.time_zone.as_ref().filter(|zone| !zone.contains(char::is_numeric))
+        && zones.exists()
+        && !zones.join(zone).is_file()
+    {
+        notes.push(format!(
+            "{engine} knows no time zone {zone}, so it uses UTC; write one such as Europe/Berlin"
+        ));
+    }
+    notes
 }
 
 /// Tells the model about a server.
@@ -198,6 +237,13 @@ pub(crate) fn describe(engine: Engine, server: &Server) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_installation_of_mysql_without_time_zones_is_not_reused() {
+        let earlier: Packages =
+            serde_json::from_str(r#"{"engine": "mysql", "version": null, "extensions": []}"#).unwrap();
+        assert_ne!(earlier, Packages::of(Engine::Mysql, &Server::default()));
+    }
 
     #[test]
     fn the_nearest_versions_are_tried_first_and_a_substitute_is_named() {

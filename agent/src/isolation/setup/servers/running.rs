@@ -15,8 +15,8 @@ use stratavore_adapter::Stopwatch;
 use stratavore_settings::project::{Engine, Server};
 use stratavore_settings::remove::force_remove_dir;
 
-use super::commands::{self, Commands, INPUT_FILE, Sorting, Words};
-use super::{DATA_DIR, home};
+use super::commands::{self, Commands, Step, Words};
+use super::{DATA_DIR, home, shortfalls};
 use crate::isolation::setup::variables::Places;
 
 const START_TIMEOUT: Duration = Duration::from_mins(2);
@@ -27,8 +27,6 @@ const LOG_BYTES: u64 = 16 << 10;
 const LOG_LINES: usize = 20;
 /// The servers refuse to run as root, which is the user of many containers.
 const NOBODY: u32 = 65534;
-const SORTING_NOTE: &str =
-    "the host has no locale en_US.UTF-8, so PostgreSQL sorts text by code point, unlike its Docker image";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Problem {
@@ -66,6 +64,7 @@ struct Instance {
     engine: Engine,
     port: u16,
     commands: Commands,
+    shortfalls: Vec<String>,
     programs: PathBuf,
     dir: PathBuf,
     process: Option<Child>,
@@ -75,11 +74,13 @@ impl Servers {
     pub(crate) fn new(wanted: &BTreeMap<Engine, Server>, places: &Places) -> Self {
         let instance = |(&engine, server): (&Engine, &Server)| {
             let dir = format!("{DATA_DIR}/{}", engine.key());
+            let home = home(engine, places);
             Instance {
                 engine,
                 port: server.port(engine),
-                commands: commands::of(engine, server, &dir),
-                programs: home(engine, places).join("bin"),
+                commands: commands::of(engine, server, &dir, &home),
+                shortfalls: shortfalls(engine, server, &home),
+                programs: home.join("bin"),
                 dir: dir.into(),
                 process: None,
             }
@@ -93,7 +94,7 @@ impl Servers {
         let mut notes = Vec::new();
         for instance in &mut self.0 {
             match instance.start() {
-                Ok(sorting) => notes.extend((sorting == Sorting::ByCodePoint).then(|| SORTING_NOTE.into())),
+                Ok(own) => notes.extend(own),
                 Err(problem) => {
                     let failure = instance.failure(problem);
                     instance.stop();
@@ -136,7 +137,7 @@ impl Instance {
         let log = File::options().create(true).append(true).open(self.log_file())?;
         let mut command = Command::new(self.programs.join(program));
         command.args(arguments).current_dir(&self.dir).env_clear().envs(self.commands.variables.clone());
-        command.env("PATH", "/usr/bin:/bin").env("HOME", &self.dir).env("TZ", "UTC");
+        command.env("PATH", "/usr/bin:/bin").env("HOME", &self.dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         if geteuid().is_root() {
             command.uid(NOBODY).gid(NOBODY);
@@ -158,36 +159,48 @@ impl Instance {
         }
     }
 
-    fn create_data(&self) -> Result<Sorting, Problem> {
+    fn run(&self, step: &Step) -> Result<(), Problem> {
+        let mut command = self.command(&step.words)?;
+        if let Some(name) = step.appends_to {
+            command.stdout(File::options().append(true).open(self.dir.join(name))?);
+        }
+        if command.status()?.success() { Ok(()) } else { Err(Problem::Step(step.what.clone())) }
+    }
+
+    /// Returns the notes of the attempt that has worked.
+    fn create_data(&self) -> Result<Vec<String>, Problem> {
+        let hand_over =
+            |path: &Path| if geteuid().is_root() { chown(path, Some(NOBODY), Some(NOBODY)) } else { Ok(()) };
         fs::create_dir_all(&self.dir)?;
         fs::set_permissions(DATA_DIR, Permissions::from_mode(0o755))?;
-        let input = self.dir.join(INPUT_FILE);
-        fs::write(&input, &self.commands.input)?;
-        if geteuid().is_root() {
-            [&self.dir, &input].iter().try_for_each(|path| chown(path, Some(NOBODY), Some(NOBODY)))?;
+        for (name, content) in &self.commands.files {
+            fs::write(self.dir.join(name), content)?;
+            hand_over(&self.dir.join(name))?;
         }
-        for (words, sorting) in &self.commands.create {
+        hand_over(&self.dir)?;
+        self.commands.before_creating.iter().try_for_each(|step| self.run(step))?;
+        for attempt in &self.commands.create {
             force_remove_dir(&self.dir.join(commands::DATA))?;
             File::create(self.log_file())?;
-            if self.command(words)?.status()?.success() {
+            if self.command(&attempt.words)?.status()?.success() {
                 File::create(self.log_file())?;
-                return Ok(*sorting);
+                return Ok(attempt.notes.clone());
             }
         }
         if self.commands.create.is_empty() {
-            Ok(Sorting::AsImage)
+            Ok(Vec::new())
         } else {
             Err(Problem::Step("create its data".into()))
         }
     }
 
-    fn start(&mut self) -> Result<Sorting, Problem> {
+    fn start(&mut self) -> Result<Vec<String>, Problem> {
         force_remove_dir(&self.dir)?;
         fs::remove_file(self.log_file()).ok();
         if !self.programs.exists() {
             return Err(Problem::NotInstalled);
         }
-        let sorting = self.create_data()?;
+        let notes = self.create_data()?;
         // Another program's answer must not pass for this server's. It still starts, so that its log shows the conflict.
         let is_port_taken = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port)).is_err();
         self.process = Some(self.command(&self.commands.serve)?.spawn()?);
@@ -204,12 +217,8 @@ impl Instance {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        for (what, words) in &self.commands.prepare {
-            if !self.command(words)?.status()?.success() {
-                return Err(Problem::Step(what.clone()));
-            }
-        }
-        Ok(sorting)
+        self.commands.prepare.iter().try_for_each(|step| self.run(step))?;
+        Ok([notes, self.shortfalls.clone()].concat())
     }
 
     fn exit_status(&mut self) -> Option<ExitStatus> {
