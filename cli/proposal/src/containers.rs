@@ -6,6 +6,7 @@ use serde_json::Value;
 use stratavore_settings::project::{self, Engine, Server};
 
 use crate::pattern::{file_name, mentions, option_values};
+use crate::servers::{Division, Unapplied};
 use crate::tree::{Dir, Tree, entries, items, merge, resolve_path, text_of, texts};
 use crate::{Destinations, destinations, dotenv, servers, services};
 
@@ -26,6 +27,7 @@ pub struct Services {
     /// The same services as far as they can run inside a sandbox, and the names of the others.
     pub servers: BTreeMap<Engine, Server>,
     pub containers: Vec<String>,
+    pub unapplied: BTreeMap<Engine, Unapplied>,
     pub destinations: Destinations,
 }
 
@@ -118,10 +120,12 @@ fn select(top: Dir<'_>, files: &[String], all: &Value, wanted: &[(&String, &Valu
     let variables = dotenv::parse(&top.text(&resolve_path(file, "../.env")?));
     let filled =
         Vec::from_iter(wanted.iter().map(|(name, service)| (*name, dotenv::fill_in(service, &variables))));
-    let (servers, containers) = servers::divide(filled.iter().map(|(name, service)| (*name, service)));
+    let Division { servers, unapplied, containers } =
+        servers::divide(filled.iter().map(|(name, service)| (*name, service)));
     Some(Services {
         servers,
         containers,
+        unapplied,
         file: file.clone(),
         overrides: overrides.into(),
         only: wanted.iter().filter(|_| !is_all).map(|(name, _)| (*name).clone()).collect(),

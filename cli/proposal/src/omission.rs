@@ -78,6 +78,10 @@ pub enum Reason {
     Unavailable(String),
     #[error("{0}")]
     NoServices(String),
+    #[error("is not translated")]
+    NotTranslated,
+    #[error("the service {0} of another job takes its place")]
+    OtherService(String),
 }
 
 impl Omission {

@@ -5,7 +5,7 @@ use stratavore_settings::project::{Engine, Server};
 
 use crate::commands::one_script;
 use crate::tree::entries;
-use crate::{Proposal, Services};
+use crate::{Proposal, Services, Unapplied};
 
 const OMISSIONS_MAX: usize = 30;
 /// The comment line above the list of what a draft omits.
@@ -75,13 +75,18 @@ fn server_lines(engine: Engine, server: &Server) -> Vec<String> {
         ("user", &server.user),
         ("password", &server.password),
         ("root_password", &server.root_password),
+        ("time_zone", &server.time_zone),
     ];
     let mut lines = Vec::from_iter(
         texts.into_iter().filter_map(|(key, text)| Some(format!("{key}: {}", scalar(text.as_ref()?)))),
     );
     lines.extend(server.port.map(|port| format!("port: {port}")));
     lines.extend(server.databases.iter().map(|name| format!("database: {}", scalar(name))));
-    for (key, all) in [("extensions", &server.extensions), ("options", &server.options)] {
+    for (key, all) in [
+        ("extensions", &server.extensions),
+        ("init_options", &server.init_options),
+        ("options", &server.options),
+    ] {
         lines.extend((!all.is_empty()).then(|| format!("{key}: {}", list(all))));
     }
     section(engine.key(), lines)
@@ -97,6 +102,25 @@ impl Proposal {
     /// The services that the file runs inside the sandbox.
     pub(crate) fn servers(&self) -> impl Iterator<Item = (&Engine, &Server)> {
         self.services.iter().filter(|_| self.compose().is_none()).flat_map(|services| &services.servers)
+    }
+
+    /// What the service had that this proposed server lacks. `None` for any other server.
+    #[must_use]
+    pub fn unapplied(&self, engine: Engine, server: &Server) -> Option<&Unapplied> {
+        let is_proposed = self.servers().any(|proposed| proposed == (&engine, server));
+        self.services.as_ref()?.unapplied.get(&engine).filter(|_| is_proposed)
+    }
+
+    fn service_lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for (&engine, server) in self.servers() {
+            if let Some(Unapplied { service, parts }) = self.unapplied(engine, server) {
+                lines.push(format!("# Not applied from the service {service}:"));
+                lines.extend(parts.iter().map(|part| format!("# - {part}")));
+            }
+            lines.extend(server_lines(engine, server));
+        }
+        lines
     }
 
     /// The new file: all of the `existing` one, and the proposed sections that it lacks.
@@ -188,10 +212,7 @@ impl Proposal {
             lines.push(format!("inputs: {}", list(&self.inputs)));
         }
         lines.extend(self.compose().map(services_line));
-        lines.extend(section(
-            "services",
-            self.servers().flat_map(|(engine, server)| server_lines(*engine, server)),
-        ));
+        lines.extend(section("services", self.service_lines()));
         if let Some(script) = one_script(&self.step_commands(&self.refresh)) {
             lines.extend(command("refresh:", &script));
         }

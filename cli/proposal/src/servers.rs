@@ -1,13 +1,15 @@
-//! Recognises the services that can run inside a sandbox, without Docker, and reads their version, login and databases.
+//! Recognises the services that can run inside a sandbox, without Docker, reads their settings, and names those that do not apply there.
 
 use std::collections::BTreeMap;
 
 use serde_json::Value;
 use stratavore_settings::project::{Engine, Server, Version};
 
-use crate::Variables;
 use crate::pattern::{is_in, option_values};
-use crate::tree::{items, text_of, variables};
+use crate::render::excerpt;
+use crate::server_variables::{Environment, interpolate, names_file, sort_like_alpine};
+use crate::services;
+use crate::tree::{entries, items, text_of};
 
 /// The registries and mirrors of Docker's official images.
 const OFFICIAL: [&str; 5] =
@@ -22,30 +24,65 @@ const IMAGES: [(&str, Engine, Option<&str>); 6] = [
     ("valkey/valkey valkey-io/valkey bitnami*/valkey", Engine::Valkey, None),
 ];
 
-/// Divides the services of a Compose file into servers, and the names of those that need Docker.
-pub(crate) fn divide<'a>(
-    services: impl IntoIterator<Item = (&'a String, &'a Value)>,
-) -> (BTreeMap<Engine, Server>, Vec<String>) {
-    let mut servers = BTreeMap::<Engine, Server>::new();
-    let mut containers = Vec::new();
-    for (name, service) in services {
-        let is_free = |(engine, server): &(Engine, Server)| {
-            servers.iter().all(|(other, taken)| other != engine && taken.port(*other) != server.port(*engine))
-        };
-        match of_service(service).filter(is_free) {
-            Some((engine, server)) => drop(servers.insert(engine, server)),
-            None => containers.push(name.clone()),
-        }
-    }
-    (servers, containers)
+/// The keys of a service that are translated, or that only say how Compose starts, watches and connects it.
+const HANDLED_KEYS: &str = "image environment command ports volumes container_name depends_on expose healthcheck hostname labels logging \
+    networks profiles pull_policy restart x-*";
+const REDIS_MODULES: &str = "the image's modules, so commands such as JSON.SET and FT.SEARCH are unknown";
+const UNAPPLIED_MAX: usize = 40;
+
+/// What a service has, and the server that replaces it does not.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unapplied {
+    pub service: String,
+    /// Such as "the variable PGDATA". The values of variables can be secret, and are never included.
+    pub parts: Vec<String>,
 }
 
-/// `None` unless a server in the sandbox would be the same to the tests.
-fn of_service(service: &Value) -> Option<(Engine, Server)> {
-    let image = interpolate(service["image"].as_str()?)?;
+/// The services of a Compose file.
+#[derive(Debug, Default)]
+pub(crate) struct Division {
+    pub(crate) servers: BTreeMap<Engine, Server>,
+    pub(crate) unapplied: BTreeMap<Engine, Unapplied>,
+    /// The names of those that need Docker.
+    pub(crate) containers: Vec<String>,
+}
+
+struct Translation {
+    engine: Engine,
+    server: Server,
+    unapplied: Vec<String>,
+}
+
+pub(crate) fn divide<'a>(services: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Division {
+    let mut division = Division::default();
+    for (name, service) in services {
+        let is_free = |new: &Translation| {
+            let port = new.server.port(new.engine);
+            division.servers.iter().all(|(other, taken)| *other != new.engine && taken.port(*other) != port)
+        };
+        let Some(Translation { engine, server, unapplied }) = of_service(service).filter(is_free) else {
+            division.containers.push(name.clone());
+            continue;
+        };
+        division.servers.insert(engine, server);
+        let mut parts = Vec::from_iter(unapplied.iter().take(UNAPPLIED_MAX).map(|part| excerpt(part, 120)));
+        parts.extend(
+            (unapplied.len() > UNAPPLIED_MAX)
+                .then(|| format!("and {} more", unapplied.len() - UNAPPLIED_MAX)),
+        );
+        if !parts.is_empty() {
+            division.unapplied.insert(engine, Unapplied { service: excerpt(name, 60), parts });
+        }
+    }
+    division
+}
+
+/// `None` if the tests surely need more than a server in the sandbox.
+fn of_service(service: &Value) -> Option<Translation> {
+    let reference = interpolate(service["image"].as_str()?)?;
     let image = OFFICIAL
         .iter()
-        .fold(image.split('@').next()?, |rest, prefix| rest.strip_prefix(prefix).unwrap_or(rest));
+        .fold(reference.split('@').next()?, |rest, prefix| rest.strip_prefix(prefix).unwrap_or(rest));
     let (name, tag) = image.split_once(':').unwrap_or((image, ""));
     let &(_, engine, extension) = IMAGES.iter().find(|(names, ..)| is_in(name, names))?;
     let mounts_files = items(&service["volumes"])
@@ -54,12 +91,6 @@ fn of_service(service: &Value) -> Option<(Engine, Server)> {
     if mounts_files || ["build", "entrypoint", "env_file"].iter().any(|key| !service[key].is_null()) {
         return None;
     }
-    let env = environment(&service["environment"]);
-    // The outer `None` is a value that only Compose would know.
-    let get = |names: &str| match names.split(' ').find_map(|name| env.get(name)) {
-        Some(value) => interpolate(value).map(|value| Some(value).filter(|value| !value.is_empty())),
-        None => Some(None),
-    };
     let mut server = Server {
         version: version_of(name, tag),
         port: published_port(&service["ports"])?.filter(|port| *port != engine.usual_port()),
@@ -67,58 +98,59 @@ fn of_service(service: &Value) -> Option<(Engine, Server)> {
         options: options(&service["command"])?,
         ..Server::default()
     };
-    match engine {
-        Engine::Postgres => {
-            server.user = get("POSTGRES_USER POSTGRESQL_USERNAME")?.filter(|user| user != "postgres");
-            let is_trusting = get("POSTGRES_HOST_AUTH_METHOD")?.is_some_and(|method| method == "trust");
-            server.password = get("POSTGRES_PASSWORD POSTGRESQL_PASSWORD")?.filter(|_| !is_trusting);
-            server.databases.extend(get("POSTGRES_DB POSTGRESQL_DATABASE")?);
-        }
-        Engine::Mysql => {
-            server.user = get("MYSQL_USER")?.filter(|user| user != "root");
-            server.password = get("MYSQL_ROOT_PASSWORD")?;
-            if server.user.is_some() {
-                server.root_password = std::mem::replace(&mut server.password, get("MYSQL_PASSWORD")?);
-            }
-            server.databases.extend(get("MYSQL_DATABASE")?);
-        }
-        Engine::Redis | Engine::Valkey if name.starts_with("bitnami") => {
-            server.password = get("REDIS_PASSWORD VALKEY_PASSWORD")?
-        }
-        Engine::Redis | Engine::Valkey => {}
+    let mut environment = Environment::of(&service["environment"]);
+    environment.apply(name, engine, &mut server).ok()?;
+    if engine == Engine::Postgres && tag.contains("alpine") {
+        sort_like_alpine(&mut server);
     }
+    let mut unapplied = unapplied_of_image(name, tag, engine, &server);
+    unapplied.extend(reference.contains('@').then(|| "the image's digest".into()));
+    // GitLab gives a job's variables to each of its services.
+    let is_for_other = |name: &str| {
+        services::engine(name).is_some_and(|other| Some(other) != services::engine(engine.key()))
+    };
+    unapplied.extend(
+        environment.unused().filter(|name| !is_for_other(name)).map(|name| format!("the variable {name}")),
+    );
+    unapplied.extend(unapplied_keys(service));
     // The sandbox has no mapping of ports.
     let sets_port = option_values(&server.options, "-p --port").next().is_some();
-    (server.is_valid() && !sets_port).then_some((engine, server))
+    (server.is_valid() && !sets_port).then_some(Translation { engine, server, unapplied })
 }
 
-fn environment(value: &Value) -> Variables {
-    let Some(list) = value.as_array() else { return variables(value) };
-    let pair = |item: &Value| {
-        let text = text_of(item);
-        // Without a value, it comes from Compose's own environment.
-        text.split_once('=')
-            .map_or_else(|| (text.clone(), format!("${text}")), |(name, value)| (name.into(), value.into()))
-    };
-    list.iter().map(pair).collect()
-}
-
-/// Takes the default of each `${NAME:-DEFAULT}`. `None` if a variable has no default.
-fn interpolate(text: &str) -> Option<String> {
-    let mut result = String::new();
-    let mut rest = text;
-    while let Some((before, after)) = rest.split_once('$') {
-        let (value, after) = match after.strip_prefix('$') {
-            Some(after) => ("$", after),
-            None => {
-                let (expression, after) = after.strip_prefix('{')?.split_once('}')?;
-                (expression.split_once('-').filter(|_| !expression.contains(['$', '?']))?.1, after)
-            }
-        };
-        result.extend([before, value]);
-        rest = after;
+fn unapplied_of_image(name: &str, tag: &str, engine: Engine, server: &Server) -> Vec<String> {
+    let mut parts = Vec::new();
+    if is_in(name, "bitnami* cimg/* circleci/* mysql/*") {
+        parts.push(format!("the defaults of the image {name}, where they differ from the official image's"));
     }
-    Some(result + rest)
+    let version = server.version.as_ref().map(ToString::to_string).unwrap_or_default();
+    for part in
+        tag.split('-').filter(|part| !["", "latest", &version].contains(&part.trim_start_matches("pg")))
+    {
+        parts.push(match server.extensions.first() {
+            Some(extension) if part.trim_start_matches('v').starts_with(char::is_numeric) => {
+                format!("version {part} of the extension {extension}")
+            }
+            _ if engine == Engine::Postgres && part.starts_with("alpine") => {
+                format!("the image variant {part}, apart from its sorting")
+            }
+            _ => format!("the image variant {part}"),
+        });
+    }
+    if name == "redis" && server.version.as_ref().is_none_or(|version| version.parts().first() >= Some(&8)) {
+        parts.push(REDIS_MODULES.into());
+    }
+    parts
+}
+
+fn unapplied_keys(service: &Value) -> Vec<String> {
+    let target = |item: &Value| text_of(item.get("target").unwrap_or(item));
+    let mounts = items(&service["volumes"]).iter().map(|mount| format!("the mount {}", target(mount)));
+    let ports = items(&service["ports"]).iter().skip(1).map(|port| format!("the port {}", target(port)));
+    let keys = entries(service)
+        .filter(|(key, _)| !is_in(key, HANDLED_KEYS))
+        .map(|(key, _)| format!("the key {key}"));
+    mounts.chain(ports).chain(keys).collect()
 }
 
 fn version_of(image: &str, tag: &str) -> Option<Version> {
@@ -147,7 +179,6 @@ fn options(command: &Value) -> Option<Vec<String>> {
     };
     let is_program = |word: &String| is_in(word, "postgres mysqld redis-server valkey-server");
     let options = Vec::from_iter(words.into_iter().skip_while(is_program));
-    let is_plain = options.first().is_none_or(|word| word.starts_with('-'))
-        && !options.iter().any(|word| word.contains('/'));
+    let is_plain = options.first().is_none_or(|word| word.starts_with('-')) && !names_file(&options);
     is_plain.then_some(options)
 }

@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 use crate::ci::unresolved;
 use crate::containers::{Services, needs_of};
 use crate::pattern::{file_name, is_in, mentions, option_values, skip_options};
-use crate::tree::{Tree, items, text_of, variables};
+use crate::servers::Division;
+use crate::tree::{Tree, entries, items, text_of, variables};
 use crate::{Omission, Reason, Variables, servers, shell};
 
 /// The one that `init` writes.
@@ -26,6 +27,12 @@ const ENGINES: [(&str, u16, Option<&str>); 12] = [
     ("meilisearch", 7700, None),
     ("mssql", 1433, None),
 ];
+
+/// The options of `docker run` that are translated, or that only say how it starts, watches and connects the container.
+const HANDLED_OPTIONS: &str = "-p --publish -e --env --name --network --health-* -d --detach --rm --restart";
+/// The usual options of `docker run` that take the next word.
+const OPTIONS_WITH_VALUE: &str = "-p --publish -e --env --env-file --name -v --volume --mount --tmpfs --shm-size --network --restart \
+    --platform -u --user --ulimit --entrypoint --health-*";
 
 /// The well-known server that a text names.
 pub(crate) fn engine(text: &str) -> Option<&'static str> {
@@ -66,6 +73,8 @@ pub(crate) struct Service {
     variables: Variables,
     health_check: Option<String>,
     command: Vec<String>,
+    /// Such as "the option --tmpfs".
+    untranslated: Vec<String>,
 }
 
 impl Service {
@@ -78,6 +87,7 @@ impl Service {
             service.get("image").unwrap_or(service).as_str().filter(|image| !image.is_empty())?.into();
         found.ports.extend(items(&service["ports"]).iter().map(text_of));
         found.variables.extend(variables(&service["env"]));
+        found.untranslated.extend(other_keys(service, "image env ports options"));
         Some(found)
     }
 
@@ -88,21 +98,31 @@ impl Service {
         let name =
             service["alias"].as_str().unwrap_or(image).split([':', ',', ' ']).next().unwrap_or_default();
         let mut all = of_job.clone();
-        all.retain(|name, _| engine(name).is_some() && !name.ends_with("_HOST"));
+        all.retain(|name, _| {
+            engine(name).is_some() && !name.ends_with("_HOST") || is_in(name, "TZ LANG LC_* PGDATA PGPORT")
+        });
         all.extend(variables(&service["variables"]));
         let command = items(&service["command"]).iter().map(text_of).collect();
-        Self { name: name.replace('/', "-"), image: image.into(), variables: all, command, ..Self::default() }
+        let untranslated = other_keys(service, "name alias variables command");
+        Self {
+            name: name.replace('/', "-"),
+            image: image.into(),
+            variables: all,
+            command,
+            untranslated,
+            ..Self::default()
+        }
     }
 
     /// From the arguments of a `docker run` that starts a well-known server.
     pub(crate) fn of_docker_run(arguments: &[String]) -> Option<Self> {
-        let with_value = "-p --publish -e --env --name -v --network --health-cmd --health-interval --health-timeout --health-retries";
-        let (image, command) = skip_options(arguments, with_value).split_first()?;
+        let rest = skip_options(arguments, OPTIONS_WITH_VALUE);
+        let (image, command) = rest.split_first()?;
         Some(Self {
             name: engine(file_name(image))?.into(),
             image: image.clone(),
             command: command.into(),
-            ..Self::of_options(arguments)
+            ..Self::of_options(&arguments[..arguments.len() - rest.len()])
         })
     }
 
@@ -117,8 +137,20 @@ impl Service {
         Self::of_workflow(name, &json!({"image": name, "env": env}))
     }
 
+    /// For the service of an action, with the patterns of the inputs that it was made from.
+    pub(crate) fn with_other_inputs(mut self, inputs: &Value, translated: &str) -> Self {
+        self.untranslated.extend(other_keys(inputs, translated));
+        self
+    }
+
     fn of_options(options: &[String]) -> Self {
+        let names =
+            options.iter().filter(|word| word.starts_with('-')).filter_map(|word| word.split('=').next());
+        let others =
+            names.filter(|name| !is_in(name, HANDLED_OPTIONS)).map(|name| format!("the option {name}"));
+        let inherited = option_values(options, "-e --env").filter(|variable| !variable.contains('='));
         Self {
+            untranslated: others.chain(inherited.map(|name| format!("the variable {name}"))).collect(),
             ports: option_values(options, "-p --publish").map(String::from).collect(),
             variables: option_values(options, "-e --env")
                 .filter_map(shell::assignment)
@@ -173,6 +205,22 @@ impl Service {
             || self.published_ports().iter().any(|port| other.published_ports().contains(port))
     }
 
+    /// Jobs share their services, so one that collides with an earlier one is left out.
+    pub(crate) fn add_to(&self, all: &mut Vec<Self>, tree: &Tree<'_>) {
+        for part in &self.untranslated {
+            let what = format!("{part} of the service {}", self.name);
+            tree.omit_and_note(Omission { what, reason: Reason::NotTranslated });
+        }
+        match all.iter().find(|other| other.collides_with(self)) {
+            None => all.push(self.clone()),
+            Some(other) if other.image == self.image && other.command == self.command => {}
+            Some(other) => tree.omit_and_note(Omission {
+                what: format!("the service {} ({})", self.name, self.image),
+                reason: Reason::OtherService(other.name.clone()),
+            }),
+        }
+    }
+
     pub(crate) fn can_replace(&self, other: &Self) -> bool {
         engine(&self.image) == engine(&other.image) && self.variables == other.variables
     }
@@ -180,7 +228,7 @@ impl Service {
     /// Its name, unless it can run inside a sandbox.
     pub(crate) fn container(&self) -> Option<String> {
         match self.to_compose() {
-            Ok(service) => servers::divide([(&self.name, &service)]).1.pop(),
+            Ok(service) => servers::divide([(&self.name, &service)]).containers.pop(),
             Err(_) => Some(self.name.clone()),
         }
     }
@@ -206,6 +254,13 @@ impl Service {
     }
 }
 
+fn other_keys(service: &Value, translated: &str) -> Vec<String> {
+    entries(service)
+        .filter(|(key, _)| !is_in(key, translated))
+        .map(|(key, _)| format!("the key {key}"))
+        .collect()
+}
+
 /// `source` is the CI file that names them.
 pub(crate) fn compose_file(tree: &Tree<'_>, all: &[Service], source: &str) -> Option<Services> {
     let mut services = Map::new();
@@ -216,10 +271,11 @@ pub(crate) fn compose_file(tree: &Tree<'_>, all: &[Service], source: &str) -> Op
         }
     }
     let content = serde_saphyr::to_string(&json!({"services": services})).ok()?;
-    let (servers, containers) = servers::divide(&services);
+    let Division { servers, unapplied, containers } = servers::divide(&services);
     (!services.is_empty()).then(|| Services {
         servers,
         containers,
+        unapplied,
         file: COMPOSE_FILE.into(),
         destinations: needs_of(services.values(), source),
         new_content: (!tree.top().uses(COMPOSE_FILE)).then_some(content),

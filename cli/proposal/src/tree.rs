@@ -77,6 +77,12 @@ impl<'a> Tree<'a> {
         self.omitted.borrow_mut().push(omission);
     }
 
+    /// For what can change a test's result, so that a comment in the file is not enough.
+    pub(crate) fn omit_and_note(&self, omission: Omission) {
+        self.note(omission.to_string());
+        self.omit(omission);
+    }
+
     /// Records that no check runs these tests of CI.
     pub(crate) fn lose_suite(&self, name: &str, reason: Reason) {
         self.unrun_suites.borrow_mut().entry(crate::suites::name(name)).or_insert(reason);

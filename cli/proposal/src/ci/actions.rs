@@ -183,5 +183,7 @@ impl Action<'_> {
             engine,
             &json!({"image": format!("{engine}:{}", version.trim_end_matches(".x")), "env": env}),
         )
+        // Without a password, the server accepts any.
+        .map(|service| service.with_other_inputs(self.with, "*version username user database password"))
     }
 }

@@ -89,9 +89,7 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
         }
         installed.add(proposal, tree, &plan);
         for service in &plan.services {
-            if !services.iter().any(|other| other.collides_with(service)) {
-                services.push(service.clone());
-            }
+            service.add_to(&mut services, tree);
         }
         checks.extend(
             plan.actions

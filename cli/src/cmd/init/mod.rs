@@ -160,7 +160,9 @@ impl Parts {
         self.new_files.extend(new_files);
         access::allow(app, prover.project, [args.allow.clone(), mirrors].concat()).await?;
         let draft = self.draft()?;
-        Box::pin(access::arrange(prover, args, &mut self.proposal, &draft)).await
+        Box::pin(access::arrange(prover, args, &mut self.proposal, &draft)).await?;
+        note_unapplied(&self.proposal, &self.draft()?);
+        Ok(())
     }
 }
 
@@ -297,6 +299,7 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
             services.containers.join(", ")
         ));
     }
+    note_unapplied(proposal, draft);
     for (name, content) in &draft.new_files {
         say(&format!("{name} would be:"));
         show(content);
@@ -310,6 +313,18 @@ fn print_proposal(app: &App, proposal: &Proposal, draft: &Draft) -> Result<ExitC
     }
     say(if draft.is_empty() { proof::NOTHING_FOUND } else { "dry run: nothing was run or written" });
     OK
+}
+
+fn note_unapplied(proposal: &Proposal, draft: &Draft) {
+    for (&engine, server) in &draft.workspace.servers {
+        if let Some(unapplied) = proposal.unapplied(engine, server) {
+            say(&format!(
+                "note: the built-in {engine} replaces the service {}, and does not apply:",
+                unapplied.service
+            ));
+            unapplied.parts.iter().for_each(|part| say(&format!("  {part}")));
+        }
+    }
 }
 
 fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {

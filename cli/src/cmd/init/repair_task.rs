@@ -23,7 +23,8 @@ it starts in the background keeps running.
 
 const SERVERS: &str = "- `workspace.services` runs real servers on localhost without Docker, with empty data at every start: \
 `{postgres: {version: \"16\", user: app, password: test, database: app_test, extensions: [vector]}, redis: \"7\"}`. The other two are \
-`mysql` and `valkey`. Their clients, such as `psql`, are on PATH. Prefer these to a Compose file.";
+`mysql` and `valkey`. Further keys are `options` (the server's arguments), `init_options` (those of initdb) and `time_zone`. \
+Their clients, such as `psql`, are on PATH. Prefer these to a Compose file.";
 
 const TRYING: &str = "Nothing is installed or started in your sandbox yet. `stratavore-agent try` runs the file here: the tools, the \
 setup, the services, the refresh and the checks. `--skip-setup` leaves out the setup, and `-- COMMAND` runs a command instead of the \
