@@ -151,11 +151,11 @@ fn main() -> ExitCode {
         Command::Consume { port, password } => consume(port, &password),
         Command::Telegram { question, press } => telegram(&question, &press),
         Command::CheckForge { url } => {
-            let differences = stratavore_test_forge::conformance::check(
-                &url,
-                &std::env::var("FORGE_TOKEN").unwrap_or_default(),
-            );
-            std::process::exit(i32::from(differences > 0))
+            let token = std::env::var("FORGE_TOKEN").unwrap_or_default();
+            let mut target = stratavore_test_forge::conformance::Target::new(&url, &token);
+            target.workflow_token =
+                std::env::var("FORGE_WORKFLOW_TOKEN").ok().filter(|token| !token.is_empty());
+            std::process::exit(i32::from(!target.check().differences.is_empty()))
         }
         Command::Forge { keep } => {
             kill_children_on_signal();

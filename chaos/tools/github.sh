@@ -4,7 +4,7 @@ set -euo pipefail
 description=24.0.0
 prefix=$HOME/.cache/stratavore/github
 # The paths that the fake serves, and some more. Every test reads the file, and the whole description has 13 MB.
-paths='^/(user|users/[^/]+(/ssh_signing_keys)?|markdown|meta|app|app/installations/[^/]+/access_tokens|repos/[^/]+/[^/]+(/(installation|labels.*|collaborators/.*|git/(ref/.*|refs|blobs|trees|commits)|rules/branches/.*|branches/[^/]+(/protection)?|check-runs/[^/]+/annotations|issues.*|pulls.*|statuses/.*|commits/[^/]+/(status|check-runs)|actions/runs(/[^/]+/(jobs|rerun-failed-jobs))?|actions/jobs/[^/]+/logs))?)$'
+paths='^/(user|users/[^/]+(/ssh_signing_keys)?|markdown|meta|app|app/installations/[^/]+/access_tokens|repos/[^/]+/[^/]+(/(installation|labels.*|collaborators/.*|git/(ref/.*|refs|blobs|trees|commits)|rules/branches/.*|branches/[^/]+(/protection)?|check-runs/[^/]+/annotations|issues.*|pulls.*|statuses/.*|commits/[^/]+/(status|check-runs)|actions/runs(/[^/]+/(jobs|pending_deployments|rerun-failed-jobs))?|actions/jobs/[^/]+/logs))?)$'
 wanted="$description $paths"
 
 mkdir -p "${prefix%/*}"

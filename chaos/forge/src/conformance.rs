@@ -1,15 +1,23 @@
-//! Tries what the product's client assumes on a real repository, with one token. It leaves a pull request, its branch and a label there.
+//! Tries what the product's client assumes on a real repository, with the bot's token. It leaves pull requests, branches and a label there.
+
+mod pushes;
+mod reactions;
+mod report;
+mod work_tree;
 
 use std::fmt::Debug;
-use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 use stratavore_forge::{
-    AddressRule, CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post, PostKind,
-    Result, StatusState, Thread, ThreadId, Update, Upload, connect, locate,
+    Access, AddressRule, CiState, Error, EventKind, Forge, Kind, Login, NewPullRequest, Place, Post,
+    PostKind, Result, StatusState, Thread, ThreadId, Update, Upload, connect, locate,
 };
 
-use crate::{git, now};
+pub use report::Report;
+use work_tree::{GitLogin, WorkTree};
+
+use crate::now;
 
 const NAME: &str = "stratavore-check";
 /// One white pixel.
@@ -18,65 +26,119 @@ pub const PNG_BASE64: &str =
 /// A forge may take a few seconds to show a write.
 const LOOKS: usize = 10;
 
+pub struct Target {
+    pub url: String,
+    pub token: String,
+    /// Pushes the workflows on GitHub, so that `token` need not have that right.
+    pub workflow_token: Option<String>,
+    /// How long each step of CI may take.
+    pub patience: Duration,
+}
+
+impl Debug for Target {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+struct Scratch {
+    client: Arc<dyn Forge>,
+    kind: Kind,
+    access: Access,
+    /// Begins the name of each branch.
+    name: String,
+    tree: WorkTree,
+    maintainer: Option<GitLogin>,
+    patience: Duration,
+}
+
 struct Check<'a> {
     client: &'a dyn Forge,
     kind: Kind,
     login: String,
     pull: ThreadId,
     head: String,
-    differences: usize,
+    report: &'a mut Report,
 }
 
-/// Prints a line for each assumption, and returns how many do not hold.
-pub fn check(url: &str, token: &str) -> usize {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(Box::pin(run(url, token))).unwrap_or_else(|error| {
-        println!(
-            "cannot go on: {error}\nnext: FORGE_TOKEN=TOKEN make check-forge REPO=https://HOST/OWNER/SCRATCH, which needs a first commit"
-        );
-        1
-    })
+impl Target {
+    pub fn new(url: &str, token: &str) -> Self {
+        Self {
+            url: url.into(),
+            token: token.into(),
+            workflow_token: None,
+            patience: Duration::from_secs(300),
+        }
+    }
+
+    /// Prints a line for each assumption.
+    pub fn check(&self) -> Report {
+        self.run(async |scratch, report| {
+            Box::pin(threads(scratch, report)).await?;
+            Box::pin(branches(scratch, report)).await
+        })
+    }
+
+    /// Only the part about pushes, merge methods and CI.
+    pub fn check_branches(&self) -> Report {
+        self.run(branches)
+    }
+
+    fn run(&self, parts: impl AsyncFnOnce(&Scratch, &mut Report) -> Result<()>) -> Report {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+        let mut report = Report::default();
+        if let Err(error) =
+            runtime.block_on(Box::pin(async { parts(&self.open().await?, &mut report).await }))
+        {
+            println!(
+                "cannot go on: {error}\nnext: FORGE_TOKEN=TOKEN make check-forge REPO=https://HOST/OWNER/SCRATCH, which needs a first commit"
+            );
+            report.differences.push(error.to_string());
+            report.skip("all that follows", "the check has stopped");
+        }
+        report.print_summary();
+        report
+    }
+
+    async fn open(&self) -> Result<Scratch> {
+        let address = locate(&self.url, None, None, AddressRule::OPERATOR).await?;
+        let client = connect(&address, &Login::Token(self.token.clone()), AddressRule::OPERATOR)?;
+        let access = client.access().await?;
+        let login = client.git_login(true).await?;
+        Ok(Scratch {
+            kind: address.kind,
+            name: format!("{NAME}-{}", now()),
+            maintainer: self.workflow_token.clone().map(|token| (login.0.clone(), token)),
+            tree: WorkTree::new(&address.git_url, login)?,
+            patience: self.patience,
+            client,
+            access,
+        })
+    }
 }
 
-fn push(url: &str, branch: &str, (user, token): (String, String)) -> Result<String> {
-    let dir = tempfile::tempdir().expect("a directory");
-    let script = r#"git clone -q "$1" .; seq 9 >"$2"; git add .; git -c user.name=check -c user.email=check@example.invalid commit -qm check
-        git push -q origin "HEAD:refs/heads/$2"; git rev-parse HEAD"#;
-    let header = format!(
-        "Authorization: Basic {}",
-        data_encoding::BASE64.encode(format!("{user}:{token}").as_bytes())
-    );
-    let mut shell = Command::new("sh");
-    shell.current_dir(&dir).args(["-ec", script, "sh", url, branch]);
-    shell.envs([
-        ("GIT_CONFIG_GLOBAL", "/dev/null"),
-        ("GIT_CONFIG_COUNT", "1"),
-        ("GIT_CONFIG_KEY_0", "http.extraHeader"),
-        ("GIT_CONFIG_VALUE_0", &header),
-    ]);
-    git::run(&mut shell, b"").map(|head| String::from_utf8_lossy(&head).trim().into()).map_err(Error::Refused)
+async fn branches(scratch: &Scratch, report: &mut Report) -> Result<()> {
+    pushes::merge_methods(scratch, report).await?;
+    if scratch.kind == Kind::GitHub {
+        pushes::workflow_scope(scratch, report)?;
+    }
+    reactions::check(scratch, report).await
 }
 
-async fn run(url: &str, token: &str) -> Result<usize> {
-    let address = locate(url, None, None, AddressRule::OPERATOR).await?;
-    let client = &*connect(&address, &Login::Token(token.into()), AddressRule::OPERATOR)?;
-    let access = client.access().await?;
+async fn threads(scratch: &Scratch, report: &mut Report) -> Result<()> {
+    let (client, access) = (&*scratch.client, scratch.access.clone());
     let new = NewPullRequest {
-        branch: format!("{NAME}-{}", now()),
+        branch: scratch.name.clone(),
         base: access.default_branch,
         title: "A check".into(),
         body: "First.".into(),
     };
-    let head = push(&address.git_url, &new.branch, client.git_login(true).await?)?;
+    let head = scratch.tree.commit(&scratch.tree.base, &[(&new.branch, "1\n2\n3\n4\n5\n6\n7\n8\n9\n")])?;
+    scratch.tree.push(&head, &new.branch)?;
     let (number, page) = client.open_pull_request(&new).await?;
-    let mut check = Check {
-        client,
-        kind: address.kind,
-        login: access.login,
-        pull: ThreadId::pull_request(number),
-        head,
-        differences: 0,
-    };
+    report.pages.push(page);
+    let pull = ThreadId::pull_request(number);
+    let mut check = Check { client, kind: scratch.kind, login: access.login, pull, head, report };
     check.expect("the login lacks no right", Ok(access.lacks), Vec::is_empty);
     check.expect("the login counts as a writer", client.may_write(&check.login).await, |may| *may);
     check
@@ -98,27 +160,19 @@ async fn run(url: &str, token: &str) -> Result<usize> {
     );
     check.works("the files that define CI are found", client.ci_files(&new.base).await);
     // On GitLab, no issue need have that number.
-    if address.kind != Kind::GitLab {
+    if scratch.kind != Kind::GitLab {
         check.works("references to it are read", client.closing_pull_requests(number).await);
     }
     Box::pin(check.texts()).await?;
     Box::pin(check.reviews(&new.branch)).await?;
     Box::pin(check.ci_and_images()).await?;
-    println!(
-        "\n{} differ. Not tried: issues, requests for a review, a rerun, and people's attachments. Please close \
-         {page}.",
-        check.differences
-    );
-    Ok(check.differences)
+    report.skip("issues, requests for a review, and people's attachments", "these need a second account");
+    Ok(())
 }
 
 impl Check<'_> {
     fn expect<T: Debug>(&mut self, what: &str, found: Result<T>, holds: impl Fn(&T) -> bool) {
-        if found.as_ref().is_ok_and(holds) {
-            return println!("as assumed  {what}");
-        }
-        self.differences += 1;
-        println!("DIFFERS     {what}: {:.1500}", format!("{found:?}"));
+        self.report.expect(what, found, holds);
     }
 
     fn works<T: Debug>(&mut self, what: &str, found: Result<T>) {

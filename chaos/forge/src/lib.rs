@@ -11,9 +11,12 @@ mod front;
 mod git;
 pub mod gitea;
 mod gitlab;
+mod merging;
 mod message;
 pub mod openapi;
 mod repo;
+mod runners;
+mod script;
 mod team;
 
 use std::net::TcpListener;
@@ -33,6 +36,7 @@ pub use git::Commit;
 pub use gitlab::{Pipelines, Project};
 pub use message::{Reply, Request};
 pub use repo::{Comment, Issue, Pull, Repo};
+pub use runners::{App, Protection, Runners};
 
 const OWNER: &str = "owner";
 /// With whether each may write at first.

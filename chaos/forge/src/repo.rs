@@ -281,7 +281,6 @@ impl Repo {
         self.merge_by("squash", user, pull);
     }
 
-    /// Only on Gitea.
     pub fn rebase(&self, user: &str, pull: u64) {
         self.merge_by("rebase", user, pull);
     }
@@ -440,7 +439,12 @@ impl Repo {
 
     pub(crate) fn in_fake<T>(&self, act: impl FnOnce(&mut fake::Repository) -> T) -> T {
         let name = self.name();
-        act(self.forge.fake().find(&name).expect("the repository"))
+        let mut state = self.forge.fake();
+        let repository = state.find(&name).expect("the repository");
+        repository.advance_ci();
+        let result = act(repository);
+        repository.react();
+        result
     }
 
     pub(crate) fn get(&self, path: &str) -> Value {

@@ -85,7 +85,12 @@ impl Repo {
     /// Changes the project on the fake GitLab, or looks at it.
     pub fn in_gitlab<T>(&self, act: impl FnOnce(&mut Project) -> T) -> T {
         let Server::GitLab(gitlab) = &self.forge.0.server else { panic!("only GitLab can do this") };
-        act(gitlab.state.lock().find(&self.name()).expect("the project"))
+        let mut state = gitlab.state.lock();
+        let project = state.find(&self.name()).expect("the project");
+        project.advance_ci();
+        let result = act(project);
+        project.react();
+        result
     }
 
     /// A request in GitLab's own words. `path` is below the project.

@@ -14,7 +14,7 @@ pub(crate) struct Issue {
     pub(super) fields: Value,
     pub(super) last_edited_at: Value,
     pub(super) pull: Option<Pull>,
-    comments: Vec<Value>,
+    pub(super) comments: Vec<Value>,
     events: Vec<Value>,
     /// By the id of what they are on. None moves the time of change.
     #[serde(default)]

@@ -1,15 +1,19 @@
 //! A GitHub Enterprise Server in memory. Its routes are those of GitHub's description, and its handlers go by their `operationId`.
 
 mod actions;
+mod engine;
+mod events;
 mod graphql;
 mod issues;
 mod logins;
+mod merging;
 mod pulls;
 mod repository;
 mod rest;
 mod rules;
 mod saved;
 mod smart_http;
+mod workflow;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -152,6 +156,7 @@ impl Fake {
     }
 
     pub(crate) fn answer(&self, request: &Request) -> Reply {
+        self.state.lock().repositories.iter_mut().for_each(Repository::advance_ci);
         let reply = if request.header("user-agent").is_empty() {
             Reply::new(403, "Please make sure your request has a User-Agent header")
         } else if let Some(path) = request.path.strip_prefix("/api/v3") {
@@ -165,6 +170,9 @@ impl Fake {
                 .or_else(|| self.attachment(request))
                 .unwrap_or_else(|| Reply::new(404, "Not Found"))
         };
+        if request.is_write() {
+            self.state.lock().repositories.iter_mut().for_each(Repository::react);
+        }
         reply.with("x-github-request-id", new_id())
     }
 

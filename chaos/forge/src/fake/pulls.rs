@@ -102,7 +102,7 @@ impl Repository {
         }
     }
 
-    fn pull_in_list(&self, issue: &Issue) -> Option<Value> {
+    pub(super) fn pull_in_list(&self, issue: &Issue) -> Option<Value> {
         let pull = issue.pull.as_ref()?;
         let end = |branch: &str, commit: &str| json!({"ref": branch, "label": format!("{OWNER}:{branch}"), "sha": commit, "repo": self.json(), "user": user(OWNER)});
         let own = json!({
@@ -247,20 +247,19 @@ impl Repository {
 
     fn merge(&mut self, number: u64, call: &Call<'_>) -> Outcome {
         self.require_writer(&call.login)?;
-        let issue = self.issues.get_mut(&number).ok_or_else(not_found)?;
-        let pull = issue.pull.as_mut().ok_or_else(not_found)?;
+        let issue = self.issues.get(&number).ok_or_else(not_found)?;
+        let pull = issue.pull.as_ref().ok_or_else(not_found)?;
         require(!pull.is_draft, 405, "Pull Request is still a draft")?;
-        let base = &self.heads[&pull.base];
-        let tree = self.git.attempt(&["merge-tree", "--write-tree", base, &pull.head]).unwrap_or_default();
-        require(!tree.is_empty() && issue.fields["state"] == "open", 405, "Pull Request is not mergeable")?;
+        require(issue.fields["state"] == "open", 405, "Pull Request is not mergeable")?;
         let message = format!(
             "Merge pull request #{number} from {OWNER}/{}\n\n{}",
             pull.branch,
             text(&issue.fields["title"])
         );
-        let second: &[&str] = if call.body["merge_method"] == "squash" { &[] } else { &["-p", &pull.head] };
-        let commit =
-            self.git.run(&[&["commit-tree", tree.trim(), "-m", &message, "-p", base], second].concat());
+        let commit = self.merge_by(&call.body["merge_method"], &pull.base, &pull.head, &message)?;
+        let issue = self.issues.get_mut(&number).ok_or_else(not_found)?;
+        let pull = issue.pull.as_mut().ok_or_else(not_found)?;
+        let base = &self.heads[&pull.base];
         self.git.run(&["update-ref", &format!("refs/heads/{}", pull.base), &commit, base]);
         let mut closed = vec![format!("#{number}")];
         if pull.base == "main" {

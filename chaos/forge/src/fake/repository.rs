@@ -27,6 +27,8 @@ pub(crate) struct Repository {
     /// The rules of rulesets, each with the pattern of its branches.
     #[serde(default)]
     pub(super) rules: Vec<(String, Value)>,
+    #[serde(default)]
+    pub(super) refused_merge_methods: BTreeSet<String>,
     /// With whether each may write.
     pub(super) collaborators: BTreeMap<String, bool>,
     pub(super) labels: Vec<Value>,
@@ -36,6 +38,11 @@ pub(crate) struct Repository {
     pub(super) statuses: BTreeMap<String, BTreeMap<String, Value>>,
     #[serde(skip)]
     pub(super) runs: Vec<super::actions::Run>,
+    /// Those of other apps than Actions.
+    #[serde(skip)]
+    pub(super) check_runs: Vec<Value>,
+    #[serde(skip)]
+    pub(super) engine: Option<super::engine::Engine>,
 }
 
 impl Repository {
@@ -57,7 +64,10 @@ impl Repository {
             last_number: 0,
             statuses: BTreeMap::new(),
             runs: Vec::new(),
+            check_runs: Vec::new(),
+            engine: None,
             rules: Vec::new(),
+            refused_merge_methods: BTreeSet::new(),
         }
     }
 
@@ -145,9 +155,10 @@ impl Repository {
                 // For an App, GitHub reports no rights here.
                 let writes = self.collaborators.get(&call.login.user);
                 let rights = json!({"admin": call.login.user == OWNER, "push": writes == Some(&true), "pull": writes.is_some()});
-                merged(self.json(), json!({"permissions": rights}))
+                merged(merged(self.json(), self.merge_settings(&call.login)), json!({"permissions": rights}))
             }
             "repos/update" => {
+                self.update_merge_settings(&call.body);
                 self.names.splice(..0, call.body["name"].as_str().map(|name| format!("{OWNER}/{name}")));
                 self.json()
             }

@@ -9,15 +9,25 @@ use super::repository::unserved;
 use super::{Call, Outcome, Repository, not_found};
 use crate::text;
 
-/// The server sets `SCOPES` for a classic token. A signature counts if its key is that of the committer's account.
+/// The server sets `LOGIN` and `LACKS` for a login that may not change workflows. Such a login can push a workflow only if another branch
+/// has the same path with the same content (<https://docs.github.com/en/apps/oauth-apps/building-oauth-apps/scopes-for-oauth-apps>).
+/// The words are those in kbrashears5/github-action-file-sync#18 and aormsby/Fork-Sync-With-Upstream-action#12, and for a linear
+/// history in peter-evans/create-pull-request#4428.
+///
+/// A signature counts if its key is that of the committer's account.
 const HOOK: &str = r#"#!/bin/sh
 refuse() { echo "error: $*" >&2; exit 1; }
 new() { git "$@" "$tip" --not --all; }
 tip=$3
-case ${SCOPES:-workflow} in *workflow*) ;; *)
-  new log --format= --name-only | grep -q ^.github/workflows/ &&
-    refuse 'refusing to allow a Personal Access Token to create or update workflow without `workflow` scope'
-esac
+workflows() { git ls-tree -r "$1" .github/workflows/ 2>/dev/null; }
+if [ -n "$LACKS" ] && [ -n "$(workflows "$tip")" ]; then
+  known=$(for head in $(git for-each-ref --format='%(objectname)' refs/heads); do workflows "$head"; done)
+  path=$(workflows "$tip" | grep -vxF "$known" | head -n 1 | cut -f 2)
+  [ -z "$path" ] || refuse "refusing to allow $LOGIN to create or update workflow \`$path\` without $LACKS"
+fi
+required_linear_history() {
+  [ -z "$(new rev-list --merges)" ] || refuse "GH013: Repository rule violations found for $1. This branch must not contain merge commits."
+}
 protected() { refuse "GH006: Protected branch update failed for $1."; }
 required_signatures() {
   new -c gpg.ssh.allowedSignersFile=../signers log --format='%G? %GS %ce' | awk '$1 != "G" || $2 != $3 { exit 1 }' ||
@@ -60,11 +70,13 @@ impl Repository {
         fs::set_permissions(hook, fs::Permissions::from_mode(0o755)).expect("a hook");
     }
 
+    pub(super) fn rules_of(&self, branch: &str) -> Vec<&Value> {
+        self.rules.iter().filter(|(pattern, _)| matches(pattern, branch)).map(|(_, rule)| rule).collect()
+    }
+
     pub(super) fn answer_rules(&self, call: &Call<'_>) -> Outcome {
         let branch = call.argument("branch");
-        let rules = Vec::from_iter(
-            self.rules.iter().filter(|(pattern, _)| matches(pattern, &branch)).map(|(_, rule)| rule),
-        );
+        let rules = self.rules_of(&branch);
         let is_protected = self.protected.iter().any(|pattern| matches(pattern, &branch));
         match call.operation.id() {
             "repos/get-branch-rules" => Ok((200, json!(rules))),

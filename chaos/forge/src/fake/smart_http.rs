@@ -1,6 +1,7 @@
 //! Git over HTTP, by git's own CGI program.
 
 use super::Fake;
+use super::logins::{APP_USER, Login};
 use crate::git::{Bare, run};
 use crate::{Reply, Request};
 
@@ -28,12 +29,26 @@ impl Fake {
         }
         let git = repository.git.clone();
         drop(state);
-        let scopes = login.scopes.as_deref().unwrap_or_default();
-        let reply = serve_git(&git, path, request, &[("SCOPES", scopes), ("REMOTE_USER", &login.user)]);
+        let (kind, lacks) = workflow_right(&login);
+        let variables = [("LOGIN", kind), ("LACKS", lacks), ("REMOTE_USER", &login.user)];
+        let reply = serve_git(&git, path, request, &variables);
         if request.is_write() {
             self.state.lock().find(name).expect("the repository").notice_pushes();
         }
         reply
+    }
+}
+
+/// How a refusal calls the login, and what that lacks to change workflows. The second is empty if it may.
+fn workflow_right(login: &Login) -> (&'static str, &'static str) {
+    let may = login.scopes.as_ref().map_or_else(
+        || login.may("workflows", true),
+        |scopes| scopes.split(", ").any(|scope| scope == "workflow"),
+    );
+    match (login.user == APP_USER, may) {
+        (_, true) => ("", ""),
+        (true, false) => ("a GitHub App", "`workflows` permission"),
+        (false, false) => ("a Personal Access Token", "`workflow` scope"),
     }
 }
 

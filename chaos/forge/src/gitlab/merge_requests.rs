@@ -90,7 +90,7 @@ impl Project {
             match ["target_branch", "source_branch"].map(|end| self.heads.get(text(&thread.fields[end]))) {
                 [Some(start), Some(head)] if thread.fields["sha"] != **head => {
                     thread.add_version(version(&self.git, start, head));
-                    if self.fields["only_allow_merge_if_pipeline_succeeds"] == true {
+                    if self.fields["only_allow_merge_if_pipeline_succeeds"] == true && self.engine.is_none() {
                         self.pipelines.start(head, *iid);
                     }
                 }
@@ -153,7 +153,7 @@ impl Project {
         self.merge_commit(iid, 2).expect("no conflict")
     }
 
-    fn merge_commit(&self, iid: u64, parents: usize) -> Option<String> {
+    pub(super) fn merge_commit(&self, iid: u64, parents: usize) -> Option<String> {
         let fields = &self.merge_requests[&iid].fields;
         let ends = [self.heads[text(&fields["target_branch"])].as_str(), text(&fields["sha"])];
         let tree = self.git.attempt(&["merge-tree", "--write-tree", ends[0], ends[1]]).ok()?;
@@ -165,7 +165,7 @@ impl Project {
     fn merge(&mut self, call: &Call<'_>, iid: u64) -> Outcome {
         self.require(call.user, DEVELOPER)?;
         let thread = &self.merge_requests[&iid];
-        let commit = self.merge_commit(iid, if call.params["squash"] == true { 1 } else { 2 });
+        let commit = self.merge_by_method(iid, &call.params["squash"]);
         let commit = commit.filter(|_| thread.fields["draft"] == false && thread.fields["state"] == "opened");
         let commit = commit.ok_or_else(|| failure(405, "405 Method Not Allowed"))?;
         self.git.run(&[

@@ -1,6 +1,9 @@
 //! A GitLab in memory, written from GitLab's manual and source. The names in comments are those of its classes.
 
+mod definition;
+mod engine;
 mod merge_requests;
+mod merging;
 mod notes;
 mod people;
 mod pipelines;
@@ -140,12 +143,16 @@ impl GitLab {
     }
 
     pub(crate) fn answer(&self, request: &Request) -> Reply {
+        self.state.lock().projects.iter_mut().for_each(Project::advance_ci);
         let reply = match request.path[1..].split_once(".git/") {
             Some((name, path)) => self.git(name, path, request),
             None if request.path.starts_with("/api/") => self.state.lock().answer(request),
             // Pages take no token.
             None => Reply::new(302, "").with("location", "/users/sign_in"),
         };
+        if request.is_write() {
+            self.state.lock().projects.iter_mut().for_each(Project::react);
+        }
         reply.with("x-gitlab-meta", json!({"correlation_id": new_id().to_string(), "version": "1"}))
     }
 

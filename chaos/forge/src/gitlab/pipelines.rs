@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::{Call, Outcome, failure, no_route, not_found, stamp, word};
 use crate::fake::{merged, new_id};
-use crate::{Reply, number, text};
+use crate::{App, Reply, number, text};
 
-/// The first of these that a job has is its pipeline's.
+/// Those that a commit status can have.
 const STATUSES: [&str; 6] = ["running", "pending", "manual", "failed", "canceled", "success"];
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -53,16 +53,51 @@ impl Pipelines {
         });
         let job = merged(usual, fields);
         self.jobs.push(job.clone());
-        let trace = format!(
-            "section_start:1767225600:step_script\r\x1b[0K{log}\nsection_end:1767225601:step_script\r\x1b[0K"
-        );
-        self.logs.insert(id.to_string(), trace);
-        let has = |status: &&str| {
-            self.jobs_of(pipeline).any(|job| job["status"] == *status && job["allow_failure"] == false)
-        };
-        let status = STATUSES.into_iter().find(has).unwrap_or("success");
-        self.all.entry(pipeline).and_modify(|fields| fields["status"] = json!(status));
+        self.change_job(id, json!({}), Some(log));
         job
+    }
+
+    /// Its pipeline's status follows, as in `Gitlab::Ci::Status::Composite`.
+    pub(super) fn change_job(&mut self, id: u64, fields: Value, log: Option<&str>) {
+        let job = self.jobs.iter_mut().find(|job| job["id"] == id).expect("the job");
+        *job = merged(job.take(), fields);
+        let pipeline = number(&job["pipeline_id"]);
+        if let Some(log) = log {
+            let trace = format!(
+                "section_start:1767225600:step_script\r\x1b[0K{log}\nsection_end:1767225601:step_script\r\x1b[0K"
+            );
+            self.logs.insert(id.to_string(), trace);
+        }
+        let has = |status: &&str| {
+            let is_excusable = matches!(*status, "manual" | "failed" | "canceled");
+            self.jobs_of(pipeline)
+                .any(|job| job["status"] == *status && !(is_excusable && job["allow_failure"] == true))
+        };
+        let status = ["running", "pending", "manual", "created", "failed", "canceled"].into_iter().find(has);
+        self.all.entry(pipeline).and_modify(|fields| fields["status"] = json!(status.unwrap_or("success")));
+    }
+
+    pub(super) fn job(&self, pipeline: u64, name: &str) -> Option<&Value> {
+        self.jobs_of(pipeline).find(|job| job["name"] == name)
+    }
+
+    pub(super) fn is_running(&self, id: u64) -> bool {
+        self.jobs.iter().any(|job| job["id"] == id && job["status"] == "running")
+    }
+
+    pub(super) fn blocking_manual_jobs(&self) -> Vec<u64> {
+        let all = self.jobs.iter().filter(|job| job["status"] == "manual" && job["allow_failure"] == false);
+        all.map(|job| number(&job["id"])).collect()
+    }
+
+    /// The commit is new, so the status gets a pipeline of its own.
+    pub(super) fn add_report(&mut self, sha: &str, branch: &str, app: &App) {
+        let pipeline = self.add(json!({"sha": sha, "ref": branch, "source": "external"}));
+        let status = json!({
+            "name": app.name, "status": if app.passes { "success" } else { "failed" }, "stage": "external",
+            "description": app.summary, "target_url": "https://app.example.invalid/", "web_url": null,
+        });
+        self.add_job(pipeline, status, "");
     }
 
     /// Without `strategy: depend`, its bridge has succeeded whatever becomes of the child. `bridge` has at least a `name`.
@@ -176,7 +211,11 @@ impl Pipelines {
             (["bridges"], false) | (["trigger_jobs"], true) => Ok(bridges.into()),
             (["retry"], _) => {
                 for job in jobs.iter().filter(|job| matches!(text(&job["status"]), "failed" | "canceled")) {
-                    self.add_job(id, json!({"name": job["name"], "status": "pending"}), "");
+                    let again = json!({"name": job["name"], "stage": job["stage"], "allow_failure": job["allow_failure"], "status": "pending"});
+                    self.add_job(id, again, "");
+                }
+                for job in jobs.iter().filter(|job| job["status"] == "skipped") {
+                    self.change_job(number(&job["id"]), json!({"status": "created"}), None);
                 }
                 Ok(fields)
             }

@@ -35,6 +35,8 @@ pub struct Project {
     /// name a thread by its number alone.
     pub repeats_numbers: bool,
     pub pipelines: Pipelines,
+    #[serde(skip)]
+    pub(super) engine: Option<super::engine::Engine>,
     site: String,
     /// The present one first.
     pub(super) paths: Vec<String>,
@@ -67,7 +69,7 @@ impl Project {
         let fields = json!({
             "id": id, "default_branch": "main", "visibility": "private", "archived": false, "ci_config_path": "",
             "issues_access_level": "enabled", "merge_requests_access_level": "enabled", "builds_access_level": "enabled",
-            "issues_enabled": true, "merge_requests_enabled": true, "merge_method": "merge",
+            "issues_enabled": true, "merge_requests_enabled": true, "merge_method": "merge", "squash_option": "default_off",
             "only_allow_merge_if_pipeline_succeeds": false, "remove_source_branch_after_merge": true,
             "enforce_auth_checks_on_uploads": true,
         });
@@ -213,8 +215,8 @@ impl Project {
             ["merge_requests", iid, "pipelines"] if call.method() == "POST" => {
                 self.require(call.user, super::DEVELOPER)?;
                 let iid = iid.parse::<u64>().unwrap_or_default();
-                let request = self.merge_requests.get(&iid).ok_or_else(|| not_found("Merge request"))?;
-                self.pipelines.start(text(&request.fields["sha"]), iid);
+                self.merge_requests.get(&iid).ok_or_else(|| not_found("Merge request"))?;
+                self.run_pipeline(iid);
                 Ok(self.pipelines.list(|_| true)[0].take())
             }
             [kind @ ("issues" | "merge_requests"), ref rest @ ..] => self.answer_threads(call, kind, rest),
@@ -224,6 +226,11 @@ impl Project {
                 self.commit(sha)?;
                 let branches = self.git.run(&["branch", "--format=%(refname:short)", "--contains", sha]);
                 self.pipelines.set_status(call, sha, branches.lines().next())
+            }
+            ["ci", "lint"]
+                if let Some(lint) = self.lint(call.params["content_ref"].as_str().unwrap_or("main")) =>
+            {
+                Ok(lint)
             }
             _ => self.require_feature("builds").and_then(|()| self.pipelines.answer(call, path)),
         }

@@ -78,7 +78,8 @@ async fn inert_text_renders_as_text_notifies_nobody_and_closes_nothing() {
 #[test]
 fn the_check_of_a_scratch_repository_finds_no_difference() {
     let Setup { forge, repo, .. } = &Setup::new(Kind::Gitea);
-    assert_eq!(stratavore_test_forge::conformance::check(&repo.git_url(), &forge.token()), 0);
+    let report = stratavore_test_forge::conformance::Target::new(&repo.git_url(), &forge.token()).check();
+    assert_eq!(report.differences, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

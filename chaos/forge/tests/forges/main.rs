@@ -37,13 +37,16 @@ macro_rules! assert_fails {
 }
 
 mod addresses;
+mod conformance;
 mod fake;
 mod faults;
 mod gitea;
 mod github;
 mod gitlab;
 mod issues;
+mod merging;
 mod pulls;
+mod reactions;
 mod recorded;
 mod text;
 
