@@ -1,10 +1,12 @@
 //! Composes the command lines of bubblewrap (rule X1 in docs/internals/protocol.md).
 
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use super::etc::{self, ETC};
 use super::project_dir::ProjectDir;
 use super::sandbox::{
     AGENT_HOME, BubblewrapSettings, HISTORY, HOME, OWN_PROGRAM, REAL_HOME, WORKSPACE, history_dir, workspace,
@@ -17,7 +19,11 @@ pub(super) const PROGRAM: &str = "bwrap";
 pub(super) const NEW_NETWORK: &str = "--unshare-net";
 /// The user inside a user namespace. Some programs refuse to run as root.
 const MAPPED_UID: u32 = 1000;
-const SYSTEM_DIRS: [&str; 12] = [
+/// The first release with `--perms`.
+pub(super) const VERSION_MIN: [u32; 2] = [0, 5];
+/// The name of the directory for [`BubblewrapSettings::etc_copies`] in the data directory.
+pub(super) const ETC_COPIES: &str = "etc";
+const SYSTEM_DIRS: [&str; 11] = [
     "/usr",
     "/bin",
     "/sbin",
@@ -25,7 +31,6 @@ const SYSTEM_DIRS: [&str; 12] = [
     "/lib32",
     "/lib64",
     "/libx32",
-    "/etc",
     "/opt",
     "/nix/store",
     "/var/lib/dpkg",
@@ -71,7 +76,12 @@ impl BubblewrapSettings {
     }
 
     fn shown_dirs(&self) -> impl Iterator<Item = &Path> {
-        SYSTEM_DIRS.iter().map(Path::new).chain(self.listed.iter().map(PathBuf::as_path))
+        SYSTEM_DIRS.iter().map(Path::new).chain(self.listed_dirs())
+    }
+
+    /// Listing all of `/etc` changes nothing, since a sandbox needs its own.
+    pub(super) fn listed_dirs(&self) -> impl Iterator<Item = &Path> {
+        self.listed.iter().map(PathBuf::as_path).filter(|dir| *dir != Path::new(ETC))
     }
 
     /// The highest shown directory above `dir` that the sandbox's user cannot enter. It would keep that user from the session's own files.
@@ -85,15 +95,44 @@ impl BubblewrapSettings {
 
     /// Whether a path of the host exists inside too.
     pub(super) fn shows(&self, path: &Path) -> bool {
-        self.shown_dirs().any(|dir| path.starts_with(dir)) && !self.covered().any(|dir| path.starts_with(dir))
+        if self.shown_dirs().any(|dir| path.starts_with(dir)) {
+            return !self.covered().any(|dir| path.starts_with(dir));
+        }
+        let is_hidden = self.hidden.iter().any(|dir| dir.starts_with(ETC) && path.starts_with(dir));
+        path.starts_with(ETC) && !is_hidden && etc::includes(path)
     }
 
     fn covered(&self) -> impl Iterator<Item = &PathBuf> {
         self.hidden.iter().filter(|hidden| self.shown_dirs().any(|dir| hidden.starts_with(dir)))
     }
 
-    pub(super) fn command(&self, mounts: &[Mount]) -> Command {
-        self.command_showing(&SYSTEM_DIRS, mounts)
+    /// The sandbox gets its own `/etc`, unless `mounts` has one. This blocks.
+    pub(super) fn command(&self, mounts: &[Mount]) -> io::Result<Command> {
+        let mut mounts = mounts.to_vec();
+        if mounts.iter().all(|mount| mount.to != Path::new(ETC)) {
+            let copy = self.refresh_etc(&mounts);
+            let copy = copy.map_err(|error| io::Error::other(format!("cannot copy {ETC}: {error}")))?;
+            mounts.push(Mount::read_only(copy, ETC));
+        }
+        Ok(self.command_showing(&SYSTEM_DIRS, &mounts))
+    }
+
+    fn refresh_etc(&self, mounts: &[Mount]) -> io::Result<PathBuf> {
+        let below_etc = |path: &Path| path.strip_prefix(ETC).ok().map(Path::to_owned);
+        let hidden = self.hidden.iter().filter_map(|path| below_etc(path)).collect();
+        let mut differences = etc::Differences { hidden, ..Default::default() };
+        let given = mounts.iter().map(|mount| (mount.from.as_path(), mount.to.as_path()));
+        for (from, to) in self.listed_dirs().map(|dir| (dir, dir)).chain(given) {
+            let Some(path) = below_etc(to).filter(|path| !etc::is_own_file(path)) else { continue };
+            if from.is_dir() {
+                differences.mounted_dirs.push(path);
+            } else if from.exists() {
+                differences.mounted_files.push(path);
+            }
+        }
+        // A plan that lacks the place has the data directory as its first hidden path.
+        let copies = self.etc_copies.clone().or_else(|| Some(self.hidden.first()?.join(ETC_COPIES)));
+        etc::refresh(Path::new(ETC), &copies.ok_or(io::ErrorKind::NotFound)?, &differences)
     }
 
     /// bubblewrap with new namespaces, these paths of the `system` and `mounts`. Without `--die-with-parent`: the signal that asks a
@@ -119,11 +158,11 @@ impl BubblewrapSettings {
         for dir in ["/dev/shm", "/tmp", "/var/tmp"] {
             command.args(["--perms", "1777", "--tmpfs", dir]);
         }
-        // A listed directory can lie below `/tmp`, so it is mounted after that.
-        let (system, listed) = (system.iter().map(Path::new), self.listed.iter().map(PathBuf::as_path));
-        let (tmp, others): (Vec<_>, Vec<_>) = mounts
+        // A listed directory can lie below `/tmp` or `/etc`, so it is mounted after those.
+        let (system, listed) = (system.iter().map(Path::new), self.listed_dirs());
+        let (first, others): (Vec<_>, Vec<_>) = mounts
             .iter()
-            .partition(|mount| ["/tmp", "/var/tmp"].map(Path::new).contains(&mount.to.as_path()));
+            .partition(|mount| ["/tmp", "/var/tmp", ETC].map(Path::new).contains(&mount.to.as_path()));
         for dir in system {
             match dir.read_link() {
                 Ok(target) if dir.parent() == Some(Path::new("/")) && target.starts_with("usr") => {
@@ -132,7 +171,7 @@ impl BubblewrapSettings {
                 _ => bind(&mut command, "--ro-bind-try", dir, dir),
             };
         }
-        tmp.into_iter().for_each(|mount| add_mount(&mut command, mount));
+        first.into_iter().for_each(|mount| add_mount(&mut command, mount));
         for dir in listed {
             bind(&mut command, "--ro-bind-try", dir, dir);
         }
@@ -154,8 +193,8 @@ impl BubblewrapSettings {
         layers: &[Layer],
         links: &[(PathBuf, PathBuf)],
         arguments: &[&str],
-    ) -> Command {
-        let mut command = self.command(mounts);
+    ) -> io::Result<Command> {
+        let mut command = self.command(mounts)?;
         command.args(["--dir", "/home", "--symlink", REAL_HOME, HOME]);
         for (link, target) in links {
             command.arg("--dir").arg(link.parent().unwrap_or(link)).arg("--symlink").args([target, link]);
@@ -164,12 +203,12 @@ impl BubblewrapSettings {
             command.arg("--overlay-src").arg(lower).arg("--overlay").args([upper, work, to]);
         }
         command.args(["--proc", "/proc", "--remount-ro", "/", "--as-pid-1", OWN_PROGRAM]).args(arguments);
-        command
+        Ok(command)
     }
 
     /// A worker for the directory `files`, which has the same path inside. No link, hook or setting in it leads to anything that
     /// the session's own sandbox lacks (rule X6).
-    pub(crate) fn worker_command(&self, files: &Path, project: &str) -> Command {
+    pub(crate) fn worker_command(&self, files: &Path, project: &str) -> io::Result<Command> {
         let history = history_dir(files);
         let mut mounts = Vec::from_iter(self.project_dir.iter().flat_map(ProjectDir::worker_mounts));
         mounts.extend([
@@ -177,7 +216,7 @@ impl BubblewrapSettings {
             Mount::writable(files, files),
             Mount::read_only(&history, &history),
         ]);
-        let mut command = self.command(&mounts);
+        let mut command = self.command(&mounts)?;
         let mut tree = files.join("tree");
         if let Some(dir) = &self.project_dir {
             command.env("GIT_CONFIG_GLOBAL", ProjectDir::git_config());
@@ -195,15 +234,21 @@ impl BubblewrapSettings {
         command.arg("--symlink").arg(files.join("agent")).arg(AGENT_HOME);
         command.arg("--symlink").arg(history).arg(HISTORY);
         command.args([OWN_PROGRAM, WORKER]).args(self.uid.map(|uid| uid.to_string()));
-        command
+        Ok(command)
     }
+}
+
+/// The numbers of bubblewrap's version, if it tells them.
+pub(super) fn version() -> Option<Vec<u32>> {
+    let output = Command::new(PROGRAM).env("PATH", search_path()).arg("--version").output().ok()?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let numbers = Vec::from_iter(text.trim().split([' ', '.']).filter_map(|number| number.parse().ok()));
+    (!numbers.is_empty()).then_some(numbers)
 }
 
 /// Overlays came with 0.11, but only 0.12 is safe from a link that a sandbox puts in the way of a mount point.
 pub(super) fn mounts_layers() -> bool {
-    let output = Command::new(PROGRAM).env("PATH", search_path()).arg("--version").output();
-    let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    text.trim().split([' ', '.']).filter_map(|number| number.parse::<u32>().ok()).ge([0, 12])
+    version().is_some_and(|numbers| numbers.into_iter().ge([0, 12]))
 }
 
 pub(super) fn add_mount(command: &mut Command, mount: &Mount) {
@@ -229,6 +274,7 @@ mod tests {
             ..BubblewrapSettings::default()
         };
         let shows = |path: &str| bubblewrap.shows(Path::new(path));
+        assert!(shows("/etc/os-release") && !shows("/etc/shadow"));
         assert!(shows("/usr/bin/git") && shows("/opt/tool") && shows("/home/ci/.rustup/settings.toml"));
         assert!(
             !shows("/home/ci/.ssh")

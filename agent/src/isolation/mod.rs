@@ -23,6 +23,7 @@ pub(crate) mod devcontainer;
 pub mod docker;
 pub(crate) mod environment;
 mod error;
+mod etc;
 pub(crate) mod exec_socket;
 pub(crate) mod fresh;
 mod host_login;

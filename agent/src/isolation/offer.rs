@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use tracing::info;
 
-use super::bubblewrap::Mount;
+use super::bubblewrap::{ETC_COPIES, Mount, VERSION_MIN};
 use super::docker::Docker;
+use super::etc::ETC;
 use super::redirection::Redirection;
 use super::runtime::Runtime;
 use super::sandbox::{BubblewrapSettings, OWN_PROGRAM};
@@ -18,7 +19,7 @@ use crate::config::AgentSection;
 use crate::egress::Clients;
 
 /// The cluster refuses a host with a much longer feature.
-const HIDDEN_BYTES_MAX: usize = 500;
+const TEXT_BYTES_MAX: usize = 500;
 
 /// What this host offers.
 #[derive(Debug, Clone)]
@@ -29,8 +30,17 @@ pub(crate) struct Offer {
     pub(crate) redirection: Result<Redirection, &'static str>,
     pub(crate) docker: Result<Docker, &'static str>,
     has_overlays: bool,
+    /// What bubblewrap has said, if it has failed.
+    bubblewrap_error: String,
     /// See [`Toolchains::hidden`].
     hidden_path: Vec<String>,
+}
+
+/// Why the trial of a sandbox has failed.
+#[derive(Debug)]
+struct Refusal {
+    cause: &'static str,
+    message: String,
 }
 
 impl Offer {
@@ -52,13 +62,20 @@ impl Offer {
                 .and_then(|_| super::docker::find_compose()),
             shows_toolchains: config.sandbox_toolchains,
             project_dir: None,
+            etc_copies: Some(data_dir.canonicalize().unwrap_or_else(|_| data_dir.into()).join(ETC_COPIES)),
             hidden: private
                 .into_iter()
                 .chain(std::env::home_dir())
                 .filter_map(|dir| dir.canonicalize().ok())
                 .collect(),
         };
-        let socket = try_out(&bubblewrap);
+        let (socket, bubblewrap_error) = match try_out(&bubblewrap) {
+            Ok(socket) => (Ok(socket), String::new()),
+            Err(Refusal { cause, message }) => {
+                info!(cause, error = message.as_str(), "this host offers no sandboxes");
+                (Err(cause), message)
+            }
+        };
         let redirection = socket.as_ref().map_err(|cause| *cause).and_then(try_redirection);
         let bubblewrap = socket.map(|_| bubblewrap);
         let toolchains =
@@ -76,6 +93,7 @@ impl Offer {
         Self {
             docker,
             has_overlays: bubblewrap.is_ok() && super::bubblewrap::mounts_layers(),
+            bubblewrap_error,
             hidden_path,
             redirection,
             bubblewrap,
@@ -111,15 +129,12 @@ impl Offer {
         };
         let redirection = self.redirection.as_ref().err().filter(|_| self.bubblewrap.is_ok());
         let redirection = redirection.map(|cause| format!("no-redirection:{cause}"));
-        let dirs = self.hidden_path.join(":").replace(char::is_control, "?");
-        let (named, rest) = dirs.split_at(dirs.floor_char_boundary(HIDDEN_BYTES_MAX));
-        let hidden = (!dirs.is_empty())
-            .then(|| format!("sandbox-hides:{named}{}", if rest.is_empty() { "" } else { "…" }));
         [sandbox]
             .into_iter()
             .chain(container)
             .chain(redirection)
-            .chain(hidden)
+            .chain(text_feature("sandbox-error", &self.bubblewrap_error))
+            .chain(text_feature("sandbox-hides", &self.hidden_path.join(":")))
             .chain(self.docker_features())
             .collect()
     }
@@ -146,31 +161,46 @@ fn try_redirection(socket: &OwnedFd) -> Result<Redirection, &'static str> {
     })
 }
 
+/// `None` for an empty text.
+fn text_feature(name: &str, text: &str) -> Option<String> {
+    let text = text.replace(char::is_control, "?");
+    let (kept, rest) = text.split_at(text.floor_char_boundary(TEXT_BYTES_MAX));
+    (!text.is_empty()).then(|| format!("{name}:{kept}{}", if rest.is_empty() { "" } else { "…" }))
+}
+
 /// Returns a socket of the sandbox, which keeps its network namespace alive.
-fn try_out(bubblewrap: &BubblewrapSettings) -> Result<OwnedFd, &'static str> {
-    let (channel, inner_end) = UnixStream::pair().map_err(|_| "other")?;
-    channel.set_nonblocking(true).map_err(|_| "other")?;
+fn try_out(bubblewrap: &BubblewrapSettings) -> Result<OwnedFd, Refusal> {
+    if let Some(found) = super::bubblewrap::version().filter(|found| found[..] < VERSION_MIN[..]) {
+        let found = Vec::from_iter(found.iter().map(u32::to_string)).join(".");
+        return Err(Refusal { cause: "version", message: format!("bubblewrap {found}") });
+    }
+    let other = |error: std::io::Error| Refusal { cause: "other", message: error.to_string() };
+    let (channel, inner_end) = UnixStream::pair().map_err(other)?;
+    channel.set_nonblocking(true).map_err(other)?;
     let uid = bubblewrap.uid.map(|uid| uid.to_string()).unwrap_or_default();
-    let mut command = bubblewrap.sandbox_command(
-        &[Mount::read_only(own_executable(), OWN_PROGRAM)],
-        &[],
-        &[],
-        &[INIT, init::PROBE, &uid],
-    );
+    // Only this program runs inside, so a host that never starts a sandbox needs no copy of `/etc`.
+    let mounts = [Mount::read_only(own_executable(), OWN_PROGRAM), Mount::read_only(ETC, ETC)];
+    let mut command =
+        bubblewrap.sandbox_command(&mounts, &[], &[], &[INIT, init::PROBE, &uid]).map_err(other)?;
     let message = match command.stdin(OwnedFd::from(inner_end)).output() {
         Ok(output) if output.status.success() => {
-            return wire::receive::<()>(&channel)
-                .ok()
-                .and_then(|(_, mut sockets)| sockets.pop())
-                .ok_or("other");
+            let (_, mut sockets) = wire::receive::<()>(&channel).map_err(other)?;
+            return sockets
+                .pop()
+                .ok_or_else(|| other(std::io::Error::other("no socket came out of the sandbox")));
         }
-        Ok(output) => String::from_utf8_lossy(&output.stderr).into_owned(),
-        Err(error) if error.kind() == ErrorKind::NotFound => return Err("bubblewrap"),
+        Ok(output) if output.stderr.trim_ascii().is_empty() => {
+            format!("bwrap has ended with {}", output.status)
+        }
+        Ok(output) => Vec::from_iter(String::from_utf8_lossy(&output.stderr).split_whitespace()).join(" "),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return Err(Refusal { cause: "bubblewrap", message: String::new() });
+        }
         Err(error) => error.to_string(),
     };
-    info!(cause = message.trim(), "this host offers no sandboxes");
     let setting = std::fs::read_to_string("/proc/sys/kernel/apparmor_restrict_unprivileged_userns");
-    Err(classify(&message, setting.is_ok_and(|value| value.trim() == "1") && bubblewrap.uid.is_none()))
+    let does_apparmor_restrict = setting.is_ok_and(|value| value.trim() == "1") && bubblewrap.uid.is_none();
+    Err(Refusal { cause: classify(&message, does_apparmor_restrict), message })
 }
 
 fn classify(message: &str, does_apparmor_restrict: bool) -> &'static str {

@@ -16,8 +16,10 @@ use super::sandbox::{BubblewrapSettings, HISTORY, HOME, SHOWN, WORKSPACE, create
 
 /// Has the person's global settings of git. The session and its worker can both read it, and neither can write to it.
 const GIT_SETTINGS: &str = "git-settings";
-/// Where a system keeps root's secrets, and how deep they are searched.
-const SECRET_DIRS: [(&str, usize); 3] = [("/etc", 8), ("/usr/local/etc", 8), ("/opt", 3)];
+/// The shown directories that an administrator fills. The others belong to the distribution, and are too large to search at each start.
+const LOCAL_DIRS: [&str; 2] = ["/usr/local", "/opt"];
+/// bubblewrap takes 9,000 arguments, and a cover needs three.
+const COVERS_MAX: usize = 1000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProjectDir {
@@ -93,27 +95,44 @@ impl BubblewrapSettings {
             let owner = dir.path.metadata()?.uid();
             self.uid = Some(owner).filter(|owner| *owner != 0);
             if owner == 0 {
-                for (top, depth) in SECRET_DIRS {
-                    find_private(Path::new(top), depth, &mut self.hidden);
-                }
+                self.hide_private_files(&dir.path)?;
             }
         }
         self.project_dir = Some(dir);
         Ok(())
     }
+
+    /// Root can read its own files without any capability. The sandbox's `/etc` has none of them.
+    fn hide_private_files(&mut self, project: &Path) -> io::Result<()> {
+        let tops = Vec::from_iter(
+            LOCAL_DIRS.map(Path::new).into_iter().chain(self.listed_dirs()).map(Path::to_owned),
+        );
+        for top in tops {
+            find_private(&top, project, &mut self.hidden);
+            if self.hidden.len() > COVERS_MAX {
+                return Err(io::Error::other(format!(
+                    "root owns {}, so its sandbox would run as root, and {} has too many private files to hide; next: give the \
+                     directory another owner, or add --workspace worktree",
+                    project.display(),
+                    top.display()
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Adds what other users cannot read below `dir`.
-fn find_private(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) {
+/// Adds what other users cannot read below `dir`, except in `project`.
+fn find_private(dir: &Path, project: &Path, found: &mut Vec<PathBuf>) {
     for entry in dir.read_dir().into_iter().flatten().flatten() {
         let (path, Ok(metadata)) = (entry.path(), entry.metadata()) else { continue };
         let needed = if metadata.is_dir() { 0o001 } else { 0o004 };
-        if found.contains(&path) {
+        if path.starts_with(project) || found.contains(&path) || found.len() > COVERS_MAX {
             continue;
         } else if metadata.mode() & needed == 0 {
             found.push(path);
-        } else if metadata.is_dir() && depth > 1 {
-            find_private(&path, depth - 1, found);
+        } else if metadata.is_dir() {
+            find_private(&path, project, found);
         }
     }
 }
@@ -141,13 +160,14 @@ mod tests {
     #[test]
     fn what_only_its_owner_can_read_is_found() {
         let dir = tempfile::tempdir().unwrap();
-        let script = "umask 022; mkdir -p open closed; touch public open/key closed/key; ln -s open/key link
-            chmod 600 open/key; chmod 700 closed";
+        let script =
+            "umask 022; mkdir -p open/a/b/c closed web; touch public open/a/b/c/key closed/key web/key
+            ln -s open/a/b/c/key link; chmod 600 open/a/b/c/key web/key; chmod 700 closed";
         let mut shell = std::process::Command::new("sh");
         assert!(shell.args(["-ec", script]).current_dir(dir.path()).status().unwrap().success());
         let mut found = Vec::new();
-        find_private(dir.path(), 3, &mut found);
+        find_private(dir.path(), &dir.path().join("web"), &mut found);
         found.sort();
-        assert_eq!(found, ["closed", "open/key"].map(|name| dir.path().join(name)));
+        assert_eq!(found, ["closed", "open/a/b/c/key"].map(|name| dir.path().join(name)));
     }
 }

@@ -94,6 +94,8 @@ pub(crate) struct BubblewrapSettings {
     pub(crate) listed: Vec<PathBuf>,
     /// Hidden even if they lie below a directory that is shown.
     pub(crate) hidden: Vec<PathBuf>,
+    /// Where the host keeps the `/etc` of its sandboxes. Plans of release 0.6.0 lack it.
+    pub(crate) etc_copies: Option<PathBuf>,
     /// The host's setting `sandbox_toolchains`.
     pub(crate) shows_toolchains: bool,
     /// The program with which a worker reads the Compose files of a devcontainer.

@@ -233,6 +233,7 @@ impl<'a> Warden<'a> {
     ) -> Result<(Started, Steps), Error> {
         let mut provided = self.provide_environment(file, log)?;
         mounts.extend(provided.mount.take());
+        mounts.append(&mut provided.installations);
         if let Some(kept) = &mut kept {
             provided.image = log.time(Phase::Image, |log| kept.image_for(&provided.image, log));
         }
@@ -294,7 +295,7 @@ impl<'a> Warden<'a> {
         let mut started = match self.images() {
             None => {
                 let command =
-                    sandbox.bubblewrap.sandbox_command(mounts, layers, &self.toolchains.links, &arguments);
+                    sandbox.bubblewrap.sandbox_command(mounts, layers, &self.toolchains.links, &arguments)?;
                 self.start(engine.as_ref().map(|engine| engine.join(&command)).unwrap_or(command), None)?
             }
             Some(images) => {

@@ -91,7 +91,9 @@ impl Worker {
         let (stream, worker_end) = UnixStream::pair()?;
         let mut command = match confinement {
             Confinement::Account(account) => crate::isolation::worker_command(account),
-            Confinement::Sandbox { bubblewrap, files, project } => bubblewrap.worker_command(files, project),
+            Confinement::Sandbox { bubblewrap, files, project } => {
+                bubblewrap.worker_command(files, project)?
+            }
         };
         let process =
             command.stdin(OwnedFd::from(worker_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;

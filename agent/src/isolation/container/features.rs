@@ -122,7 +122,7 @@ fn run_command_line(fetcher: &Fetcher<'_>, dir: &Path, arguments: &[&str]) -> io
         Mount::read_only(warden.context.run.shown(), SHOWN),
         Mount::read_only(own_executable(), OWN_PROGRAM),
     ]);
-    let mut sandbox = settings.command(&shown);
+    let mut sandbox = settings.command(&shown)?;
     sandbox.args(["--new-session", "--as-pid-1", "--proc", "/proc", OWN_PROGRAM, INIT]);
     sandbox.arg(format!("{SHOWN}/{SOCKET}"));
 

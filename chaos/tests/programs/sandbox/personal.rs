@@ -135,3 +135,27 @@ fn x5_only_a_chat_without_another_login_borrows_the_hosts_and_renews_it() {
     farm.running("web", &words("--chat --name sealed --isolation sandbox"), &CLAUDE);
     assert_eq!(farm.beside("sealed", show), "");
 }
+
+#[test]
+fn x1_a_chat_in_a_directory_of_root_reads_none_of_the_administrators_private_files() {
+    if !rustix::process::geteuid().is_root() {
+        return stratavore_needs::not_tested("a host agent with root's rights needs root");
+    }
+    stratavore_needs::require_programs(&["bwrap"]);
+    let listed = tempfile::tempdir_in("/tmp").unwrap();
+    let dir = listed.path().display();
+    let mut farm = SessionFarm::start(Plan::default(), 0);
+    farm.environment.push(("STRATAVORE_AGENT__SANDBOX_PATHS".into(), listed.path().into()));
+    farm.add_host();
+    farm.repository();
+    farm.laptop(&format!(
+        "cp -a . {}; cd {dir}; umask 022; mkdir -p a/b/c/d closed; echo text | tee public a/b/c/d/key >closed/key
+         chmod 755 .; chmod 600 a/b/c/d/key; chmod 700 closed",
+        farm.disk(0).join("work").display()
+    ));
+    farm.project("web");
+    chat(&farm, "here", &[]);
+    let look = format!("echo edited >new; grep -rls text {dir} || true; find /etc ! -perm -o=r");
+    assert_eq!(farm.beside("here", &look), format!("{dir}/public\n"));
+    assert_eq!(on_host(&farm, "work/new"), "edited\n");
+}
