@@ -51,6 +51,16 @@ impl Podman {
         fs::write(self.dir.join("registries.conf"), String::from_iter(entries)).expect("write a file");
     }
 
+    /// Lets podman ask this server for the images of Docker Hub, in place of all other settings for registries.
+    ///
+    /// # Panics
+    /// When its settings cannot be written.
+    pub fn redirect_docker_hub(&self, server: &str) {
+        let entry =
+            format!("[[registry]]\nprefix = \"docker.io\"\nlocation = \"{server}\"\ninsecure = true\n");
+        fs::write(self.dir.join("registries.conf"), entry).expect("write a file");
+    }
+
     fn configure(&self, name: &str, store: &Path, shared: &str) -> Vec<(OsString, OsString)> {
         let store = store.display();
         let storage = format!(

@@ -5,11 +5,12 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::bubblewrap;
+use super::container::build_store::BuildStore;
 use super::container::features;
 use super::container::fetcher::Fetcher;
 use super::devcontainer::{Build, DevContainer};
 use super::environment::{proxy_variables, remove_given};
-use super::images::{Images, run_with_progress};
+use super::images::{BUILT, Images};
 use super::started::SOCKET;
 use super::{Error, INIT, SandboxContext, find_program, own_executable, refused_builds, say, workspace_dir};
 use crate::egress::rules::Rules;
@@ -64,9 +65,12 @@ pub(super) fn build(
         }
     };
     // A name of its own, because the same Dockerfile gives another image with another session's files.
-    let name = format!("localhost/stratavore/{}", context.session);
+    let name = format!("{BUILT}{}", context.session);
+    let store = (!images.runtime.is_docker).then(|| BuildStore::open(images, &context.project));
+    let store = store.transpose().map_err(Error::ImageBuild)?;
+    let store = store.as_ref();
     let base = match &file.build {
-        Some(build) => build_dockerfile(context, fetcher, build, &network, format!("{name}:base"))?,
+        Some(build) => build_dockerfile(context, fetcher, store, build, &network, format!("{name}:base"))?,
         None => fetcher.ensure(&file.image)?,
     };
     if file.features.is_empty() || lacks_features(file) {
@@ -74,13 +78,16 @@ pub(super) fn build(
     }
     say("installing the features of devcontainer.json");
     let builds = features::plan_builds(context, fetcher, file, &base, &name).map_err(Error::Features)?;
+    if let Some(store) = store.filter(|_| file.build.is_none()) {
+        store.copy_in(&base).map_err(Error::Features)?;
+    }
     let mut image = base;
     for features::Build { tag, arguments } in builds {
-        let mut command = fetcher.command(&["build", "--force-rm", "--tag", &tag]);
-        command.args(&network).args(arguments);
-        images.mark(&tag);
-        run_with_progress(command).map_err(Error::Features)?;
+        fetcher.build(store, &tag, &[network.clone(), arguments].concat()).map_err(Error::Features)?;
         image = tag;
+    }
+    if let Some(store) = store {
+        store.copy_out(&image).map_err(Error::Features)?;
     }
     Ok(image)
 }
@@ -101,6 +108,7 @@ fn newer_options(images: &Images, rules: &Rules) -> Vec<String> {
 fn build_dockerfile(
     context: &SandboxContext,
     fetcher: &Fetcher<'_>,
+    store: Option<&BuildStore<'_>>,
     build: &Build,
     network: &[String],
     name: String,
@@ -114,10 +122,13 @@ fn build_dockerfile(
         build.inline.as_ref().or_else(|| context.sandbox.pinned.container_files.get(&build.dockerfile));
     let text = text.map_or("", String::as_str);
     fs::write(&dockerfile, text)?;
-    fetcher.prepare_build(text, &build.options)?;
+    fetcher.prepare_build(text, &build.options, store)?;
     say(&format!("building the image of {}", build.dockerfile));
-    let mut command = fetcher.command(&["build", "--force-rm", "--tag", &name, "--file"]);
-    command.arg(dockerfile).args(&build.options).args(network).arg(build_dir);
-    fetcher.images.mark(&name);
-    run_with_progress(command).map(|()| name).map_err(Error::ImageBuild)
+    let mut arguments = [&build.options[..], network].concat();
+    arguments.extend([format!("--file={}", dockerfile.display()), build_dir.display().to_string()]);
+    fetcher.build(store, &name, &arguments).map_err(Error::ImageBuild)?;
+    if let Some(store) = store {
+        store.copy_out(&name).map_err(Error::ImageBuild)?;
+    }
+    Ok(name)
 }

@@ -36,6 +36,12 @@ pub enum Error {
     UntrustedRegistry { image: String },
     #[error("the repository's files name {server:.200}, whose address {address} is not public")]
     PrivateRegistry { server: String, address: std::net::IpAddr },
+    #[error("the image {0} was made or fetched for another session, and cannot be named")]
+    ImageOfOthers(String),
+    #[error(
+        "the host's copy of {image} serves only projects that can pull it, and this one cannot: {output}"
+    )]
+    ImageNotFetched { image: String, output: String },
     #[error("the image {0} does not exist")]
     ImageMissing(String),
     #[error("the image {image} cannot be pulled: {output}")]
@@ -100,6 +106,11 @@ impl Error {
                 format!("check its name, or let an operator add {} to `agent.trusted_registries` on the host", registry_of(image))
             }
             Self::PrivateRegistry { server, .. } => format!("let an operator add {server:.200} to `agent.trusted_registries` on the host"),
+            Self::ImageOfOthers(_) => "name the image that it was made from, or one in a registry".into(),
+            Self::ImageNotFetched { image, .. } => format!(
+                "to share it with all projects, let an operator add {} to `agent.trusted_registries` on the host, or tag it there as localhost/NAME",
+                registry_of(image)
+            ),
             Self::ImageMissing(_) => "check its name and tag".into(),
             Self::ImagePull { image, .. } => format!("check its name, and that the host reaches {}", registry_of(image)),
             Self::ImageBuild(_) => format!("correct the Dockerfile and launch again; {PRIVATE_SOURCES}; {REFUSED_HOSTS}"),

@@ -2,6 +2,9 @@
 //!
 //! Each image that was pulled or built for a session has a file in the data directory's `images/`, which holds the image's name and
 //! was last written when the image was used. Other images of the host are never removed.
+//!
+//! That the host has an image does not give it to a project (rule X6). `image-projects/ID/` has a file for each project that has
+//! fetched the image. Any other project has to fetch it too, unless it [is for everybody](is_for_everybody).
 
 use std::cmp::Reverse;
 use std::fs;
@@ -12,11 +15,43 @@ use std::time::Duration;
 
 use stratavore_journal::names;
 
-use super::Error;
+use super::container::build_store;
 use super::runtime::Runtime;
+use super::{Error, SandboxContext};
 
 /// How much of the end of the runtime's messages an error can quote.
 const LAST_LINES: usize = 3;
+/// Begins the name of an image that was made on this host.
+const LOCAL: &str = "localhost/";
+/// Begins the name of an image that was made from a session's files.
+pub(super) const BUILT: &str = "localhost/stratavore/";
+
+/// An image that the host has.
+struct Found {
+    id: String,
+    tags: Vec<String>,
+    digests: Vec<String>,
+}
+
+impl Found {
+    /// A runtime also finds an image by a part of its id or name, and by its digest under any name.
+    fn is_named(&self, name: &str) -> bool {
+        let (tagged, digest) =
+            name.split_once('@').map_or((name, None), |(tagged, digest)| (tagged, Some(digest)));
+        let (repository, tag) =
+            tagged.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((tagged, "latest"));
+        let (own, wanted) = match digest {
+            Some(digest) => (&self.digests, format!("{repository}@{digest}")),
+            None => (&self.tags, format!("{repository}:{tag}")),
+        };
+        own.iter().filter_map(|own| full_name(own)).any(|own| own == wanted)
+    }
+}
+
+/// Every project can fetch from a trusted registry, and an administrator shares an image by giving it a local name.
+fn is_for_everybody(name: &str, is_ours: bool, is_trusted: bool) -> bool {
+    if name.starts_with(LOCAL) { !is_ours && !name.starts_with(BUILT) } else { is_trusted }
+}
 
 #[derive(Debug, Clone)]
 pub(crate) struct Images {
@@ -46,42 +81,90 @@ impl Images {
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().into())
     }
 
-    /// Returns the full name of the image, which is pulled with this host's logins and network if the host lacks it.
-    pub(super) fn ensure(&self, typed: &str) -> Result<String, Error> {
-        let name = full_name(typed).ok_or_else(|| Error::ImageName(typed.into()))?;
-        self.find(typed)?.map_or_else(|| self.pull(name, |arguments| self.runtime.command(arguments)), Ok)
+    fn look_up(&self, name: &str) -> Option<Found> {
+        const FORMAT: &str = "--format=[{{json .ID}},{{json .RepoTags}},{{json .RepoDigests}}]";
+        let json = self.runtime.output(&["image", "inspect", FORMAT, name]).ok()?;
+        let (id, tags, digests): (String, Option<Vec<String>>, Option<Vec<String>>) =
+            serde_json::from_str(&json).ok()?;
+        Some(Found { id, tags: tags.unwrap_or_default(), digests: digests.unwrap_or_default() })
     }
 
-    /// The name under which this host has the image.
-    pub(super) fn find(&self, typed: &str) -> Result<Option<String>, Error> {
+    fn projects_dir(&self, id: &str) -> PathBuf {
+        self.data_dir.join("image-projects").join(id)
+    }
+
+    /// Returns the full name of the image. Unless [`Self::find`] has it, it is pulled with this host's logins and network.
+    pub(super) fn ensure(&self, typed: &str, context: &SandboxContext) -> Result<String, Error> {
         let name = full_name(typed).ok_or_else(|| Error::ImageName(typed.into()))?;
-        if self.marker(&name).exists() {
-            self.mark(&name);
+        match self.find(typed, context)? {
+            Some(name) => Ok(name),
+            None => self.pull(name, &context.project, |arguments| self.runtime.command(arguments)),
         }
-        if self.id_of(&name).is_some() {
-            return Ok(Some(name));
+    }
+
+    /// The name under which this host has the image, if the session's project may use it without fetching it.
+    pub(super) fn find(&self, typed: &str, context: &SandboxContext) -> Result<Option<String>, Error> {
+        let name = full_name(typed).ok_or_else(|| Error::ImageName(typed.into()))?;
+        // People leave out the registry of an image that was built on this host.
+        let local = (name != typed).then(|| format!("{LOCAL}{typed}"));
+        for name in std::iter::once(name).chain(local) {
+            let Some(found) = self.look_up(&name) else { continue };
+            let (is_ours, is_trusted) =
+                (self.marker(&name).exists(), context.sandbox.trusted_registries.includes(&name));
+            if self.projects_dir(&found.id).join(&context.project).exists()
+                || (found.is_named(&name) && is_for_everybody(&name, is_ours, is_trusted))
+            {
+                if is_ours {
+                    self.mark(&name);
+                }
+                return Ok(Some(name));
+            }
         }
-        // An image that was built on this host has no registry.
-        Ok((name != typed && self.id_of(typed).is_some()).then(|| typed.into()))
+        Ok(None)
     }
 
     /// `name` is a full one. `runtime` makes the command with these arguments.
     pub(super) fn pull(
         &self,
         name: String,
+        project: &str,
         runtime: impl FnOnce(&[&str]) -> Command,
     ) -> Result<String, Error> {
-        super::say(&format!("pulling {name}"));
-        self.mark(&name);
-        let source = if self.runtime.is_docker { name.clone() } else { format!("docker://{name}") };
-        match run_with_progress(runtime(&["pull", &source])) {
-            Ok(()) => Ok(name),
-            Err(error) => Err(self.explain_failed_pull(name, error.to_string())),
+        let earlier = self.id_of(&name);
+        // For a local name, podman would answer with the host's copy.
+        if name.starts_with(BUILT) || (name.starts_with(LOCAL) && earlier.is_some()) {
+            return Err(Error::ImageOfOthers(name));
         }
+        super::say(&format!("pulling {name}"));
+        let is_ours = earlier.is_none() || self.marker(&name).exists();
+        if earlier.is_none() {
+            self.mark(&name);
+        }
+        let source = if self.runtime.is_docker { name.clone() } else { format!("docker://{name}") };
+        if let Err(error) = run_with_progress(runtime(&["pull", &source])) {
+            if earlier.is_some() {
+                return Err(Error::ImageNotFetched { image: name, output: error.to_string() });
+            }
+            fs::remove_file(self.marker(&name)).ok();
+            return Err(self.explain_failed_pull(name, error.to_string()));
+        }
+        let found = self.look_up(&name).ok_or_else(|| Error::ImageMissing(name.clone()))?;
+        let dir = self.projects_dir(&found.id);
+        fs::create_dir_all(&dir).and_then(|()| fs::write(dir.join(project), ""))?;
+        if is_ours {
+            self.mark(&name);
+            // The registry had a newer version, so only its id is left to remove the earlier one by.
+            if let Some(old) = earlier.and_then(|id| self.look_up(&id))
+                && old.id != found.id
+                && old.tags.is_empty()
+            {
+                self.mark(&old.id);
+            }
+        }
+        Ok(name)
     }
 
     fn explain_failed_pull(&self, image: String, output: String) -> Error {
-        fs::remove_file(self.marker(&image)).ok();
         let mentions = |words: &[&str]| words.iter().any(|word| output.to_lowercase().contains(word));
         if mentions(&["unauthorized", "authentication required", "denied", "no basic auth"]) {
             Error::ImageLogin { image, runtime: self.runtime.name() }
@@ -98,6 +181,7 @@ impl Images {
         // An image goes only after those that were built on it.
         names.sort_by_key(|name| (!name.starts_with("localhost/"), name.ends_with(":base")));
         names.iter().for_each(|name| drop(self.runtime.output(&["rmi", name])));
+        build_store::clean_up(self, |_| false, Duration::ZERO);
     }
 
     /// Removes what killed runners have left, and the images beyond the bounds. The runtime refuses those in use. This blocks.
@@ -111,11 +195,16 @@ impl Images {
         });
         for marker in choose_unused(aged.collect(), kept_max, age_max) {
             let Ok(name) = fs::read_to_string(&marker) else { continue };
+            let id = self.id_of(&name);
             self.runtime.command(&["rmi", &name]).output().ok();
             if self.id_of(&name).is_none() {
                 fs::remove_file(marker).ok();
+                if let Some(id) = id.filter(|id| self.id_of(id).is_none()) {
+                    fs::remove_dir_all(self.projects_dir(&id)).ok();
+                }
             }
         }
+        build_store::clean_up(self, |name| self.marker(name).exists(), GRACE);
     }
 }
 
@@ -198,6 +287,38 @@ mod tests {
         );
         for typed in ["", "--privileged", "oci-archive:/etc/x", "dir:5000/x", "docker://a", "a b", "/a"] {
             assert_eq!(full_name(typed), None, "{typed}");
+        }
+    }
+
+    #[test]
+    fn x6_only_trusted_registries_and_an_administrators_local_names_serve_every_project() {
+        for (name, is_ours, is_trusted, is_shared) in [
+            ("localhost/tools:1", false, false, true),
+            ("localhost/tools:1", true, true, false),
+            ("localhost/stratavore/environment:1", false, true, false),
+            ("localhost:5000/tools:1", false, false, false),
+            ("corp.test/tools:1", false, false, false),
+            ("corp.test/tools:1", true, true, true),
+        ] {
+            assert_eq!(is_for_everybody(name, is_ours, is_trusted), is_shared, "{name} {is_ours}");
+        }
+    }
+
+    #[test]
+    fn x6_an_image_is_not_shared_under_a_name_that_it_lacks() {
+        let found = Found {
+            id: "ab".into(),
+            tags: vec!["node:22".into(), "corp.test:5000/a:latest".into()],
+            digests: vec!["corp.test:5000/a@sha256:cd".into()],
+        };
+        for (name, is_named) in [
+            ("docker.io/library/node:22", true),
+            ("corp.test:5000/a", true),
+            ("corp.test:5000/a:1@sha256:cd", true),
+            ("docker.io/library/node", false),
+            ("localhost/a@sha256:cd", false),
+        ] {
+            assert_eq!(found.is_named(name), is_named, "{name}");
         }
     }
 

@@ -1,5 +1,5 @@
 //! Remembers when the build of an image was refused a host. `RUN curl URL | sh` then succeeds without installing anything, and podman
-//! caches that step for all projects. So a build that may reach the host uses no step from before the refusal.
+//! caches that step for later builds. So a build that may reach the host uses no step from before the refusal.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -5,15 +5,17 @@
 //! public address, and no step of a build can reach it. Docker's daemon fetches by itself, so with Docker only the names are checked.
 
 use std::fs;
+use std::io;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
+use super::build_store::BuildStore;
 use super::registries::{server_of, sources_in};
 use crate::egress::rules::Rules;
 use crate::egress::{self, Egress, git, refused_address};
 use crate::isolation::environment::{proxy_variables, remove_given};
-use crate::isolation::images::{Images, full_name};
+use crate::isolation::images::{BUILT, Images, full_name, run_with_progress};
 use crate::isolation::sandbox::{RunDir, create_dir_with_mode};
 use crate::isolation::warden::Warden;
 use crate::isolation::{Error, SandboxContext, build};
@@ -78,25 +80,49 @@ impl Fetcher<'_> {
         self.warden.context.run.0.join("config.json")
     }
 
+    /// Builds the image `tag`. Only podman has a `store`.
+    pub(in crate::isolation) fn build(
+        &self,
+        store: Option<&BuildStore<'_>>,
+        tag: &str,
+        arguments: &[String],
+    ) -> io::Result<()> {
+        self.images.mark(tag);
+        let Some(store) = store else {
+            let mut command = self.command(&["build", "--force-rm", "--tag", tag]);
+            command.args(arguments);
+            return run_with_progress(command);
+        };
+        // To tag a cached result itself, the build would have to read a store by its path, which its policy forbids.
+        let (mut command, id_file) = (self.launcher(), self.warden.context.run.0.join("image-id"));
+        store.append_build(&mut command);
+        command.args(["--force-rm", "--iidfile"]).arg(&id_file).args(arguments);
+        run_with_progress(command)?;
+        store.tag(fs::read_to_string(id_file)?.trim().trim_start_matches("sha256:"), tag)
+    }
+
     /// The runtime, for a subcommand that fetches.
-    pub(in crate::isolation) fn command(&self, arguments: &[&str]) -> Command {
+    fn command(&self, arguments: &[&str]) -> Command {
+        let (runtime, mut command) = (&self.images.runtime, self.launcher());
+        command.arg(&runtime.program).args(runtime.global_options()).args(arguments);
+        command
+    }
+
+    /// Runs its arguments with the fetcher's network and logins.
+    fn launcher(&self) -> Command {
         let (runtime, dir) = (&self.images.runtime, &self.warden.context.run.0);
         let mut command = match self.holder {
-            None => runtime.command(arguments),
-            Some(pid) => {
-                let mut command = match runtime.is_rootless() {
-                    true => runtime.command(&["unshare", "nsenter"]),
-                    false => Command::new("nsenter"),
-                };
-                remove_given(&mut command);
-                command.arg(format!("--net=/proc/{pid}/ns/net"));
-                command.args(["unshare", "--mount", "--propagation=slave"]);
-                command.args(["sh", "-c", COVER_LOGINS]).arg(dir.join("no-logins.json"));
-                command.arg(&runtime.program).args(runtime.global_options()).args(arguments);
-                command.envs(proxy_variables());
-                command
-            }
+            None => Command::new("env"),
+            Some(_) if runtime.is_rootless() => runtime.command(&["unshare", "nsenter"]),
+            Some(_) => Command::new("nsenter"),
         };
+        remove_given(&mut command);
+        if let Some(pid) = self.holder {
+            command.arg(format!("--net=/proc/{pid}/ns/net"));
+            command.args(["unshare", "--mount", "--propagation=slave"]);
+            command.args(["sh", "-c", COVER_LOGINS]).arg(dir.join("no-logins.json"));
+            command.envs(proxy_variables());
+        }
         command.env("DOCKER_CONFIG", dir).env("REGISTRY_AUTH_FILE", self.logins());
         command
     }
@@ -118,21 +144,27 @@ impl Fetcher<'_> {
     /// Like [`Images::ensure`].
     pub(in crate::isolation) fn ensure(&self, typed: &str) -> Result<String, Error> {
         let name = full_name(typed).ok_or_else(|| Error::ImageName(typed.into()))?;
-        if self.is_trusted(&name) || self.images.find(typed)?.is_some() {
-            return self.images.ensure(typed);
+        let context = self.warden.context;
+        if self.is_trusted(&name) || self.images.find(typed, context)?.is_some() {
+            return self.images.ensure(typed, context);
+        } else if name.starts_with(BUILT) {
+            return Err(Error::ImageOfOthers(name));
         }
         self.check_address(&name)?;
-        self.images.pull(name, |arguments| self.command(arguments)).map_err(|error| match error {
+        let pulled = self.images.pull(name, &context.project, |arguments| self.command(arguments));
+        pulled.map_err(|error| match error {
             Error::ImageLogin { image, .. } => Error::UntrustedRegistry { image },
             other => other,
         })
     }
 
-    /// Pulls a Dockerfile's images from trusted registries as the host itself, and checks the addresses of its other sources.
+    /// Pulls a Dockerfile's images from trusted registries as the host itself, and checks the addresses of its other sources. The
+    /// images that the project may use are copied into `store`.
     pub(in crate::isolation) fn prepare_build(
         &self,
         dockerfile: &str,
         options: &[String],
+        store: Option<&BuildStore<'_>>,
     ) -> Result<(), Error> {
         for source in sources_in(dockerfile, options) {
             if source.contains("://") {
@@ -140,10 +172,17 @@ impl Fetcher<'_> {
                     self.check_address(&source)?;
                 }
             } else if let Some(name) = full_name(&source) {
-                if self.is_trusted(&name) {
-                    self.images.ensure(&source)?;
-                } else if self.images.find(&source)?.is_none() {
-                    self.check_address(&name)?;
+                // Docker would take the host's copy, whoever has fetched it.
+                let is_in_reach = || store.is_none() && self.images.id_of(&source).is_some();
+                let found = if self.is_trusted(&name) || name.starts_with(BUILT) || is_in_reach() {
+                    Some(self.ensure(&source)?)
+                } else {
+                    self.images.find(&source, self.warden.context)?
+                };
+                match (found, store) {
+                    (Some(name), Some(store)) => store.copy_in(&name).map_err(Error::ImageBuild)?,
+                    (Some(_), None) => {}
+                    (None, _) => self.check_address(&name)?,
                 }
             }
         }

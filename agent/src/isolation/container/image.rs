@@ -65,7 +65,7 @@ impl Warden<'_> {
             ));
         }
         if build::lacks_features(file) {
-            log.warn("the features of devcontainer.json are left out, until `npm install -g @devcontainers/cli` is run on the host".into());
+            log.warn("the features of devcontainer.json are left out, because the host lacks @devcontainers/cli; `stratavore doctor` says how to install it".into());
         }
         if (file.wants_docker || file.sidecars.is_some()) && self.context.sandbox.docker.is_none() {
             let what = file.sidecars.as_ref().map_or("Docker", |_| "its other services");
@@ -85,9 +85,9 @@ impl Warden<'_> {
         let context = self.context;
         if !context.sandbox.image.is_empty() {
             // A person has named it.
-            return images.ensure(&file.image);
+            return images.ensure(&file.image, context);
         } else if !build::is_needed(file) {
-            return match images.find(&file.image)? {
+            return match images.find(&file.image, context)? {
                 Some(name) => Ok(name),
                 None => self.with_fetcher(images, |fetcher| fetcher.ensure(&file.image)),
             };

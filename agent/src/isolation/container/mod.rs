@@ -1,5 +1,6 @@
 //! What a container has beyond a sandbox: an image with its user, home and login environment, and changes that are kept.
 
+pub(super) mod build_store;
 pub(super) mod features;
 pub(super) mod fetcher;
 mod image;

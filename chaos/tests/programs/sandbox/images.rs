@@ -6,9 +6,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
+use serde_json::Value;
 use stratavore_chaos::eventually::{eventually, eventually_true};
 use stratavore_chaos::farm::text;
-use stratavore_chaos::ran::run;
+use stratavore_chaos::ran::{Ran, run};
 use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
 use stratavore_chaos::spawned::Spawned;
 
@@ -189,6 +190,110 @@ fn x6_a_repository_gets_neither_the_hosts_logins_nor_its_addresses_unless_the_re
         let has_login = (!seen.is_empty()).then(|| seen.contains("bWFkZTp1cA=="));
         assert_eq!((has_login, unlisted.lock().as_str()), (logins, ""), "{image}{dockerfile}: {seen}");
     }
+}
+
+/// Launches a script in the project `other`, and returns what it prints and what is said about its start.
+fn in_other_project(farm: &Farm, flags: &str, script: &str) -> Ran {
+    let flags = format!("--from . --no-tty --isolation container {flags}");
+    let id = text(&farm.launch("other", &words(flags.trim_end()), &["sh", "-c", script]), "id");
+    farm.ended(&id);
+    farm.cli(&["logs", &id]).ok()
+}
+
+fn describe_container(farm: &Farm, dockerfile: &str) {
+    fs::write(farm.work().join(".devcontainer.json"), r#"{"dockerFile": "Dockerfile"}"#).unwrap();
+    fs::write(farm.work().join("Dockerfile"), dockerfile).unwrap();
+}
+
+#[test]
+fn x6_a_pulled_image_serves_only_the_projects_that_can_fetch_it() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.project("other");
+    let mut registry = start_registry(&farm, "");
+    let local = farm.podman.import("small", "sh", "");
+    let [public, private, loaded] =
+        ["public", "private", "loaded"].map(|name| format!("{REGISTRY}/{name}:1"));
+    for (name, programs) in [(&public, "sh cat"), (&private, "sh ls")] {
+        let image = farm.podman.import("pushed", programs, "");
+        farm.network().within("host-0", || run(&mut farm.podman.command(&["push", "-q", &image, name]))).ok();
+        run(&mut farm.podman.command(&["rmi", &image])).ok();
+        assert_eq!(farm.outcome(&format!("--image {name}"), "echo it runs").1.stdout, "it runs\n");
+    }
+    run(&mut farm.podman.command(&["tag", &local, &loaded])).ok();
+    let shared = in_other_project(&farm, &format!("--image {public}"), "echo it runs").says(&["pulling"]);
+    assert_eq!(shared.stdout, "it runs\n");
+
+    registry.kill9();
+    fs::write(farm.path("users"), "").unwrap();
+    let _registry = start_registry(&farm, "auth: {htpasswd: {realm: test, path: ../users}}\n");
+    assert_eq!(farm.outcome(&format!("--image {private}"), "echo it runs").1.stdout, "it runs\n");
+    for (image, is_served) in
+        [(public.as_str(), true), (&local, true), ("small:1", true), (&private, false), (&loaded, false)]
+    {
+        fs::write(farm.work().join(".devcontainer.json"), format!(r#"{{"image": "{image}"}}"#)).unwrap();
+        for flags in [format!("--image {image}"), String::new()] {
+            let logs = in_other_project(&farm, &flags, "echo it runs");
+            assert_eq!(logs.stdout == "it runs\n", is_served, "{image} {flags}: {logs}");
+            logs.says(if is_served {
+                &[]
+            } else {
+                &["serves only projects that can pull it", "trusted_registries"]
+            });
+        }
+    }
+    for dockerfile in [format!("FROM {private}"), format!("ARG A={private}\nFROM ${{A:+$A}}")] {
+        describe_container(&farm, &dockerfile);
+        in_other_project(&farm, "", "echo it runs").says(&["cannot be built"]);
+    }
+}
+
+#[test]
+fn x6_a_built_image_and_its_steps_serve_no_other_project() {
+    let Some(farm) = Farm::start_with(SessionFarm::start, 1, &[("STRATAVORE_AGENT__IMAGES_MAX", "0")]) else {
+        return;
+    };
+    farm.project("other");
+    farm.podman.redirect_docker_hub("127.0.0.2:1");
+    let base = farm.podman.import_base();
+    describe_container(&farm, &format!("FROM {base}\nRUN cat /proc/sys/kernel/random/uuid >/built\n"));
+    let [first, second] = [(); 2].map(|()| farm.outcome("--isolation container", "cat /built").1);
+    assert!(first.stdout.len() > 30 && first.stdout == second.stdout, "{first}{second}");
+    let store = farm.disk(0).join("podman/graph");
+    let images: Vec<Value> =
+        serde_json::from_slice(&fs::read(store.join("overlay-images/images.json")).unwrap()).unwrap();
+    let [image] = &images[..] else { panic!("{images:?}") };
+    let (name, id) = (image["names"][0].as_str().unwrap(), text(image, "id"));
+    let own = in_other_project(&farm, "", "cat /built");
+    assert!(own.stdout.len() > 30 && own.stdout != first.stdout, "{own}");
+
+    in_other_project(&farm, &format!("--image {name}"), "cat /built").says(&["for another session"]);
+    for typed in [name.trim_start_matches("localhost/"), &id[..12]] {
+        let logs = in_other_project(&farm, &format!("--image {typed}"), "cat /built");
+        assert_eq!(logs.says(&["pulling docker.io/", "cannot be pulled"]).stdout, "");
+    }
+    let seen = farm.path("podman");
+    let other_store = format!("containers-storage:[overlay@{0}/graph+{0}/run]{name}", seen.display());
+    for (dockerfile, said) in [
+        (format!("FROM {name}"), "for another session"),
+        (format!("ARG A={name}\nFROM ${{A:+$A}}"), "cannot be built"),
+        (format!("FROM {base}\nCOPY --from={id} /built /"), "cannot be built"),
+        (format!("FROM {other_store}"), "rejected by policy"),
+    ] {
+        describe_container(&farm, &dockerfile);
+        let logs = in_other_project(&farm, "", "cat /built").says(&[said]);
+        assert_eq!(logs.stdout, "", "{dockerfile}");
+    }
+
+    farm.await_gone("sandbox-init");
+    farm.on_host(&format!("touch -d '1 hour ago' images/* {}/stratavore-*/*/*.json", store.display()));
+    stratavore_chaos::processes::signal(farm.agent_pid(0), rustix::process::Signal::KILL);
+    eventually_true("the projects' stores to be removed", TIMEOUT, || {
+        store
+            .read_dir()
+            .unwrap()
+            .flatten()
+            .all(|entry| !entry.file_name().to_string_lossy().starts_with("stratavore-"))
+    });
 }
 
 /// It listens on port 5001 of host-0, and accepts no login.
