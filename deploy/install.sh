@@ -63,7 +63,7 @@ case "$verb" in
       fi
       reload
       say "installed: $(cd deploy/systemd && echo *.service *.socket) in $units; each says at its top what to do before the first start"
-      "$setup" >&2 || say "next: for sandboxes and containers, remove the cause and run: sudo stratavore-setup-host"
+      "$setup" >&2 || say "next: for sandboxes and containers, remove the cause and run: $prefix/bin/stratavore hosts setup"
     fi ;;
   uninstall)
     for program in "$@" stratavore-setup-host; do rm -f "$prefix/bin/$program"; done

@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::remedy::Advice;
+
 /// Whether a check passed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -20,7 +22,7 @@ pub(crate) struct Check {
     /// What was found.
     pub(crate) detail: String,
     /// The next step that the user should take; `None` if the check passed.
-    pub(crate) next: Option<String>,
+    pub(crate) next: Option<Advice>,
 }
 
 impl Check {
@@ -30,7 +32,7 @@ impl Check {
     }
 
     /// A check that found something that works only in part.
-    pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
+    pub(crate) fn warn(name: impl Into<String>, detail: impl Into<String>, next: impl Into<Advice>) -> Self {
         Self {
             name: name.into(),
             verdict: CheckVerdict::Warn,
@@ -40,7 +42,7 @@ impl Check {
     }
 
     /// A check that found something broken.
-    pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
+    pub(crate) fn fail(name: impl Into<String>, detail: impl Into<String>, next: impl Into<Advice>) -> Self {
         Self {
             name: name.into(),
             verdict: CheckVerdict::Fail,

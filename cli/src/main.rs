@@ -22,6 +22,7 @@ mod keys;
 mod local;
 mod machines;
 mod manual;
+mod remedy;
 mod session;
 mod signals;
 mod suggested_commands;

@@ -20,7 +20,7 @@ static TYPED_CLUSTER_OPTIONS: OnceLock<String> = OnceLock::new();
 
 /// The starts of the commands that do not use the selected cluster, and so get no cluster options. Each is matched against the
 /// text after the program's name. `" --"` matches a command that begins with an option, such as `stratavore --version`.
-const CLUSTER_INDEPENDENT_COMMANDS: [&str; 5] = [" up", " down", " login", " context", " --"];
+const CLUSTER_INDEPENDENT_COMMANDS: [&str; 6] = [" up", " down", " login", " context", " hosts setup", " --"];
 
 /// Records the program's path and the cluster options from the command line. If the first word has no slash, the program
 /// was found on PATH, and [`NAME`] is recorded instead.

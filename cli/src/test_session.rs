@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::app::App;
 use crate::errors::{Exit, Result};
+use crate::remedy::{Advice, Remedy};
 use crate::{client, cluster_reads, filter, session, view};
 
 const PROJECT_PREFIX: &str = "stratavore-test-session-";
@@ -77,10 +78,10 @@ impl Tested {
     }
 
     /// What to do unless it works.
-    pub(crate) fn next(&self) -> &'static str {
+    pub(crate) fn next(&self) -> Advice {
         match self.verdict {
-            Verdict::NoSandbox => "the check `sandbox` of `stratavore doctor` says how to get one",
-            _ => "remove the cause, and run `stratavore doctor --sessions`",
+            Verdict::NoSandbox => Remedy::GetSandbox.into(),
+            _ => Remedy::TestAgain.into(),
         }
     }
 }

@@ -1,7 +1,8 @@
 #!/bin/sh
-# stratavore-setup-host [--docker | --undo] [--root DIR]  -- prepares a host for --isolation sandbox and container. It can be run again at any time.
+# stratavore-setup-host [--docker | --undo] [--user NAME] [--root DIR]  -- prepares a host for --isolation sandbox and container. It can be run again at any time.
 #
 # --docker also offers sandboxes a rootless Docker engine. That lasts until --undo.
+# --user names the account of a host agent that is not the system's service.
 # It installs no package and restarts nothing. --root takes DIR for /, to try it out.
 # `stratavore hosts add` sends this one file to a machine, and reads the first word of each line that it prints.
 set -eu
@@ -10,12 +11,16 @@ LC_ALL=C
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 export LC_ALL PATH
 
-usage='usage: stratavore-setup-host [--docker | --undo] [--root DIR]'
-action=set_up docker='' root='' changed='' code=0
+usage='usage: stratavore-setup-host [--docker | --undo] [--user NAME] [--root DIR]'
+action=set_up docker='' root='' changed='' code=0 user=stratavore-agent
 while [ $# -gt 0 ]; do
   case $1 in
     --undo) action=undo ;;
     --docker) docker=yes ;;
+    --user)
+      case ${2-} in '' | -* | *[!A-Za-z0-9._@-]*) echo "error: --user takes the name of a user" >&2 && exit 2 ;; esac
+      user=$2
+      shift ;;
     --root)
       if [ ! -d "${2-}" ]; then echo "error: --root takes a directory" >&2 && exit 2; fi
       root=$(CDPATH='' cd -- "$2" && pwd)
@@ -30,7 +35,6 @@ if [ -z "$root" ] && [ "$(id -u)" != 0 ]; then
   exit 2
 fi
 
-user=stratavore-agent
 profile=$root/etc/apparmor.d/stratavore-bwrap
 drop_in=$root/etc/systemd/system/stratavore-agent.service.d/podman.conf
 docker_drop_in=${drop_in%/*}/docker.conf
@@ -101,6 +105,8 @@ is_installed() {
   done
   return 1
 }
+
+is_for_service() { [ "$user" = stratavore-agent ]; }
 
 has_systemd() { [ -d "$root/run/systemd/system" ]; }
 
@@ -210,19 +216,19 @@ set_up_docker() {
   for program in docker dockerd containerd runc iptables; do
     is_installed $program || echo "missing: $program, which Docker beside a sandbox needs"
   done
-  if has_text "$docker_drop_in" docker_drop_in_text; then return; fi
+  if ! is_for_service || has_text "$docker_drop_in" docker_drop_in_text; then return; fi
   write "$docker_drop_in" docker_drop_in_text || return 0
   did "installed: $docker_drop_in, which offers sandboxes a rootless Docker engine"
   reload_units
 }
 
 set_up_ids() {
-  if is_installed podman; then
+  if is_installed podman && [ "$user" != root ]; then
     engine=podman
-  elif [ -e "$docker_drop_in" ]; then
+  elif [ -n "$docker" ] || { is_for_service && [ -e "$docker_drop_in" ]; }; then
     engine=Docker
   else
-    remove_drop_in "$drop_in"
+    ! is_for_service || remove_drop_in "$drop_in"
     return
   fi
   is_installed newuidmap || echo "missing: newuidmap, which rootless $engine needs; install uidmap or shadow-utils"
@@ -233,7 +239,7 @@ set_up_ids() {
   fi
   add_range uid
   add_range gid
-  if [ -L "$drop_in" ] || has_text "$drop_in" drop_in_text; then return; fi
+  if ! is_for_service || [ -L "$drop_in" ] || has_text "$drop_in" drop_in_text; then return; fi
   write "$drop_in" drop_in_text || return 0
   did "installed: $drop_in, which lets the host agent run set-uid programs, as rootless $engine must"
   reload_units
@@ -243,8 +249,10 @@ if [ "$action" = undo ]; then
   remove_profile
   remove_range uid
   remove_range gid
-  remove_drop_in "$drop_in"
-  remove_drop_in "$docker_drop_in"
+  if is_for_service; then
+    remove_drop_in "$drop_in"
+    remove_drop_in "$docker_drop_in"
+  fi
   exit "$code"
 fi
 

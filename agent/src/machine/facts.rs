@@ -41,6 +41,25 @@ pub(crate) fn collect_facts(
     }
 }
 
+/// Features that say how this host agent was installed, so that `stratavore doctor` prints commands that work on this machine.
+pub(crate) fn installation_features() -> Vec<String> {
+    const PATH_BYTES_MAX: usize = 500;
+    let cgroups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let own_unit =
+        cgroups.lines().find(|line| line.split('/').any(|unit| unit == "stratavore-agent.service"));
+    let manager = match own_unit {
+        Some(line) if line.contains("/user@") => "service:user".into(),
+        Some(_) => "service:system".into(),
+        // By this, `stratavore up` tells a report of this process from that of the one before.
+        None => format!("pid:{}", std::process::id()),
+    };
+    let cli =
+        std::env::current_exe().ok().map(|own| own.with_file_name("stratavore")).filter(|cli| cli.exists());
+    let cli = cli.and_then(|cli| cli.into_os_string().into_string().ok());
+    let cli = cli.filter(|cli| cli.len() <= PATH_BYTES_MAX && !cli.contains(char::is_control));
+    std::iter::once(manager).chain(cli.map(|cli| format!("cli:{cli}"))).collect()
+}
+
 /// One sample for a load report. A field is 0 if its value cannot be read.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Load {

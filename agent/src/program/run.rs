@@ -209,6 +209,7 @@ async fn build_event_loop_parts(
             containment.features(),
             unix_accounts.host_features(),
             offer.features(),
+            facts::installation_features(),
             pacing,
             session_features.clone(),
             Vec::from_iter(IS_UNOPTIMISED.then(|| UNOPTIMISED_FEATURE.into())),

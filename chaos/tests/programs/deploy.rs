@@ -143,6 +143,11 @@ fn a_host_is_set_up_once_and_undoing_it_leaves_what_others_made() {
     );
     set_up(&["--undo"]);
     assert_eq!(shell("find etc -name '*stratavore*'"), "");
+
+    // A person's own host agent gets ids, and the system's service gets nothing.
+    shell("echo person:x:1000:1000::/:/bin/sh >>etc/passwd");
+    set_up(&["--docker", "--user", "person"]);
+    assert_eq!(shell("cat etc/subgid; find etc -name '*stratavore*'"), "person:2010000000:65536\n");
 }
 
 fn examples() -> Vec<PathBuf> {

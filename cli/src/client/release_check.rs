@@ -6,6 +6,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::errors::{Exit, Failure};
+use crate::remedy::{Advice, Remedy};
 
 /// Why this program cannot work with a cluster.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,10 +43,10 @@ impl Unsupported {
         }
     }
 
-    pub(crate) fn next_step(&self) -> String {
+    pub(crate) fn next_step(&self) -> Advice {
         match self {
-            Self::Node { .. } => release::node_upgrade_step(),
-            Self::ClusterVersion(_) => "run `stratavore cluster finalize`".into(),
+            Self::Node { .. } => Remedy::UpgradeNodes.into(),
+            Self::ClusterVersion(_) => Remedy::Finalize.into(),
         }
     }
 }

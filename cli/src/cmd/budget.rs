@@ -99,7 +99,7 @@ pub(crate) async fn run(app: &App, args: BudgetArgs) -> Result<ExitCode> {
     if let Some(since) = in_dollars.map(|budget| budget.since_unix_ms.unsigned_abs()).min()
         && let Some(models) = prices::unpriced_models(app, since).await
     {
-        view::print_message(&format!("{models}; {}", prices::UNPRICED_ADVICE));
+        view::print_message(&format!("{models}; {}", prices::unpriced_advice()));
     }
     OK
 }

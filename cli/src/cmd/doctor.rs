@@ -13,7 +13,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use stratavore_proto::release::{self, OLDEST_SUPPORTED};
+use stratavore_proto::release::OLDEST_SUPPORTED;
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 use stratavore_settings::format_error_chain;
 
@@ -27,6 +27,7 @@ use crate::context::Target;
 use crate::errors::{Exit, Failure, OK, Result};
 
 use crate::cluster_reads;
+use crate::remedy::{Remedy, Site, Sites};
 use crate::view;
 use crate::view::json::{self, List};
 use crate::view::style::{BAD, CAUTION, GOOD, QUIET};
@@ -47,6 +48,9 @@ pub(crate) struct DoctorArgs {
     /// Also run a small sandboxed session on each host. It needs no model, and is deleted afterwards.
     #[arg(long, conflicts_with = "bundle")]
     sessions: bool,
+    /// List every remedy that a check can have, for each way to install a host.
+    #[arg(long, hide = true, exclusive = true)]
+    remedies: bool,
 }
 
 /// Runs every check and prints the results. The exit code is 1 if a check fails.
@@ -55,7 +59,7 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Result<ExitCode> {
     if let Some(file) = args.bundle {
         return Box::pin(bundle::run(app, file)).await;
     }
-    let mut checks = Box::pin(run_checks(app)).await;
+    let mut checks = if args.remedies { list_remedies()? } else { Box::pin(run_checks(app)).await };
     if args.sessions {
         // This launches sessions, so it needs a client that checks the cluster's release.
         checks.extend(Box::pin(sessions::test_all(&App::new(app.globals.clone()))).await);
@@ -68,6 +72,32 @@ pub(crate) async fn run(app: &App, args: DoctorArgs) -> Result<ExitCode> {
     if failed { Ok(Exit::Generic.into()) } else { OK }
 }
 
+fn list_remedies() -> Result<Vec<Check>> {
+    let (sites, mut checks) =
+        (Site::examples(&std::env::current_exe()?.to_string_lossy()), Vec::<Check>::new());
+    for remedy in Remedy::ALL {
+        for next in sites.iter().map(|site| Some(remedy.at(site))) {
+            if checks.iter().all(|check| check.next != next) {
+                checks.push(Check { next, ..Check::ok(format!("{remedy:?}"), "") });
+            }
+        }
+    }
+    Ok(checks)
+}
+
+/// Says which of these hosts lack a sandbox, and how they get one. Returns whether there are any.
+#[cfg(target_os = "linux")]
+pub(crate) fn warn_of_missing_sandbox(app: &App, hosts: &[Host]) -> bool {
+    let checks = isolation::check_level(&Vec::from_iter(hosts), "sandbox", &Sites::of(app));
+    for Check { detail, next, .. } in &checks {
+        let next = next.as_deref().unwrap_or_default();
+        view::print_message(&format!(
+            "warning: coding agents need a sandbox, which is {detail}; to get one, {next}"
+        ));
+    }
+    !checks.is_empty()
+}
+
 async fn run_checks(app: &App) -> Vec<Check> {
     let mut checks = Vec::new();
     #[cfg(target_os = "linux")]
@@ -77,7 +107,7 @@ async fn run_checks(app: &App) -> Vec<Check> {
     match app.target() {
         Err(failure) => {
             let cause = cause_of(&failure);
-            checks.push(Check::fail("context", cause, "run `stratavore up` or `stratavore login`"));
+            checks.push(Check::fail("context", cause, Remedy::GetContext));
         }
         Ok(target) => {
             checks.push(Check::ok("context", format!("{} ({})", target.name, target.file.display())));
@@ -115,8 +145,7 @@ fn render_table(checks: &[Check]) -> String {
 
 /// Checks that the user's certificate can be read and is valid.
 fn check_identity(target: &Target) -> Vec<Check> {
-    let renewal_advice =
-        "get a join token (`stratavore token create --role user`), then run `stratavore login --replace`";
+    let renewal_advice = Remedy::LogInAgain;
     let credentials = match target.credentials() {
         Ok(credentials) => credentials,
         Err(failure) => {
@@ -132,12 +161,12 @@ fn check_identity(target: &Target) -> Vec<Check> {
             format!(
                 "{identity}: the certificate expired; the next command that reaches the cluster renews it"
             ),
-            format!("if the renewal fails, {renewal_advice}"),
+            Remedy::LogInIfRenewalFails,
         ),
         Ok(validity) if now < validity.not_before_unix_s => Check::warn(
             "identity",
             format!("{identity}: the certificate is not valid yet, so this machine's clock is behind"),
-            "set the clock",
+            Remedy::SetClock,
         ),
         Ok(validity) => {
             let days = (validity.not_after_unix_s - now) / 86_400;
@@ -180,9 +209,7 @@ async fn check_endpoints(app: &App, target: &Target, unoptimised: &mut Unoptimis
             }
             Err(failure) => {
                 let cause = cause_of(&failure);
-                let next =
-                    "start that node, or correct the address (run `stratavore context list` to see it)";
-                Check::fail(name, cause, next)
+                Check::fail(name, cause, Remedy::ReachNode)
             }
         });
     }
@@ -200,37 +227,20 @@ async fn check_cluster(app: &App, unoptimised: &mut Unoptimised) -> Vec<Check> {
         Unsupported::find(&status).map(|found| Check::fail("release", found.cause(), found.next_step())),
     );
     checks.extend(status.alarms.iter().map(|alarm| match alarm.split_once(": ") {
-        Some(("backup", problem)) => {
-            Check::warn("backup", problem, "correct that on the nodes; the leader tries again by itself")
-        }
-        Some(("recovery", problem)) => Check::warn(
-            "restore",
-            problem,
-            "start again what `stratavore sessions` lacks, and continue a found task with `stratavore run --continue NAME`",
-        ),
-        Some(("restore", problem)) => Check::warn(
-            "restore",
-            problem,
-            "read each one's warnings with `stratavore sessions show NAME`, then run `stratavore sessions accept NAME --warnings`",
-        ),
-        Some(("notifications", problem)) => Check::warn(
-            "notify",
-            problem,
-            "run `stratavore notify list`, with --all for another user's channel",
-        ),
-        _ => Check::warn("alarm", alarm.clone(), "run `stratavore events --type system.alert`"),
+        Some(("backup", problem)) => Check::warn("backup", problem, Remedy::MendBackups),
+        Some(("recovery", problem)) => Check::warn("restore", problem, Remedy::RestartLostTasks),
+        Some(("restore", problem)) => Check::warn("restore", problem, Remedy::AcceptRestored),
+        Some(("notifications", problem)) => Check::warn("notify", problem, Remedy::ListChannels),
+        _ => Check::warn("alarm", alarm.clone(), Remedy::ListAlerts),
     }));
     checks.extend(check_store(&status));
     if status.hosts.is_empty() {
-        checks.push(Check::warn("hosts", "no host has joined", "run `stratavore token create --role host`"));
+        checks.push(Check::warn("hosts", "no host has joined", Remedy::AddHost));
     }
-    checks.extend(status.hosts.iter().flat_map(check_host));
-    checks.extend(sessions::check_coding_agents(&status.hosts));
-    checks.extend(sessions::check_git_lfs(&status.hosts));
-    checks.extend(isolation::checks(&status.hosts).into_iter().map(|check| Check {
-        next: check.next.map(|remedy| isolation::adapt_remedy(app, &remedy)),
-        ..check
-    }));
+    let sites = Sites::of(app);
+    checks.extend(status.hosts.iter().flat_map(|host| check_host(host, &sites)));
+    checks.extend(sessions::check_programs(&status.hosts, &sites));
+    checks.extend(isolation::checks(&status.hosts, &sites));
     if status.quorum {
         checks.extend(Box::pin(sessions::check_login(app)).await);
         checks.extend(check_prices(app).await);
@@ -243,7 +253,7 @@ async fn check_prices(app: &App) -> Option<Check> {
     let since_s =
         stratavore_settings::clock::unix_s().saturating_sub(Duration::from_hours(31 * 24).as_secs());
     let models = prices::unpriced_models(app, since_s * 1000).await;
-    models.map(|models| Check::warn("prices", models, prices::UNPRICED_ADVICE))
+    models.map(|models| Check::warn("prices", models, prices::unpriced_advice()))
 }
 
 /// Checks that the session store has a majority and room.
@@ -257,11 +267,7 @@ fn check_store(status: &GetStatusResponse) -> Option<Check> {
     }
     if let Some(node) = status.nodes.iter().find(|node| node.store_short_of_room) {
         let text = format!("node {} is short of room for checkpoints", node.id);
-        return Some(Check::warn(
-            "store",
-            text,
-            "see its alarm; `stratavore cluster prune` frees what no session needs",
-        ));
+        return Some(Check::warn("store", text, Remedy::Prune));
     }
     let one_copy = "only one voting node: the sessions' conversations and files exist in only one copy, unless sessions.archive is set";
     (status.nodes.iter().filter(|node| node.voter).count() == 1).then(|| Check::ok("store", one_copy))
@@ -279,16 +285,16 @@ fn check_control_plane(status: &GetStatusResponse) -> Check {
         view::cluster::format_uptime(status)
     );
     if !status.quorum {
-        return Check::fail("control plane", format!("no quorum: {text}"), "start the missing nodes");
+        return Check::fail("control plane", format!("no quorum: {text}"), Remedy::StartNodes);
     }
     if reachable < nodes {
-        return Check::warn("control plane", text, "start the missing nodes");
+        return Check::warn("control plane", text, Remedy::StartNodes);
     }
     Check::ok("control plane", text)
 }
 
 /// Checks a host's state and memory, and warns of each feature that it lacks.
-fn check_host(host: &Host) -> Vec<Check> {
+fn check_host(host: &Host, sites: &Sites) -> Vec<Check> {
     let name = format!("host {}", host.name);
     match host.state() {
         HostState::Removed | HostState::Unspecified => return Vec::new(),
@@ -297,18 +303,18 @@ fn check_host(host: &Host) -> Vec<Check> {
                 "it runs release {}, and the oldest supported release is {OLDEST_SUPPORTED}",
                 host.agent_version
             );
-            return vec![Check::fail(name, detail, release::host_upgrade_step())];
+            return vec![Check::fail(name, detail, Remedy::UpgradeHost)];
         }
         HostState::Ready => {}
         _ if host.forgotten => {
-            let next = "on that machine, run `stratavore-agent join --again` with a new token, as docs/guides/backup.md says";
-            return vec![Check::fail(name, "it joined after the backup that was restored", next)];
+            return vec![Check::fail(
+                name,
+                "it joined after the backup that was restored",
+                Remedy::JoinAgain,
+            )];
         }
         HostState::Unreachable if host.ephemeral && host.slots_used == 0 => {
-            let next = format!(
-                "the cluster removes it in time unless it has unsaved work; `stratavore hosts remove {}` does so now",
-                host.name
-            );
+            let next = Remedy::RemoveHost.with("HOST", &host.name);
             return vec![Check::warn(
                 name,
                 "unreachable, without runners; its machine was probably taken away",
@@ -317,11 +323,7 @@ fn check_host(host: &Host) -> Vec<Check> {
         }
         state => {
             let state_name = view::host::state_name(state);
-            return vec![Check::fail(
-                name,
-                state_name,
-                "on that host, run `stratavore-agent run --data-dir DIR`",
-            )];
+            return vec![Check::fail(name, state_name, Remedy::StartHost.at(&sites.site(host)))];
         }
     }
     let mut checks = vec![Check::ok(
@@ -339,11 +341,7 @@ fn check_host(host: &Host) -> Vec<Check> {
             "is short of memory ({total_memory} is its total RAM): it takes no new runners, and stops some sessions, which \
              will resume later"
         );
-        checks.push(Check::warn(
-            &name,
-            detail,
-            "stop a runner on that host, or launch runners with a --memory limit",
-        ));
+        checks.push(Check::warn(&name, detail, Remedy::FreeMemory));
     }
     checks.extend(
         missing_features(host)
@@ -354,17 +352,15 @@ fn check_host(host: &Host) -> Vec<Check> {
     checks
 }
 
-/// Each entry has a feature that host agents report, the consequence of its absence, and how to get the feature.
-const LIMIT_FEATURES: [(&str, &str, &str); 3] = [
-    ("limit-memory", "cannot enforce --memory", LIMITS_ADVICE),
-    ("limit-cpu", "cannot enforce --cpu", LIMITS_ADVICE),
-    ("limit-pids", "cannot limit the number of processes", LIMITS_ADVICE),
+/// Each entry has a feature that host agents report, and the consequence of its absence.
+const LIMIT_FEATURES: [(&str, &str); 3] = [
+    ("limit-memory", "cannot enforce --memory"),
+    ("limit-cpu", "cannot enforce --cpu"),
+    ("limit-pids", "cannot limit the number of processes"),
 ];
-const LIMITS_ADVICE: &str =
-    "use cgroup v2, and run the host agent as root or with the systemd units from `make install`";
 
 /// For each feature that the host lacks, the consequence and how to get the feature.
-fn missing_features(host: &Host) -> Vec<(String, String)> {
+fn missing_features(host: &Host) -> Vec<(String, Remedy)> {
     let has = |feature: &str| host.features.iter().any(|f| f == feature);
     let mut missing_features = Vec::new();
     if !has("cgroup2") && !has("pidns") {
@@ -375,14 +371,12 @@ fn missing_features(host: &Host) -> Vec<(String, String)> {
         } else {
             "its tasks do not continue"
         };
-        missing_features.push((
-            format!("{consequence}; after a crash, {tasks} by themselves"),
-            "run the host agent as root or as a systemd service; in a container, use the variant for sandboxes in docs/guides/compose-and-kubernetes.md".to_owned(),
-        ));
+        missing_features
+            .push((format!("{consequence}; after a crash, {tasks} by themselves"), Remedy::GetFence));
     }
-    for (feature, consequence, next) in LIMIT_FEATURES {
+    for (feature, consequence) in LIMIT_FEATURES {
         if !has(feature) {
-            missing_features.push((consequence.to_owned(), next.to_owned()));
+            missing_features.push((consequence.to_owned(), Remedy::RunAsService));
         }
     }
     missing_features
@@ -392,12 +386,16 @@ fn missing_features(host: &Host) -> Vec<(String, String)> {
 mod tests {
     use super::*;
 
+    fn check_host(host: &Host) -> Vec<Check> {
+        super::check_host(host, &Sites::default())
+    }
+
     #[test]
     fn a_check_serializes_to_json() {
-        let check = Check::warn("host a", "cannot enforce --memory", "do x");
+        let check = Check::warn("host a", "cannot enforce --memory", Remedy::SetClock);
         assert_eq!(
             serde_json::to_string(&check).unwrap(),
-            r#"{"name":"host a","verdict":"warn","detail":"cannot enforce --memory","next":"do x"}"#
+            r#"{"name":"host a","verdict":"warn","detail":"cannot enforce --memory","next":"set the clock"}"#
         );
     }
 
@@ -408,7 +406,7 @@ mod tests {
             let host = Host { state: state.into(), agent_version: "0.5.0".into(), ..Default::default() };
             let found =
                 Vec::from_iter(check_host(&host).into_iter().map(|check| (check.verdict, check.next)));
-            assert_eq!(found, vec![(CheckVerdict::Fail, Some(release::host_upgrade_step())); failures]);
+            assert_eq!(found, vec![(CheckVerdict::Fail, Some(Remedy::UpgradeHost.into())); failures]);
         }
     }
 

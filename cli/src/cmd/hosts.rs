@@ -62,6 +62,12 @@ pub(crate) enum HostsCommand {
         stratavore hosts add big-1 me@big-2\n  \
         stratavore hosts add gpu-1 --label gpu=yes --release ./release")]
     Add(AddArgs),
+    /// Install what sandboxes need on this machine, with sudo, and restart its host agents.
+    #[cfg(target_os = "linux")]
+    #[command(
+        after_help = "Examples:\n  stratavore hosts setup\n  stratavore hosts setup --install podman,claude"
+    )]
+    Setup(crate::machines::setup::SetupArgs),
     /// Stop placing new runners on a host.
     #[command(after_help = "Example:\n  stratavore hosts cordon big-1")]
     Cordon(HostArg),
@@ -142,6 +148,8 @@ pub(crate) async fn run(app: &App, args: HostsArgs) -> Result<ExitCode> {
             .await;
         }
         Some(HostsCommand::Add(args)) => return Box::pin(add::run(app, args)).await,
+        #[cfg(target_os = "linux")]
+        Some(HostsCommand::Setup(args)) => return Box::pin(crate::machines::setup::run(app, args)).await,
         Some(HostsCommand::Cordon(host)) => cordon(app, &host, true).await?,
         Some(HostsCommand::Uncordon(host)) => cordon(app, &host, false).await?,
         Some(HostsCommand::Label { host, changes }) => label(app, &host, changes).await?,

@@ -11,7 +11,7 @@ mod constraints;
 mod context;
 mod cp;
 mod describe;
-mod doctor;
+pub(crate) mod doctor;
 #[cfg(target_os = "linux")]
 mod down;
 mod environments;

@@ -83,7 +83,7 @@ pub(crate) async fn run(app: &App, args: TokensArgs) -> Result<ExitCode> {
         };
         view::print_message(&format!(
             "these models had no price, and were charged {how}: {models:?}; unless they have one now, {}",
-            super::prices::UNPRICED_ADVICE
+            super::prices::unpriced_advice()
         ));
     }
     OK

@@ -7,6 +7,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use stratavore_proto::v1::Host;
 use stratavore_settings::threads;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -20,7 +21,7 @@ use crate::local::foreground::Tails;
 use crate::local::programs::Programs;
 use crate::local::record::LocalClusterRecord;
 use crate::local::supervisor::Supervisor;
-use crate::local::{Layout, logout_check, servers, start, stop};
+use crate::local::{Layout, logout_check, reports, servers, start, stop};
 use crate::local::{changed_settings, service};
 use crate::view;
 use crate::view::json::{self, Object};
@@ -82,6 +83,13 @@ pub(super) async fn start(app: &App, args: UpArgs) -> Result<Option<LocalCluster
     // Warn if systemd will kill the cluster when the user logs out.
     if let Some(Check { detail, next: Some(advice), .. }) = logout_check::logout_warning(&record) {
         view::print_message(&format!("warning: {detail}; to prevent that: {advice}"));
+    }
+    let lacks_sandbox = |host: &Host| host.features.iter().all(|feature| feature != "isolation:sandbox");
+    match Box::pin(reports::current_hosts(&local_app, &layout, lacks_sandbox)).await {
+        Ok(hosts) => {
+            super::doctor::warn_of_missing_sandbox(&local_app, &hosts);
+        }
+        Err(failure) => view::print_message(&format!("warning: {}", failure.render_one_line())),
     }
     Ok(Some(record))
 }

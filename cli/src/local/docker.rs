@@ -20,14 +20,23 @@ pub(super) fn environment(layout: &Layout) -> Option<(&'static str, &'static str
     (marker(layout).exists() && std::env::var_os(VARIABLE).is_none()).then_some((VARIABLE, "true"))
 }
 
-/// Stops the host agents if the setting changes. The supervisor starts them again, and their runners keep running.
+/// Restarts the host agents if the setting changes.
 pub(crate) async fn set(layout: &Layout, is_on: bool) -> Result<()> {
+    if store(layout, is_on)? { stop_host_agents(layout).await } else { Ok(()) }
+}
+
+/// Returns whether the setting has changed.
+pub(crate) fn store(layout: &Layout, is_on: bool) -> Result<bool> {
     let marker = marker(layout);
     if marker.exists() == is_on {
-        return Ok(());
+        return Ok(false);
     }
     let stored = if is_on { std::fs::write(&marker, "") } else { std::fs::remove_file(&marker) };
-    stored.map_err(failed_to("store the Docker setting"))?;
+    stored.map(|()| true).map_err(failed_to("store the Docker setting"))
+}
+
+/// The supervisor starts them again, and their runners keep running.
+pub(crate) async fn stop_host_agents(layout: &Layout) -> Result<()> {
     let agents = LocalClusterRecord::load(layout)?.map(|record| record.agents).unwrap_or_default();
     for process in current_members(&agents).filter_map(|agent| agent.running_process()) {
         process.stop(STOP_GRACE).await.map_err(failed_to("restart a host agent"))?;

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use super::record::LocalClusterRecord;
 use crate::check::Check;
+use crate::remedy::Remedy;
 
 /// Returns a warning if systemd will kill the cluster at logout. The *supervisor* is the process that runs the cluster's
 /// programs, and its cgroup path shows which systemd unit they belong to.
@@ -17,9 +18,9 @@ pub(crate) fn logout_warning(record: &LocalClusterRecord) -> Option<Check> {
     // Processes under `user@<uid>.service` end at logout unless the user has "linger" enabled. Processes in a login session
     // (`session-<id>.scope`) end if logind is configured to kill them.
     let advice = if is_in_unit("user@", ".service") && !linger_is_enabled()? {
-        "run `loginctl enable-linger`"
+        Remedy::Linger
     } else if is_in_unit("session-", ".scope") && logind_kills_user_processes() {
-        "run `loginctl enable-linger`, and next time start the cluster with `systemd-run --user --scope stratavore up`"
+        Remedy::LingerInScope
     } else {
         return None;
     };

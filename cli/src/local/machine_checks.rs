@@ -8,6 +8,7 @@ use rustix::process::{Resource, getrlimit};
 use super::record::LocalClusterRecord;
 use super::{Layout, logout_check, programs};
 use crate::check::Check;
+use crate::remedy::Remedy;
 
 /// The check warns if the limit on open files is below this number. A node keeps a few hundred database files open, and a host
 /// agent keeps a few files open for each runner.
@@ -34,11 +35,7 @@ fn check_programs() -> Check {
         return Check::ok("programs", "stratavored and stratavore-agent were found");
     }
     let detail = format!("{} not found beside this program or on PATH", missing.join(" and "));
-    Check::warn(
-        "programs",
-        detail,
-        "run `make build` if you want to run nodes or host agents on this machine",
-    )
+    Check::warn("programs", detail, Remedy::InstallDaemons)
 }
 
 /// Checks that the host agent could use cgroups to limit a runner's memory and CPU, and to kill all of the runner's processes.
@@ -48,7 +45,7 @@ fn check_cgroups() -> Check {
         return Check::warn(
             "cgroup v2",
             "not mounted: a runner's processes are killed through a PID namespace or one by one",
-            "run `mount -t cgroup2 none /sys/fs/cgroup/unified`, or boot with systemd.unified_cgroup_hierarchy=1",
+            Remedy::BootWithCgroups,
         );
     };
     let own_cgroups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -62,22 +59,14 @@ fn check_cgroups() -> Check {
     if !writable {
         let detail =
             format!("{mount} is not writable: it cannot be used to limit runners or to kill their processes");
-        return Check::warn(
-            "cgroup v2",
-            detail,
-            "run the host agent as root, or via the systemd units from `make install`",
-        );
+        return Check::warn("cgroup v2", detail, Remedy::RunAsService);
     }
     let has_controller =
         |controller: &str| controllers.contains(controller) || has_v1_controller(&mounts, controller);
     if !(has_controller("memory") && has_controller("cpu")) {
         let detail =
             format!("{mount}, writable, with {controller_list}: memory or CPU limits might not be enforced");
-        return Check::warn(
-            "cgroup v2",
-            detail,
-            "boot with cgroup_no_v1=all to give cgroup v2 the memory and cpu controllers",
-        );
+        return Check::warn("cgroup v2", detail, Remedy::BootWithControllers);
     }
     Check::ok("cgroup v2", format!("{mount}, writable, with {controller_list}"))
 }
@@ -120,7 +109,7 @@ fn check_namespaces() -> Check {
     Check::warn(
         "PID namespaces",
         "not allowed for this user: without cgroup v2, some of a runner's processes might survive a kill (fence=weak)",
-        "run the host agent as root, or allow unprivileged user namespaces",
+        Remedy::AllowPidNamespaces,
     )
 }
 
@@ -130,7 +119,7 @@ fn check_open_files() -> Check {
         Some(maximum) if maximum < OPEN_FILES_MIN => Check::warn(
             "open files",
             format!("at most {maximum} per process"),
-            format!("raise the limit to {OPEN_FILES_MIN} or more (ulimit -Hn, LimitNOFILE=)"),
+            Remedy::RaiseOpenFiles.with("COUNT", OPEN_FILES_MIN),
         ),
         maximum => {
             Check::ok("open files", maximum.map_or_else(|| "no limit".to_owned(), |n| format!("up to {n}")))

@@ -14,6 +14,7 @@ pub(crate) mod ports;
 pub(crate) mod process;
 pub(crate) mod programs;
 pub(crate) mod record;
+pub(crate) mod reports;
 pub(crate) mod servers;
 pub(crate) mod service;
 pub(crate) mod setup_commands;

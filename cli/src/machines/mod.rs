@@ -16,6 +16,8 @@ mod readiness;
 mod release;
 mod report;
 pub(crate) mod restore;
+#[cfg(target_os = "linux")]
+pub(crate) mod setup;
 mod ssh;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@ use super::facts::Facts;
 use super::{Role, Scope};
 
 const SETUP: &str = "stratavore-setup-host";
+pub(super) const SETUP_SCRIPT: &str = include_str!("../../../deploy/isolation/setup-host.sh");
 
 const BUILT_IN: [(&str, &str); 8] = [
     ("stratavore-agent.service", include_str!("../../../deploy/systemd/stratavore-agent.service")),
@@ -22,7 +23,7 @@ const BUILT_IN: [(&str, &str); 8] = [
     ("stratavore-runners@.service", include_str!("../../../deploy/systemd/stratavore-runners@.service")),
     ("stratavore-shutdown.service", include_str!("../../../deploy/systemd/stratavore-shutdown.service")),
     ("stratavored.service", include_str!("../../../deploy/systemd/stratavored.service")),
-    (SETUP, include_str!("../../../deploy/isolation/setup-host.sh")),
+    (SETUP, SETUP_SCRIPT),
 ];
 
 /// The settings that a user's systemd can apply. Accounts and sandboxes take root.

@@ -9,6 +9,7 @@ use super::style::{BAD, CAUTION, paint};
 use super::table::Table;
 use crate::args::Output;
 use crate::errors::Result;
+use crate::remedy::{Advice, Remedy};
 
 pub(crate) const NO_MAJORITY: &str =
     "the session store has no majority, so sessions cannot be stored or started";
@@ -22,12 +23,10 @@ pub(crate) fn spare_nodes(nodes: &[Node]) -> Option<usize> {
         .checked_sub(voters().count() / 2 + 1)
 }
 
-pub(crate) fn no_majority_advice(nodes: &[Node]) -> String {
+pub(crate) fn no_majority_advice(nodes: &[Node]) -> Advice {
     match nodes.iter().find(|node| node.voter && !node.reachable) {
-        Some(Node { id, .. }) => format!(
-            "start node {id}; if its disk is gone, let a new node join and run `stratavore cluster remove {id} --accept-loss`"
-        ),
-        None => "wait until the nodes have caught up".to_owned(),
+        Some(node) => Remedy::ReplaceNode.with("ID", node.id),
+        None => Remedy::AwaitNodes.into(),
     }
 }
 

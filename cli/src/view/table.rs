@@ -175,10 +175,16 @@ fn total_width(visible_columns: &[(usize, usize)]) -> usize {
     visible_columns.iter().map(|(_, width)| width + 2).sum::<usize>().saturating_sub(2)
 }
 
-/// Splits `text` at spaces into lines of at most `max_width`. A word that is wider than that gets a line of its own.
+/// Splits `text` at spaces into lines of at most `max_width`. A word that is wider than that gets a line of its own. A
+/// command in backticks counts as one word, so that it can be pasted.
 fn wrap(text: &str, max_width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for word in text.split(' ') {
+    let (has_pairs, mut is_in_command) = (text.matches('`').count().is_multiple_of(2), false);
+    let words = text.split(|character| {
+        is_in_command ^= has_pairs && character == '`';
+        character == ' ' && !is_in_command
+    });
+    for word in words {
         match lines.last_mut().filter(|line| display_width(line) + 1 + display_width(word) <= max_width) {
             Some(line) => line.extend([" ", word]),
             None => lines.push(word.to_owned()),
@@ -288,6 +294,7 @@ mod tests {
         let render_narrow = |table: Table| strip_colours(&table.render(Some(27)));
         insta::assert_snapshot!("narrow_drops_columns", render_narrow(sample().optional_columns(&["STATE"])));
         insta::assert_snapshot!("narrow_wraps", render_narrow(sample().wrap_last_column()));
+        assert_eq!(wrap("run `a long command`, then", 9), ["run", "`a long command`,", "then"]);
         insta::assert_snapshot!("narrow_becomes_blocks", render_narrow(sample().never_truncate(true)));
     }
 }

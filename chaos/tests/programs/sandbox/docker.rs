@@ -35,7 +35,7 @@ fn x8_an_engine_needs_the_host_and_the_project_and_ends_at_a_fence() {
     farm.cli(&words("projects set web --allow @docker")).ok();
     let waiting = text(&farm.launch("web", &words("--from . --isolation sandbox"), &["docker", "ps"]), "id");
     farm.assert_prints(&format!("explain {waiting}"), &["offers no Docker beside a sandbox"]);
-    assert!(farm.cli(&["doctor"]).stdout.contains("stratavore-setup-host --docker"));
+    assert!(farm.cli(&["doctor"]).stdout.contains("/stratavore hosts setup --docker` there"));
     farm.add_docker_host();
     assert_eq!(farm.ended(&waiting)["exit"]["code"], 0, "{}", farm.cli(&["logs", &waiting]));
 

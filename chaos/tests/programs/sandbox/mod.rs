@@ -26,6 +26,7 @@ mod personal;
 mod plain;
 mod plans;
 mod redirection;
+mod remedies;
 mod repositories;
 mod run;
 mod second_opinion;

@@ -378,7 +378,7 @@ fn what_would_fail_in_the_night_is_named_before_anything_starts() {
     };
     refuses(&farm, "", &["no host is ready", "hosts add"]);
     farm.add_host();
-    refuses(&farm, " --attempts claude,codex", &["no host has codex", "npm install -g @openai/codex"]);
+    refuses(&farm, " --attempts claude,codex", &["no host has codex", "hosts setup --install codex"]);
     farm.project("web");
     farm.cli(&words("projects set web --allow @docker")).ok();
     farm.cli(&words("secrets remove ANTHROPIC_API_KEY")).ok();

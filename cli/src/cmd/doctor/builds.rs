@@ -6,6 +6,7 @@ use stratavore_proto::UNOPTIMISED_FEATURE;
 use stratavore_proto::v1::{GetStatusResponse, Host, HostState};
 
 use crate::check::Check;
+use crate::remedy::Remedy;
 
 const HOSTS_NAMED: usize = 5;
 
@@ -41,7 +42,7 @@ impl Unoptimised {
             Check::warn(
                 "build",
                 format!("unoptimised, and therefore slower: {}", names.join(", ")),
-                "for daily use, install a release, or run `make build install` in the source tree",
+                Remedy::Optimise,
             )
         })
     }

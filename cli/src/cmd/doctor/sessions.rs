@@ -1,15 +1,17 @@
 //! Checks that the hosts can run sessions.
 
 use futures::{StreamExt, stream};
+use stratavore_adapter::CODING_AGENTS;
 use stratavore_journal::progress::format_size;
 use stratavore_proto::v1::{Host, HostState, ObstacleKind, ResolveLaunchRequest};
 
-use super::isolation::list;
+use super::isolation::group;
 use crate::app::App;
 use crate::check::Check;
 use crate::cluster_reads;
 use crate::cmd::shared::preflight;
 use crate::cmd::shared::repository::Repository;
+use crate::remedy::{Advice, Remedy, Sites};
 use crate::test_session::{self, Verdict, coding_agents};
 
 const TESTS_AT_ONCE: usize = 8;
@@ -18,31 +20,24 @@ fn ready(hosts: &[Host]) -> impl Iterator<Item = &Host> {
     hosts.iter().filter(|host| host.state() == HostState::Ready)
 }
 
-pub(super) fn check_coding_agents(hosts: &[Host]) -> Option<Check> {
-    let names: Vec<&str> =
-        ready(hosts).filter(|host| coding_agents(host).is_empty()).map(|host| host.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        Check::warn(
+pub(super) fn check_programs(hosts: &[Host], sites: &Sites) -> Vec<Check> {
+    let (hosts, mut checks) = (Vec::from_iter(ready(hosts)), Vec::new());
+    for (site, names) in group(&hosts, |host| coding_agents(host).is_empty().then(|| sites.site(host))) {
+        let next = Remedy::InstallAgent.at(&site).with("AGENT", CODING_AGENTS[0].program);
+        checks.push(Check::warn(
             "coding agents",
-            format!("none is on the host agent's PATH on {}", list(&names)),
-            "install one there, or run `stratavore hosts add HOST --install claude`",
-        )
-    })
-}
-
-pub(super) fn check_git_lfs(hosts: &[Host]) -> Option<Check> {
-    let lacks_it = |host: &&Host| host.features.iter().any(|feature| feature == "program:no-git-lfs");
-    let names: Vec<&str> = ready(hosts).filter(lacks_it).map(|host| host.name.as_str()).collect();
-    (!names.is_empty()).then(|| {
-        Check::warn(
-            "git-lfs",
-            format!(
-                "it is not on the host agent's PATH on {}, so tasks there start without Git LFS files",
-                list(&names)
-            ),
-            "if a repository uses Git LFS, install the package git-lfs there",
-        )
-    })
+            format!("none is on the host agent's PATH on {names}"),
+            next,
+        ));
+    }
+    let lacks_lfs = |host: &Host| host.features.iter().any(|feature| feature == "program:no-git-lfs");
+    for (site, names) in group(&hosts, |host| lacks_lfs(host).then(|| sites.site(host))) {
+        let detail = format!(
+            "it is not on the host agent's PATH on {names}, so tasks there start without Git LFS files"
+        );
+        checks.push(Check::warn("git-lfs", detail, Remedy::InstallGitLfs.at(&site)));
+    }
+    checks
 }
 
 /// How much disk space the host's copies of finished tasks take.
@@ -61,7 +56,7 @@ pub(super) fn check_finished_tasks(host: &Host) -> Option<Check> {
         Check::warn(
             name,
             format!("{detail}; they are kept because the store lacks some of their work"),
-            "find them with `stratavore sessions`, and resume or delete them",
+            Remedy::FreeDisk,
         )
     } else {
         Check::ok(name, detail)
@@ -77,7 +72,11 @@ pub(super) async fn check_login(app: &App) -> Option<Check> {
     let resolved =
         preflight::resolve(app, &ResolveLaunchRequest { project, ..Default::default() }).await.ok()?;
     let found = resolved.obstacles.into_iter().find(|obstacle| obstacle.kind() == ObstacleKind::Login)?;
-    Some(Check::warn("login", format!("for a task in this directory, {}", found.what), found.next))
+    Some(Check::warn(
+        "login",
+        format!("for a task in this directory, {}", found.what),
+        Advice::for_login(&found),
+    ))
 }
 
 /// Runs a test session on each ready host.
@@ -96,7 +95,7 @@ pub(super) async fn test_all(app: &App) -> Vec<Check> {
 }
 
 fn not_tested(cause: &str) -> Check {
-    Check::fail("sessions", format!("not tested: {cause}"), "do what the checks above say")
+    Check::fail("sessions", format!("not tested: {cause}"), Remedy::FollowOtherChecks)
 }
 
 async fn test(app: &App, host: &Host) -> Check {

@@ -7,9 +7,10 @@ use stratavore_proto::v1::{Host, HostState};
 use super::say;
 use crate::app::App;
 use crate::cluster_reads;
-use crate::cmd::doctor::isolation::{DOCKER_OFF, adapt_remedy, check_level};
+use crate::cmd::doctor::isolation::{DOCKER_OFF, check_level};
 use crate::context::LOCAL;
 use crate::errors::Result;
+use crate::remedy::Sites;
 use crate::term::prompt::{Usually, offer};
 
 const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
@@ -48,8 +49,8 @@ pub(super) async fn provide(app: &App, feature: &str, need: &str) -> Result<bool
         }
     }
     say(&format!("note: {need}, but no host offers Docker"));
-    for check in check_level(&Vec::from_iter(&hosts), "docker") {
-        let next = check.next.map(|next| format!("; {}", adapt_remedy(app, &next))).unwrap_or_default();
+    for check in check_level(&Vec::from_iter(&hosts), "docker", &Sites::of(app)) {
+        let next = check.next.map(|next| format!("; {next}")).unwrap_or_default();
         say(&format!("note: Docker is {}{next}", check.detail));
     }
     Ok(false)

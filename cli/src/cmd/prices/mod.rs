@@ -12,6 +12,7 @@ use stratavore_proto::v1::{GetBillRequest, GetPricesRequest, PriceList, SetPrice
 
 use crate::app::App;
 use crate::errors::{Failure, OK, Result};
+use crate::remedy::{Advice, Remedy};
 use crate::{client, view};
 
 #[derive(Debug, Clone, Args)]
@@ -84,8 +85,9 @@ pub(super) fn today() -> String {
     format!("{:.10}", humantime::format_rfc3339(std::time::SystemTime::now()).to_string())
 }
 
-pub(super) const UNPRICED_ADVICE: &str =
-    "run `stratavore prices import URL` or `stratavore prices set --add FILE` to price their future requests";
+pub(super) fn unpriced_advice() -> Advice {
+    Remedy::ImportPrices.into()
+}
 
 /// Says how each model without a price is charged.
 fn describe_unpriced(list: &PriceList, models: &[String]) -> String {

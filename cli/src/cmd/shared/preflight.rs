@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use stratavore_adapter::AgentChoice;
+use stratavore_adapter::{AgentChoice, CODING_AGENTS};
 use stratavore_proto::v1::{
-    HostState, Isolation, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse,
+    Host, HostState, Isolation, Obstacle, ObstacleKind, ResolveLaunchRequest, ResolveLaunchResponse,
     SetSecretRequest, StartTaskRequest,
 };
 
 use crate::app::App;
 use crate::args::isolation;
+use crate::check::Check;
 use crate::cmd::launch::LaunchArgs;
 use crate::cmd::{doctor, secrets};
 use crate::context::{self, LOCAL};
 use crate::errors::{Exit, Failure, Result};
+use crate::remedy::{Advice, Remedy, Sites};
 use crate::session::env_variable;
 use crate::term::prompt::{Usually, can_ask, offer};
 use crate::{client, cluster_reads, view};
@@ -128,38 +130,60 @@ pub(crate) async fn check(app: &App, request: &ResolveLaunchRequest) -> Result<(
     }
     let mut failures = Vec::new();
     for obstacle in &resolved.obstacles {
-        failures.push(Box::pin(to_failure(app, obstacle, &resolved)).await);
+        failures.push(Box::pin(to_failure(app, obstacle, &resolved, &request.host)).await);
     }
     let last = failures.pop();
     failures.iter().for_each(Failure::print);
     last.map_or(Ok(()), Err)
 }
 
-/// Adds the cause and the remedy that `doctor` knows.
-async fn to_failure(app: &App, obstacle: &Obstacle, resolved: &ResolveLaunchResponse) -> Failure {
+/// Adds the cause and the remedy that `doctor` knows. `pinned` is the only host that the task may use, or empty.
+async fn to_failure(
+    app: &App,
+    obstacle: &Obstacle,
+    resolved: &ResolveLaunchResponse,
+    pinned: &str,
+) -> Failure {
     let failure = Failure::new(Exit::Conflict, &obstacle.what)
         .cause("a task requires this, so the task was not started")
         .advise(&obstacle.next);
     let level = match obstacle.kind() {
-        ObstacleKind::Isolation => isolation::non_default_name(resolved.isolation()).unwrap_or_default(),
-        ObstacleKind::Docker => "docker",
-        _ => return failure,
+        ObstacleKind::Isolation => isolation::non_default_name(resolved.isolation()),
+        ObstacleKind::Docker => Some("docker"),
+        ObstacleKind::Program => None,
+        ObstacleKind::Login => return failure.advise(Advice::for_login(obstacle)),
+        ObstacleKind::Host | ObstacleKind::Unspecified => return failure,
     };
     let include_removed = false;
     let stale = false;
     let hosts = cluster_reads::fetch_hosts(app, include_removed, stale).await.unwrap_or_default().hosts;
-    let ready = Vec::from_iter(hosts.iter().filter(|host| host.state() == HostState::Ready));
-    let Some(found) = doctor::isolation::check_level(&ready, level).into_iter().next() else {
+    let is_candidate = |host: &&Host| {
+        host.state() == HostState::Ready && ["", host.name.as_str(), host.id.as_str()].contains(&pinned)
+    };
+    let (ready, sites) = (Vec::from_iter(hosts.iter().filter(is_candidate)), Sites::of(app));
+    if let Some(level) = level {
+        return match doctor::isolation::check_level(&ready, level, &sites).into_iter().next() {
+            Some(Check { detail, next: Some(next), .. }) => failure.cause(detail).advise(next),
+            _ => failure,
+        };
+    }
+    let Some(host) = ready.first().filter(|_| obstacle.kind() == ObstacleKind::Program) else {
         return failure;
     };
-    failure.cause(found.detail).advise(doctor::isolation::adapt_remedy(app, &found.next.unwrap_or_default()))
+    let site = sites.site(host);
+    let next = match CODING_AGENTS.iter().find(|agent| obstacle.what.ends_with(agent.label)) {
+        Some(agent) => Remedy::InstallAgent.at(&site).with("AGENT", agent.program),
+        // The program is git.
+        None => Remedy::SetUp.at(&site),
+    };
+    failure.advise(format!("for the host {}, {next}", host.name))
 }
 
 async fn ask_for_key(app: &App, secret: &str) -> Result<()> {
     let store = |name: &str, value: String| {
         secrets::set(app, SetSecretRequest { name: name.into(), value: Some(value), ..Default::default() })
     };
-    let agents = stratavore_adapter::CODING_AGENTS.iter();
+    let agents = CODING_AGENTS.iter();
     let logins = agents.map(|agent| agent.logins).find(|logins| logins.contains(&secret)).unwrap_or_default();
     let of_shell = |name: &str| Some((name.to_owned(), env_variable(name)?));
     if let Some(key) = logins.iter().find_map(|name| of_shell(name)) {

@@ -12,7 +12,7 @@ install_with_apt() {
   { briefly "$@" --download-only || { briefly apt-get update && briefly "$@" --download-only; }; } && "$@"
 }
 
-install_package() {
+run_package_manager() {
   if has apt-get; then
     install_with_apt "$1"
   elif has dnf; then
@@ -22,7 +22,9 @@ install_package() {
   elif has pacman; then
     briefly pacman -S --noconfirm "$1"
   else
-    false
+    echo "there is none of apt-get, dnf, zypper and pacman" && false
   fi
-} </dev/null >/dev/null 2>&1 9<&-
+}
+
+install_package() { run_package_manager "$1"; } </dev/null >/dev/null 2>&1 9<&-
 
