@@ -38,10 +38,12 @@ mod outcomes;
 mod own_clone;
 mod plans;
 mod publishing;
+mod reactions;
 mod sequences;
 mod strangers;
 mod targets;
 mod together;
+mod upkeep;
 mod week;
 
 use stratavore_chaos::farm::Plan;
