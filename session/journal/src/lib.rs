@@ -11,6 +11,7 @@ pub mod handing_on;
 pub mod inheritance;
 pub mod memory;
 pub mod names;
+pub mod preview;
 pub mod progress;
 pub mod publishing;
 mod record;

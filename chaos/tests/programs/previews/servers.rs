@@ -120,3 +120,11 @@ fn init_tries_the_preview_and_writes_working_checks_whatever_becomes_of_it() {
     assert!(farm.request_with("se1n").contains("http://localhost:8000/ answers with the status 200"));
     eventually_true("no preview to be left", SOON, || live_runners(&farm) == 0);
 }
+
+#[test]
+fn init_does_not_take_a_missing_page_for_a_preview() {
+    let farm = shop();
+    write(&farm, "checks: ls\npreview: {port: 8000, command: python3 -m http.server -d none}\n");
+    let ran = farm.cli(&words("init --project web --yes")).ok();
+    ran.says(&["the preview does not work yet: the application answers with the status 404"]);
+}

@@ -1,5 +1,6 @@
 //! Tries a draft's `preview` section, by opening the preview of the proof that has passed.
 
+use stratavore_journal::preview::server_works;
 use stratavore_proto::PreviewState;
 use stratavore_proto::v1::{OpenPreviewRequest, Preview, PreviewServer, Session};
 
@@ -50,6 +51,11 @@ fn describe(server: &PreviewServer) -> String {
     format!("{name} answers with the status {}", server.status)
 }
 
+fn find_broken(servers: &[PreviewServer]) -> Option<&PreviewServer> {
+    let works = |place, server: &PreviewServer| server_works(place, server.status.try_into().unwrap_or(0));
+    servers.iter().enumerate().find_map(|(place, server)| (!works(place, server)).then_some(server))
+}
+
 /// Returns once the preview is ready or has failed.
 async fn start(app: &App, proof: &Session) -> Result<Preview> {
     let request = OpenPreviewRequest { session: proof.id.clone(), ..Default::default() };
@@ -75,7 +81,7 @@ pub(super) async fn try_out(app: &App, proof: &Session) -> Result<Trial> {
     };
     let trial = if preview.preview_state() == PreviewState::Failed {
         Trial::Failed { why: preview.message.clone(), log: preview.log.clone() }
-    } else if let Some(server) = preview.servers.iter().find(|server| server.status >= 500) {
+    } else if let Some(server) = find_broken(&preview.servers) {
         let read = Box::pin(cluster_reads::fetch_last_output(app, &preview.runner, LINES_READ)).await;
         Trial::Failed { why: describe(server), log: read.unwrap_or_else(|failure| failure.render_one_line()) }
     } else {
