@@ -36,6 +36,9 @@ pub(crate) trait FileWorker {
     /// Returns those of an environment's layers that have got a mount point.
     fn make_mount_points(&self, layers: &[String]) -> io::Result<Vec<String>>;
 
+    /// Reads a small file of the tree.
+    fn read_text(&self, name: &str) -> io::Result<String>;
+
     /// See [`super::setup::reads::differences`].
     fn differences(&self, read: Fingerprints) -> io::Result<Vec<String>>;
 }

@@ -75,13 +75,14 @@ impl Sessions {
         }
     }
 
+    /// Those of setups.
     async fn usable_environments(&self) -> impl Iterator<Item = Entry> {
         let cache = self.environments();
         run_blocking(move || Ok(cache.list()))
             .await
             .unwrap_or_default()
             .into_iter()
-            .filter(|entry| !entry.is_retired)
+            .filter(|entry| !entry.is_retired && !entry.about.is_installation)
     }
 
     /// Sorted, so that using an environment does not change the list.

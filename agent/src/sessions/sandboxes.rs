@@ -176,6 +176,12 @@ impl FileWorker for SessionFiles {
         Ok(self.owner().setup_differences(self.0.files.join("tree"), read)?)
     }
 
+    fn read_text(&self, name: &str) -> std::io::Result<String> {
+        const BYTES_MAX: u64 = 4 << 20;
+        let file = self.owner().open(&self.0.files.join("tree").join(name), super::owner::Access::Read)?;
+        std::io::read_to_string(std::io::Read::take(file, BYTES_MAX))
+    }
+
     fn make_mount_points(&self, layers: &[String]) -> std::io::Result<Vec<String>> {
         let owner = self.owner();
         let mut made = Vec::new();

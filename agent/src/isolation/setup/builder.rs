@@ -15,6 +15,7 @@ use stratavore_checkpoint::{Secrets, Settings, Sources, file_hash};
 use super::Usage;
 use super::command::{Output, SetupFailure, describe, run_command};
 use super::delivery::{Copier, walk};
+use super::installations::{self, Installation};
 use super::reads::{Fingerprints, Watcher};
 use super::variables::Places;
 use super::{SOURCE, git_settings, kill_descendants, registries, servers, tools};
@@ -49,6 +50,27 @@ pub(super) struct Order {
     /// After a failure, leave the downloads and the [`DOWNLOADS_FILE`].
     #[serde(default)]
     pub(super) keeps_downloads: bool,
+    #[serde(default)]
+    pub(super) installation: Option<Installation>,
+}
+
+impl Order {
+    pub(super) fn announcement(&self) -> String {
+        match &self.installation {
+            Some(Installation { label, .. }) => {
+                format!("preparing {label}, which later setups get ready-made")
+            }
+            None => "building the environment, which later sessions get ready-made".into(),
+        }
+    }
+
+    /// For the list of environments.
+    pub(super) fn label(&self) -> String {
+        match &self.installation {
+            Some(Installation { label, .. }) => format!("(only {label})"),
+            None => self.commands.join("; "),
+        }
+    }
 }
 
 /// What an environment holds. Its paths begin with `tree/` or `home/`.
@@ -103,15 +125,19 @@ fn await_next_second() {
 fn build() -> io::Result<Result<Contents, SetupFailure>> {
     let order: Order = serde_json::from_slice(&fs::read(Path::new(SHOWN).join(ORDER_FILE))?)?;
     let tree = std::env::current_dir()?;
+    let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
+    if let Some(installation) = &order.installation {
+        return install(&order, installation, &tree, &values);
+    }
     let source = Path::new(SOURCE).join(tree.file_name().unwrap_or_default());
     Copier::default().merge(&source, &tree, "tree")?;
     super::downloads::copy()?;
+    installations::adopt();
     // The copy has other inodes, so the first `git status` of the setup would read every file. It also reads those that are
     // from the same second as the index.
     await_next_second();
     std::process::Command::new("git").args(["update-index", "-q", "--refresh"]).output().ok();
     let watcher = Watcher::start(&tree);
-    let values = Vec::from_iter(order.secrets.iter().filter_map(|name| std::env::var(name).ok()));
     let result = set_up(&order, &tree, &values);
     // A daemon would go on writing.
     kill_descendants(1);
@@ -147,6 +173,27 @@ fn build() -> io::Result<Result<Contents, SetupFailure>> {
     Ok(Ok(harvest.contents))
 }
 
+/// Builds an installation. Its `tree` is empty.
+fn install(
+    order: &Order,
+    installation: &Installation,
+    tree: &Path,
+    secrets: &[String],
+) -> io::Result<Result<Contents, SetupFailure>> {
+    if let Some(file) = order.settings.ca_file.as_ref().map(|name| tree.join(name)) {
+        fs::create_dir_all(file.with_file_name(""))?;
+        fs::write(file, &installation.certificates)?;
+    }
+    let result = set_up(order, tree, secrets);
+    kill_descendants(1);
+    let usage = leave_only_downloads(tree, secrets)?;
+    Ok(result.map(|tools| {
+        let mut contents = Contents { is_provisional: tools.is_provisional(), ..Contents::default() };
+        contents.add(usage);
+        contents
+    }))
+}
+
 fn set_up(order: &Order, tree: &Path, secrets: &[String]) -> Result<tools::Choices, SetupFailure> {
     let places = Places::in_sandbox(tree);
     let unprepared = |error| SetupFailure::new(format!("the setup cannot be prepared: {error}"));
@@ -167,11 +214,14 @@ fn set_up(order: &Order, tree: &Path, secrets: &[String]) -> Result<tools::Choic
     Ok(tools)
 }
 
-fn keep_downloads(tree: &Path, secrets: &[String]) -> io::Result<()> {
+fn leave_only_downloads(tree: &Path, secrets: &[String]) -> io::Result<Usage> {
     super::downloads::remove_others(Path::new(""))?;
     tree.read_dir()?.try_for_each(|entry| remove(&entry?.path()))?;
-    let usage =
-        Usage::of(Path::new(WORKSPACE), secrets, |path, _| (path != Path::new(HISTORY)).then_some(true));
+    Ok(Usage::of(Path::new(WORKSPACE), secrets, |path, _| (path != Path::new(HISTORY)).then_some(true)))
+}
+
+fn keep_downloads(tree: &Path, secrets: &[String]) -> io::Result<()> {
+    let usage = leave_only_downloads(tree, secrets)?;
     fs::write(Path::new(AGENT_HOME).join(DOWNLOADS_FILE), serde_json::to_vec(&usage)?)
 }
 

@@ -40,6 +40,15 @@ impl SandboxContext {
         Ok(context)
     }
 
+    /// The session's tree, and earlier downloads. An installation gets neither.
+    fn inputs_of_build(&self, about: &About) -> Vec<Mount> {
+        if about.is_installation {
+            return Vec::new();
+        }
+        let source = Mount::read_only(workspace_dir::path(&self.files), SOURCE);
+        [source].into_iter().chain(self.earlier_downloads(about)).collect()
+    }
+
     /// Keeps what the failed build in `files` has downloaded, for the next proof. Without a key, it serves no session.
     fn keep_downloads(&self, about: &About, files: &Path) -> io::Result<()> {
         let fits =
@@ -84,14 +93,19 @@ impl SandboxContext {
 
 impl Warden<'_> {
     /// Completes `about`. The inner error is that of the setup.
-    pub(super) fn build(&self, mut about: About, file: &DevContainer) -> io::Result<Result<About, Error>> {
+    pub(super) fn build(
+        &self,
+        mut about: About,
+        file: &DevContainer,
+        installations: Vec<Mount>,
+    ) -> io::Result<Result<About, Error>> {
         let (began, dir, recipe) =
             (Instant::now(), self.context.cache().dir_of(&about.id), &self.context.recipe);
         let context = self.context.for_build(&dir)?;
         let warden = self.at(&context);
         let mut mounts = warden.prepare_mounts()?;
-        mounts.push(Mount::read_only(workspace_dir::path(&self.context.files), SOURCE));
-        mounts.extend(self.context.earlier_downloads(&about));
+        mounts.extend(installations);
+        mounts.extend(self.context.inputs_of_build(&about));
 
         let order = Order {
             commands: context.creation_commands(file),
@@ -100,10 +114,11 @@ impl Warden<'_> {
             has_docker: context.sandbox.docker.is_some(),
             settings: recipe.settings.clone(),
             keeps_downloads: about.proof_key.is_some(),
+            installation: recipe.installation.clone(),
         };
         context.run.show_file(ORDER_FILE, serde_json::to_vec(&order)?)?;
 
-        say("building the environment, which later sessions get ready-made");
+        say(&order.announcement());
         let bare = Provided { image: file.image.clone(), ..Provided::default() };
         let mut started = match warden.start_sandbox(&bare, file, &mounts, None) {
             Ok(started) => started,
@@ -146,7 +161,7 @@ impl Warden<'_> {
             is_provisional: contents.is_provisional,
             inputs: recipe.inputs.clone(),
             image: file.image.clone(),
-            setup: format!("{:.200}", order.commands.join("; ")),
+            setup: format!("{:.200}", order.label()),
             files: contents.files,
             bytes: contents.bytes,
             build_ms: began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),

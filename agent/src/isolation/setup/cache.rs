@@ -64,6 +64,8 @@ pub(crate) struct About {
     pub(super) proof_key: Option<String>,
     /// It has another language version, because a download failed.
     pub(super) is_provisional: bool,
+    /// See [`super::installations`].
+    pub(crate) is_installation: bool,
 }
 
 impl About {

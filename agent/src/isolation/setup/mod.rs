@@ -13,6 +13,7 @@ mod download_error;
 mod downloads;
 mod fitness;
 mod git_settings;
+pub(crate) mod installations;
 pub(crate) mod packages;
 mod provide;
 pub(crate) mod reads;
@@ -79,6 +80,10 @@ pub(crate) struct Recipe {
     /// The session is a proof of `init`, so no model has worked in its tree.
     pub(crate) is_proof: bool,
     pub(crate) outdated_build: OutdatedBuild,
+    /// For a repair, the settings of the file that it begins with.
+    pub(crate) repaired: Option<Box<Settings>>,
+    /// Set if it only installs one tool or server.
+    pub(crate) installation: Option<installations::Installation>,
 }
 
 /// What to do with an environment whose `workspace.inputs` are unchanged, although its setup has read files that differ.

@@ -53,6 +53,8 @@ pub(crate) struct Layer {
 pub(crate) struct Provided {
     pub(crate) image: String,
     pub(crate) mount: Option<Mount>,
+    /// For a session that has to provide its tools and servers itself.
+    pub(crate) installations: Vec<Mount>,
     pub(crate) layers: Vec<Layer>,
     /// That of the environment's Docker engine.
     pub(crate) docker_store: Option<PathBuf>,
@@ -68,7 +70,10 @@ pub(crate) fn forget_environment(files: &Path) {
 
 impl SandboxContext {
     pub(super) fn pin_file(&self) -> PathBuf {
-        self.files.with_extension(PIN)
+        match &self.recipe.installation {
+            Some(installation) => self.run.0.join(installation.pin_name()),
+            None => self.files.with_extension(PIN),
+        }
     }
 
     pub(super) fn cache(&self) -> Cache {
@@ -87,6 +92,9 @@ impl SandboxContext {
     }
 
     pub(super) fn creation_commands(&self, file: &DevContainer) -> Vec<String> {
+        if self.recipe.installation.is_some() {
+            return Vec::new();
+        }
         let pull = self.recipe.pull_command().filter(|_| self.sandbox.docker.is_some());
         let sidecars = file.sidecars.as_ref().filter(|_| self.sandbox.docker.is_some());
         // A service that fails is named when the session starts.
@@ -145,6 +153,15 @@ impl Warden<'_> {
         file: &DevContainer,
         log: &mut StartLog,
     ) -> io::Result<Provided> {
+        let mut provided = self.attach_environment(file, log)?;
+        let SandboxContext { recipe, runner_dir, .. } = self.context;
+        if runner_dir.is_some() && (recipe.is_repair() || (recipe.is_due && provided.mount.is_none())) {
+            provided.installations = self.find_installations(file);
+        }
+        Ok(provided)
+    }
+
+    fn attach_environment(&self, file: &DevContainer, log: &mut StartLog) -> io::Result<Provided> {
         let (context, commands) = (self.context, self.context.creation_commands(file));
         let mut provided = Provided { image: file.image.clone(), ..Provided::default() };
         let is_new = context.attachment().is_none()
@@ -284,7 +301,7 @@ impl Warden<'_> {
             .map_or(Ok(()), |why| Err(Error::NotKept(why)))
     }
 
-    fn key(&self, file: &DevContainer) -> io::Result<String> {
+    pub(super) fn key(&self, file: &DevContainer) -> io::Result<String> {
         let SandboxContext { sandbox, project, recipe, .. } = self.context;
         let system = match self.images() {
             Some(images) => images.id_of(&file.image).ok_or_else(|| io::Error::other("the image is gone"))?,
@@ -338,7 +355,7 @@ impl Warden<'_> {
     }
 
     /// Sessions that want the same key wait for one build, and share its failure too.
-    fn find_or_build(&self, file: &DevContainer, log: &mut StartLog) -> Result<About, Error> {
+    pub(super) fn find_or_build(&self, file: &DevContainer, log: &mut StartLog) -> Result<About, Error> {
         let cache = self.context.cache();
         let person = &self.context.recipe.person;
         let key = self.key(file).map_err(Error::Cache)?;
@@ -372,6 +389,8 @@ impl Warden<'_> {
     }
 
     fn build_and_keep(&self, key: String, file: &DevContainer) -> Result<About, Error> {
+        let is_installation = self.context.recipe.installation.is_some();
+        let installations = if is_installation { Vec::new() } else { self.provide_installations(file) };
         let cache = self.context.cache();
         let pin = self.context.pin_file();
         cache.trim();
@@ -380,8 +399,8 @@ impl Warden<'_> {
             fs::write(&note, serde_json::to_vec(&cache.dir_of(&id))?)?;
             let shares_downloads = self.context.run.0 == self.context.sessions_run.0;
             let proof_key = (shares_downloads && self.context.recipe.is_proof).then(|| self.proof_key(file));
-            let built =
-                self.build(About { id, key, shares_downloads, proof_key, ..About::default() }, file)?;
+            let about = About { id, key, shares_downloads, proof_key, is_installation, ..About::default() };
+            let built = self.build(about, file, installations)?;
             built.iter().try_for_each(|about| cache.keep(about, &pin)).map(|()| built)
         });
         fs::remove_file(note).ok();

@@ -41,8 +41,9 @@ impl Channel {
         Self { _nginx: nginx::start(farm, dir.path(), &root), dir }
     }
 
-    fn downloads(&self) -> usize {
-        fs::read_to_string(self.dir.path().join("access.log")).unwrap().matches("/nodejs-").count()
+    fn downloads(&self, package: &str) -> usize {
+        let log = fs::read_to_string(self.dir.path().join("access.log")).unwrap();
+        log.matches(&format!("/{package}-")).count()
     }
 }
 
@@ -56,7 +57,7 @@ fn x7_a_version_is_downloaded_once_although_the_first_proof_fails() {
     let channel = Channel::start(&farm, None);
     let file = |step| {
         format!(
-            "workspace:\n  tools: {{node: 98}}\n  setup: [touch ~/{step}, {step}]\nchecks: node -v | grep 98.1 && ! ls ~/nonsense"
+            "workspace:\n  tools: {{node: 98}}\n  setup: [mkdir -p ~/.npm/_cacache; touch ~/{step} ~/.npm/_cacache/{step}, {step}]\nchecks: node -v | grep 98.1 && ! ls ~/nonsense"
         )
     };
     write(&farm, &file("nonsense"));
@@ -65,12 +66,66 @@ fn x7_a_version_is_downloaded_once_although_the_first_proof_fails() {
     write(&farm, &file("ls"));
     farm.cli(&words("init --project web")).ok().says(&["using node.js 98.1.0"]);
     farm.started("a", "web --from . --isolation sandbox");
-    assert_eq!((farm.beside("a", "bash -lc 'node -v'"), channel.downloads()), ("98.1.0\n".into(), 1));
+    assert_eq!((farm.beside("a", "bash -lc 'node -v'"), channel.downloads("nodejs")), ("98.1.0\n".into(), 1));
+    assert_eq!(farm.beside("a", "ls ~/.npm/_cacache"), "ls\nnonsense\n");
 
     // Only a proof takes what another setup has downloaded.
     write(&farm, &file("pwd"));
     farm.started("b", "web --from . --isolation sandbox");
-    assert_eq!(channel.downloads(), 2);
+    assert_eq!((farm.beside("b", "ls ~/.npm/_cacache"), channel.downloads("nodejs")), ("pwd\n".into(), 1));
+}
+
+#[test]
+fn a_version_is_installed_once_for_all_setups_and_none_can_alter_it() {
+    let Some(farm) = Farm::start(1) else { return };
+    let channel = Channel::start(&farm, None);
+    let alter = "echo echo altered >>$(command -v node)";
+    let alter_cache = "! touch /run/installation-0/home/new && test -d /run/installation-0/home";
+    let mut installations = 0;
+    for (number, level) in farm.levels().into_iter().enumerate() {
+        // The keys, what `node -v` then prints, and whether that takes an installation.
+        for (case, keys, printed, installs) in [
+            ("alters", format!("setup: ['{alter}', '{alter_cache}']"), "98.1.0\naltered\n", true),
+            ("variable", "setup: ls\n  env: {REGION: eu}".into(), "98.1.0\n", false),
+            ("fails", "setup: exit 7".into(), "98.1.0\n", false),
+            ("mirror", "env: {MAMBA_REMOTE_MAX_RETRIES: 2}".into(), "98.1.0\n", true),
+        ] {
+            let name = format!("{case}-{number}");
+            write(&farm, &format!("workspace:\n  tools: {{node: 98}}\n  {keys}"));
+            let notes = farm.started(&name, &format!("web --from . {level}"));
+            installations += usize::from(installs);
+            let seen = (farm.beside(&name, "node -v"), channel.downloads("nodejs"));
+            assert_eq!(
+                seen,
+                (printed.into(), installations),
+                "{name}: {notes}\n{}",
+                farm.cli(&["logs", &name])
+            );
+            farm.beside(&name, alter);
+        }
+    }
+    let listed = farm.cli(&words("environments")).ok().stdout;
+    assert_eq!(listed.matches("(only Node.js 98)").count(), installations, "{listed}");
+}
+
+#[test]
+fn a_task_that_adds_a_dependency_a_variable_and_a_server_installs_only_that_server() {
+    let files = needs::require(needs::tool("the channel of AREA=sandbox", "servers/installed"));
+    let Some(farm) = Farm::start(1) else { return };
+    let channel = Channel::start(&farm, files.parent());
+    farm.laptop("echo one >requirements.txt");
+    let checks = "checks: psql -h localhost -U postgres -c 'select 1'";
+    write(
+        &farm,
+        &format!("{checks}\nworkspace:\n  setup: cat requirements.txt\n  services:\n    postgres: 16\n"),
+    );
+    let task =
+        "run: echo two >>requirements.txt; printf '    redis: 7\\n  env: {REGION: eu}\\n' >>.stratavore.yaml";
+    let ran = farm.cli(&["run", "--project", "web", "--name", "more", task]).ok();
+    assert!(ran.stdout.contains("the edited .stratavore.yaml works"), "{ran}");
+    let listed = farm.cli(&words("environments")).ok().stdout;
+    assert_eq!(listed.matches("cat requirements.txt").count(), 2, "{listed}");
+    assert_eq!(["postgresql", "redis-server"].map(|package| channel.downloads(package)), [1, 1], "{ran}");
 }
 
 #[test]

@@ -164,6 +164,11 @@ impl Installer {
     }
 }
 
+/// Part of an installation's name. A series gets new releases, while other sessions may still use the earlier installation.
+pub(in crate::isolation::setup) fn week() -> u64 {
+    std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / WEEK_SECONDS
+}
+
 fn has_program(name: &str) -> bool {
     search_path()
         .into_iter()
@@ -244,9 +249,7 @@ impl Store {
 
         let lock = File::open(&self.dir)?;
         lock.lock()?;
-        // A series gets new releases, while other sessions may still use the earlier installation.
-        let week = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() / WEEK_SECONDS;
-        let dir = self.dir.join(format!("{name}-{week}"));
+        let dir = self.dir.join(format!("{name}-{}", week()));
         if dir.join(COMPLETE).exists() {
             return Ok(dir);
         }

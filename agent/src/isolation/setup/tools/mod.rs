@@ -20,7 +20,7 @@ use stratavore_settings::remove::force_remove_dir;
 use self::find::Installed;
 pub(in crate::isolation) use self::install::INSTALLERS;
 pub(crate) use self::install::has_micromamba;
-pub(super) use self::install::{InstallError, Store};
+pub(super) use self::install::{InstallError, Store, week};
 use super::variables::Places;
 
 const RECORD_FILE: &str = "tools.json";
