@@ -112,6 +112,7 @@ fn wait_until_ready(path: &Path) -> Result<RunPlan, String> {
 /// Sets the tree up, and then runs the coding agent.
 fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
     let mut log = plan.start_log.clone().kept_in(&plan.start.dir);
+    plan.steps.description.is_some().then(crate::isolation::setup::installations::adopt);
     plan.provide_tools(&mut log);
     let records_edits = plan.leaves_out_setup_edits();
     let RunPlan { mut start, project, setup, recipe, steps, work, public_values, preview, .. } = plan;
@@ -179,7 +180,7 @@ fn run_plan(plan: RunPlan) -> Result<ExitCode, String> {
         return Ok(super::preview::application::run(&preview, log));
     }
     if work.purpose == Purpose::Checks {
-        return steward.run_trial(log.setup_failure).map(ExitCode::from).map_err(|error| error.to_string());
+        return steward.run_trial(log).map(ExitCode::from).map_err(|error| error.to_string());
     }
     steward.setup_failure = log.failure_lines();
     if recipe.is_proof && log.setup_failure.is_some() {

@@ -74,7 +74,12 @@ pub(crate) fn of(
         set("PATH", path.join(":"));
     }
     for (name, value) in &settings.env {
-        set(name, value.replace("${WORKSPACE}", &places.tree.to_string_lossy()));
+        set(name, expand(value, &places.tree));
     }
     env
+}
+
+/// Completes a value of `workspace.env`.
+pub(crate) fn expand(value: &str, tree: &Path) -> String {
+    value.replace("${WORKSPACE}", &tree.to_string_lossy())
 }

@@ -9,6 +9,8 @@
 //! limits, its budget and its fence. All three talk through files, so the host agent may restart meanwhile.
 
 mod base_results;
+pub(super) mod edited_file;
+mod proof;
 pub(super) mod trials;
 
 use std::io::{BufReader, Read};
@@ -303,7 +305,7 @@ impl Assessor<'_> {
         comparison: Comparison,
     ) -> Result<Option<Gathered>, Error> {
         let plan = &self.run.plan;
-        if !plan.work.has_check_commands() {
+        if !plan.work.has_check_commands() && !plan.work.needs_proof(&comparison.changed) {
             assessment.evidence = Some(Evidence::unknown(NO_CHECKS));
             return Ok(None);
         }

@@ -23,7 +23,8 @@ use crate::isolation::say;
 use crate::isolation::setup::{OutdatedBuild, Recipe};
 use crate::machine::memory::MemoryGauge;
 use crate::sessions::core::check_runs::{RunOrder, Scope};
-use crate::sessions::core::evidence::{Attempt, FreshRun, Probe, Stage, Subject, Trial, Trials};
+use crate::sessions::core::evidence::{Attempt, FreshRun, NO_CHECKS, Probe, Stage, Subject, Trial, Trials};
+use crate::sessions::core::own_edit::{FirstWorkspace, Origin, Outcome};
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::sandboxes::SessionFiles;
 use crate::sessions::spare_trees::{self, FileTime, SpareTrees};
@@ -135,12 +136,15 @@ fn take_order(dir: &Path) -> Option<Order> {
 }
 
 /// Carries out one order.
-struct Executor<'a> {
-    plan: &'a RunPlan,
-    sandboxes: &'a FreshSandboxes,
+pub(super) struct Executor<'a> {
+    pub(super) plan: &'a RunPlan,
+    pub(super) sandboxes: &'a FreshSandboxes,
     /// Of the session's files.
-    owner: Owner,
+    pub(super) owner: Owner,
 }
+
+/// Fits the plan of a fresh sandbox to its tree, which is at the given path.
+type Adapt<'a> = &'a dyn Fn(&Path, &mut RunPlan) -> Result<(), String>;
 
 impl Executor<'_> {
     fn base_result(&self, tree: &str, scopes: &[Scope]) -> BaseResult {
@@ -175,6 +179,30 @@ impl Executor<'_> {
         subject: Subject,
         memory: &mut Memory<'_>,
     ) -> Gathered {
+        let Subject { comparison, stage, .. } = subject.clone();
+        let mut gathered = if self.plan.work.has_check_commands() {
+            self.try_variants(checkpoint, subject, memory)
+        } else {
+            Gathered {
+                evidence: Evidence::unknown(NO_CHECKS),
+                objections: Vec::new(),
+                fresh: FreshRun::default(),
+            }
+        };
+        let is_last_word = stage == Stage::AfterChecks || gathered.fresh.serves_as_checks;
+        if is_last_word && gathered.objections.is_empty() && self.plan.work.needs_proof(&comparison.changed) {
+            let outcome = self.prove_edit(checkpoint, &comparison, gathered.fresh.findings.clone());
+            outcome.add_to(&mut gathered.evidence);
+            if let Outcome::Fails(found) = outcome {
+                // A session that takes these for its checks reads no objections.
+                gathered.fresh.findings.extend(gathered.fresh.serves_as_checks.then(|| (*found).clone()));
+                gathered.objections.push(*found);
+            }
+        }
+        gathered
+    }
+
+    fn try_variants(&self, checkpoint: &Checkpoint, subject: Subject, memory: &mut Memory<'_>) -> Gathered {
         let Subject { comparison, stage, scopes, .. } = subject.clone();
         let kept = self.base_result(&comparison.base_tree, &scopes);
         let kept_whole = self.base_result(&comparison.base_tree, &vec![Scope::Whole; scopes.len()]);
@@ -263,11 +291,30 @@ impl Executor<'_> {
         (cores + 1).saturating_sub(running).min(self.fitting_trials()).max(1)
     }
 
+    pub(super) fn first_workspace(&self) -> FirstWorkspace {
+        self.plan.work.first_workspace.as_deref().cloned().unwrap_or_else(|| FirstWorkspace {
+            settings: self.plan.recipe.settings.clone(),
+            origin: Origin::BaseBranch,
+            overridden: Vec::new(),
+        })
+    }
+
+    /// The task's checks get the `workspace` of their own tree, as far as [`FirstWorkspace::for_checks`] allows.
     fn run_checks(&self, source: TreeSource, order: RunOrder) -> Attempt {
+        self.run_checks_as(source, order, &|tree, plan| {
+            if let Ok(of_tree) = self.owner.settings(tree.into(), None) {
+                plan.recipe.settings = self.first_workspace().for_checks(of_tree);
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn run_checks_as(&self, source: TreeSource, order: RunOrder, adapt: Adapt<'_>) -> Attempt {
         let Start { subdirectory, secrets, .. } = self.plan.start.clone();
         let start = Start { subdirectory, secrets, ..Start::default() };
         let attempt = |outdated| -> Attempt {
-            self.run(source.clone(), (Purpose::Checks, outdated), order.clone(), start.clone(), TRIAL_TIMEOUT)
+            let purpose = (Purpose::Checks, outdated);
+            self.run(source.clone(), purpose, order.clone(), start.clone(), TRIAL_TIMEOUT, adapt)
         };
         match attempt(OutdatedBuild::Use)? {
             // Not every setup can run twice in the same place.
@@ -305,6 +352,7 @@ impl Executor<'_> {
                 RunOrder::default(),
                 reviewer.start(&self.plan.start),
                 reviewer.timeout,
+                &|_, _| Ok(()),
             )
             .flatten();
         match &result {
@@ -323,6 +371,7 @@ impl Executor<'_> {
         order: RunOrder,
         start: Start,
         timeout: Duration,
+        adapt: Adapt<'_>,
     ) -> Result<T, String> {
         let session = &self.sandboxes.session;
         let name = uuid::Uuid::new_v4().simple().to_string();
@@ -345,7 +394,9 @@ impl Executor<'_> {
             spare_trees::claim_from(&used_trees, &spare);
             let destination = spares.destination(&staging, &spare, time)?;
             self.owner.write_trial_tree(session.files.join("vault"), source, destination, shared)?;
-            plan.recipe = Recipe { outdated_build, ..self.recipe_for(&staging, purpose) };
+            adapt(&staging, &mut plan).map_err(Error::Failed)?;
+            plan.recipe =
+                Recipe { outdated_build, ..self.recipe_for(&staging, plan.recipe.settings.clone()) };
             let context = self.sandboxes.create(&dir, &staging, plan.recipe.clone())?;
 
             if purpose == Purpose::Review {
@@ -371,22 +422,13 @@ impl Executor<'_> {
         result.map_err(|error| error.to_string())
     }
 
-    /// The checks get the setup of their own tree, as a new session would, but no other variables or secrets. A guarded task (rule G5) and a reviewer
-    /// keep the one that the run began with.
-    fn recipe_for(&self, tree: &Path, purpose: Purpose) -> Recipe {
+    fn recipe_for(&self, tree: &Path, settings: Settings) -> Recipe {
         let mut recipe = Recipe {
+            settings,
             is_due: true,
             person: self.environment_holder(),
             ..self.sandboxes.session.recipe.clone()
         };
-        if purpose == Purpose::Checks
-            && !self.plan.start.is_guarded
-            && self.plan.work.terms.settings_commit.is_none()
-            && let Ok(Settings { setup, steps, tools, servers, refresh, inputs, .. }) =
-                self.owner.settings(tree.into(), None)
-        {
-            recipe.settings = Settings { setup, steps, tools, servers, refresh, inputs, ..recipe.settings };
-        }
         if recipe.settings.has_setup() || !recipe.inputs.is_empty() {
             // Without the hash, the environment fits no other tree.
             recipe.inputs = self

@@ -29,7 +29,8 @@ const OUTPUT_LINES_MAX: usize = 40;
 const FILES_NAMED_MAX: usize = 5;
 pub(super) const ADVICE: &str = "A fresh sandbox has the files that are handed on, all committed, and what `workspace.setup` makes of them. \
     It has nothing that git ignores, no new empty folder, no edit of an installed dependency, and nothing that you have installed or \
-    started by hand. If you have read text from a forge, the setup is that of the base branch.";
+    started by hand. If you have read text from a forge, the setup is that of the base branch, with the variables that \
+    you have added to `workspace.env`.";
 
 /// A *trial* is one run of all checks on one variant, in a fresh sandbox.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -41,6 +42,22 @@ pub struct Trial {
     /// The setup has failed on top of an outdated build, so no check has run.
     #[serde(default)]
     pub needs_rebuild: bool,
+    /// The last lines of a setup that has failed.
+    #[serde(default)]
+    pub setup_output: String,
+    /// What the file asks for and the sandbox lacks, such as a language version.
+    #[serde(default)]
+    pub shortfalls: Vec<String>,
+    /// Only the proof of an edited file tries the preview.
+    #[serde(default)]
+    pub preview_failure: Option<PreviewFailure>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct PreviewFailure {
+    pub what: String,
+    /// The last lines of its processes.
+    pub output: String,
 }
 
 /// The error says why the trial could not be made.
@@ -394,7 +411,7 @@ fn mentions(found: &Finding, marks: &[&str]) -> bool {
 }
 
 /// The model chooses the names of files, which must not pass for the host's own words.
-fn code(text: &str) -> String {
+pub(super) fn code(text: &str) -> String {
     const BYTES_MAX: usize = 80;
     let line = text.trim().replace(char::is_control, " ").replace('`', "'");
     format!(
@@ -417,7 +434,7 @@ fn what(found: &Finding) -> String {
     format!("{} {}", code(&found.result.command), found.result.failure)
 }
 
-fn end_of_output(found: &Finding) -> Option<String> {
+pub(super) fn end_of_output(found: &Finding) -> Option<String> {
     let output = found.output.as_deref()?.trim_end();
     let from = output.ceil_char_boundary(output.len().saturating_sub(OUTPUT_BYTES_MAX));
     let whole_lines =

@@ -10,6 +10,7 @@
 //! - `request` finds what people have asked for among the messages to the model.
 //! - `gaps` finds the test files and the lines of a change that its checks have not executed.
 //! - [`evidence`] decides which trees are tried in fresh sandboxes, and what that shows. [`opinion`] has the words of a second opinion.
+//! - [`own_edit`] decides how a task's edit of `.stratavore.yaml` is proved.
 
 pub mod briefing;
 mod chain;
@@ -29,6 +30,7 @@ mod message_fetcher;
 mod messages;
 pub mod opening;
 pub mod opinion;
+pub mod own_edit;
 mod progress;
 mod repetition;
 pub(super) mod request;

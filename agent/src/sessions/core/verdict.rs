@@ -170,7 +170,11 @@ pub fn mark_told(findings: &[Finding], history: &mut TestHistory) {
 /// The last lines that are not empty, without the advice that follows them.
 pub(in crate::sessions) fn end_of(output: &str) -> Option<String> {
     let own = output.rsplit_once(super::evidence::ADVICE).map_or(output, |(own, _)| own);
-    let lines = own.lines().rev().filter(|line| !line.trim().is_empty()).take(LAST_LINES_MAX);
+    let lines = super::own_edit::without_advice(own)
+        .lines()
+        .rev()
+        .filter(|line| !line.trim().is_empty())
+        .take(LAST_LINES_MAX);
     let mut lines = Vec::from_iter(
         lines.map(|line| format!("{:.LAST_LINE_CHARS_MAX$}", line.trim_end().replace(char::is_control, " "))),
     );

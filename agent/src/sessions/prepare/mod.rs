@@ -121,7 +121,8 @@ pub(super) async fn prepare(
     };
     progress.time(Phase::Conversation, open).await?;
     let Preparation { mut plan, records, .. } = preparation;
-    let session_run = SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone()).await?;
+    let session_run =
+        Box::pin(SessionRun::load_with(sessions, session_dir, gateway.clone(), plan.clone())).await?;
     let has_checkpoint = session_run
         .with_journal(|run, journal| {
             let records = records.into_iter().map(|record| journal::redact_record(&run.secrets(), record));

@@ -5,10 +5,11 @@ use stratavore_journal::Record;
 use stratavore_journal::change::Event;
 
 use super::Preparation;
+use crate::sessions::core::own_edit::{FirstWorkspace, Origin};
 use crate::sessions::journal::Journal;
 use crate::sessions::owner::Access;
 use crate::sessions::target::Receiver;
-use crate::sessions::{Error, SessionDir, preview, run_blocking, terms};
+use crate::sessions::{Error, RunPlan, SessionDir, preview, run_blocking, terms};
 
 impl Preparation<'_> {
     /// A session keeps the settings of its launch, so its first run compares them, and every run repeats the result.
@@ -81,6 +82,7 @@ impl Preparation<'_> {
             let mut problem =
                 owner.settings(tree.clone(), trusted).map(|settings| recipe.settings = settings).err();
             if recipe.is_repair() {
+                recipe.repaired = Some(recipe.settings.clone().into());
                 recipe.settings = std::mem::take(&mut recipe.settings).without_setup();
             }
             let has_setup = recipe.settings.has_setup()
@@ -106,11 +108,26 @@ impl Preparation<'_> {
         self.plan.recipe = recipe;
         self.plan.recipe.is_proof = self.plan.start.kind == stratavore_adapter::Kind::Command
             && self.plan.start.command.last().is_some_and(|word| word == stratavore_proto::PROOF_MARK);
+        self.plan.work.first_workspace = self.first_workspace();
         let has_task = self.plan.start.mode == Mode::Task || self.plan.work.task_if_checked;
         if has_task && self.plan.start.kind != stratavore_adapter::Kind::Command {
             self.plan.recipe.retry = self.plan.start.retry;
         }
         Ok(())
+    }
+
+    /// `init` proves the file of its own sessions, and a preview has no checks.
+    fn first_workspace(&self) -> Option<Box<FirstWorkspace>> {
+        let RunPlan { recipe, start, work, preview, .. } = &self.plan;
+        if recipe.is_proof || recipe.is_repair() || preview.is_some() {
+            return None;
+        }
+        let is_of_base = start.is_guarded || work.terms.settings_commit.is_some();
+        Some(Box::new(FirstWorkspace {
+            settings: recipe.settings.clone(),
+            origin: if is_of_base { Origin::BaseBranch } else { Origin::OwnTree },
+            overridden: [&recipe.variables[..], &start.secrets].concat(),
+        }))
     }
 
     async fn note_start(&mut self) {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
+use stratavore_journal::preview::server_works;
 use stratavore_proto::PREVIEW_SERVERS_PATH;
 use stratavore_settings::project::{PreviewServer, PreviewSettings};
 
@@ -15,6 +16,7 @@ use super::probe;
 use super::process::Process;
 use crate::isolation::say;
 use crate::isolation::start_log::{Answer, Phase, StartLog};
+use crate::sessions::core::evidence::PreviewFailure;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,6 +49,10 @@ fn serve(application: &mut Application<'_>, log: &mut StartLog) -> Result<std::c
         log.time(Phase::Preparation, |_| application.prepare())?;
     }
     log.preview_answers = log.time(Phase::Application, |_| application.start())?;
+    if let Err(failure) = check_answers(&log.preview_answers) {
+        // The reviewer should see the application's own error page.
+        log.note(format!("the preview does not work: {failure}"));
+    }
     log.preview_address = log.preview_answers.first().map(|answer| (answer.host.clone(), answer.port));
     log.current = None;
     log.is_complete = true;
@@ -55,6 +61,30 @@ fn serve(application: &mut Application<'_>, log: &mut StartLog) -> Result<std::c
         application.check_servers()?;
         std::thread::sleep(WATCH_INTERVAL);
     }
+}
+
+/// Fails if the answers of all servers, in their order, show that the preview does not work.
+pub(in crate::sessions) fn check_answers(answers: &[Answer]) -> Result<(), Failure> {
+    match answers.iter().enumerate().find(|(place, answer)| !server_works(*place, answer.status)) {
+        Some((_, answer)) => {
+            Err(Failure { part: Part::Server(answer.name.clone()), cause: Cause::Status(answer.status) })
+        }
+        None => Ok(()),
+    }
+}
+
+/// Starts the preview, asks each server for its first page, and stops it.
+pub(in crate::sessions) fn try_out(settings: &PreviewSettings) -> Result<(), PreviewFailure> {
+    let mut application = Application::new(settings);
+    application.default_label = Some("preview");
+    let result = application.prepare().and_then(|()| application.start());
+    let Err(failure) = result.and_then(|answers| check_answers(&answers)) else { return Ok(()) };
+    let mut output = String::new();
+    for process in application.preparations.iter_mut().chain(&mut application.processes) {
+        process.kill();
+        output += &process.last_lines();
+    }
+    Err(PreviewFailure { what: failure.to_string(), output })
 }
 
 /// The variables with which the named servers find each other.
@@ -81,6 +111,8 @@ pub(in crate::sessions) struct Application<'a> {
     /// What a preparation has started in the background keeps running.
     preparations: Vec<Process>,
     ports_before: BTreeSet<u16>,
+    /// For the output of a process without a name. Only labelled output is kept.
+    default_label: Option<&'static str>,
 }
 
 impl Drop for Application<'_> {
@@ -98,6 +130,7 @@ impl<'a> Application<'a> {
             processes: Vec::new(),
             preparations: Vec::new(),
             ports_before: BTreeSet::new(),
+            default_label: None,
         }
     }
 
@@ -116,7 +149,7 @@ impl<'a> Application<'a> {
     }
 
     fn run_step(&mut self, script: &str) -> Result<(), Cause> {
-        let mut process = Process::spawn(self.with_variables(Process::step(script)), None)?;
+        let mut process = Process::spawn(self.with_variables(Process::step(script)), self.default_label)?;
         let began = Instant::now();
         let mut status = None;
         while status.is_none() && began.elapsed() < self.settings.timeout() {
@@ -161,7 +194,7 @@ impl<'a> Application<'a> {
         }
         let mut command = self.with_variables(Process::server(&server.command));
         command.current_dir(dir).env("PORT", server.port.to_string());
-        Ok(Process::spawn(command, name)?)
+        Ok(Process::spawn(command, name.or(self.default_label))?)
     }
 
     fn wait_for(&mut self, server: &PreviewServer, began: Instant) -> Result<Answer, Failure> {

@@ -19,6 +19,8 @@ pub(super) enum Cause {
     NotListening(u16, humantime::Duration),
     #[error("listens on port {0}, but did not answer an HTTP request within {1}")]
     NoAnswer(u16, humantime::Duration),
+    #[error("answers `/` with the status {0}")]
+    Status(u16),
 }
 
 #[derive(Debug, Clone)]
@@ -64,7 +66,7 @@ impl Failure {
             Cause::Exited(status) if status.success() => {
                 format!("change `{section}.command` in .stratavore.yaml so that the server stays in the foreground")
             }
-            Cause::Spawn(_) | Cause::Exited(_) | Cause::Slow(_) => {
+            Cause::Spawn(_) | Cause::Exited(_) | Cause::Slow(_) | Cause::Status(_) => {
                 format!("read the log, then ask the agent to fix the application or `{section}.command` in .stratavore.yaml")
             }
             Cause::NoDirectory(_) => format!("correct `{section}.dir` in .stratavore.yaml"),

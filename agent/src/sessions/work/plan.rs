@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use stratavore_adapter::{Kind, Mode, Start};
-use stratavore_checkpoint::{BaseRule, CheckSettings};
+use stratavore_checkpoint::{BaseRule, CheckSettings, PreviewSettings};
 use stratavore_journal::assessment::Opinion;
 use stratavore_journal::change::{Run, Target};
 use stratavore_journal::publishing::{CommitRules, MergedPull};
@@ -16,6 +16,7 @@ use stratavore_settings::project::{Check, NAME, checks_to_run};
 use stratavore_test_report::{Policy, TestHistory};
 
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
+use crate::sessions::core::own_edit::FirstWorkspace;
 use crate::sessions::core::verdict::DEFAULT_ROUNDS;
 
 /// The part of a run's plan that concerns checks and publishing.
@@ -66,6 +67,10 @@ pub struct Work {
     pub purpose: Purpose,
     /// For [`Purpose::Checks`].
     pub order: RunOrder,
+    /// For [`Purpose::Checks`], after the checks.
+    pub tried_preview: Option<PreviewSettings>,
+    /// Set if an edit of the project's file counts for the checks, and is proved.
+    pub first_workspace: Option<Box<FirstWorkspace>>,
 }
 
 /// What a task has done to the known failures in the project's file. See [`Policy`].
@@ -291,7 +296,21 @@ impl Work {
         }
     }
 
+    /// Whether the run can ask for an assessment. Without checks, it does so only for an edit of the project's file.
     pub(in crate::sessions) fn is_assessed(&self) -> bool {
+        self.is_always_assessed() || self.has_fresh_proofs()
+    }
+
+    pub(super) fn has_fresh_proofs(&self) -> bool {
+        self.is_task && self.assessing.gathers_evidence && self.first_workspace.is_some()
+    }
+
+    /// Whether these changed files need a proof in a fresh sandbox.
+    pub(in crate::sessions) fn needs_proof(&self, changed: &BTreeSet<String>) -> bool {
+        self.has_fresh_proofs() && changed.contains(NAME)
+    }
+
+    pub(super) fn is_always_assessed(&self) -> bool {
         self.is_task
             && (self.assessing.reviewer.is_some()
                 || (self.assessing.gathers_evidence && self.has_check_commands()))
@@ -362,7 +381,7 @@ impl Work {
                 start.mode == Mode::Task
                     && (self.publishing.is_some()
                         || self.has_checks()
-                        || self.is_assessed()
+                        || self.is_always_assessed()
                         || !kind.has_driver(&start.command, start.mode))
             }
         }

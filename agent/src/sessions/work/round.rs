@@ -1,5 +1,7 @@
 //! One round of checks on the files that will be handed on, with as few runs as tell what the task has broken.
 
+mod own_edit;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
@@ -19,6 +21,7 @@ use super::{Steward, base_trial, committed_view, setup_edits, strays};
 use crate::isolation::say;
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope, judge, same};
 use crate::sessions::core::evidence::FreshRun;
+use crate::sessions::core::own_edit::Sections;
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::core::{gaps, unchecked};
 
@@ -36,8 +39,13 @@ struct Round<'a> {
 impl Steward<'_> {
     /// Also returns the reviewer's message, if there is one. After an error the tree may have the base's files, so nothing must be committed.
     pub(super) fn check(&mut self, round: u32) -> io::Result<(Vec<Finding>, Option<String>)> {
+        let edited = match self.edited_file().transpose() {
+            Ok(edited) => edited,
+            // The checks would run without what the edit was to give them.
+            Err(why) => return Ok((vec![crate::sessions::core::own_edit::invalid(&why)], None)),
+        };
         let is_due = self.work.has_check_commands() && self.has_work_to_check();
-        let (mut findings, review) = self.check_and_assess(is_due, round)?;
+        let (mut findings, review) = self.check_and_assess(is_due, edited, round)?;
         // A full disk can have kept the edits of a rebuild from being recorded.
         setup_edits::record(self.setup_watch()).map_err(io::Error::other)?;
         if is_due {
@@ -66,6 +74,7 @@ impl Steward<'_> {
     fn check_and_assess(
         &mut self,
         has_checks: bool,
+        edited: Option<Sections>,
         round: u32,
     ) -> io::Result<(Vec<Finding>, Option<String>)> {
         let mut findings = Vec::new();
@@ -83,7 +92,14 @@ impl Steward<'_> {
             }
             findings = self.check_in_session(fresh, round)?;
         }
-        let review = self.assess(&mut findings, round)?;
+        let is_assessed = self.work.is_always_assessed() || edited.is_some();
+        if let Some(edited) = edited.filter(|_| !self.work.has_fresh_proofs())
+            && !findings.iter().any(Finding::counts)
+            && self.work.merge_order().is_none()
+        {
+            findings.extend(self.try_new_checks(edited));
+        }
+        let review = if is_assessed { self.assess(&mut findings, round)? } else { None };
         Ok((findings, review))
     }
 

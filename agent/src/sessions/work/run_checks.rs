@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use stratavore_settings::project::{Check, NAME};
+use stratavore_settings::project::{Check, NAME, Settings};
 use stratavore_test_report::{
     CoverageWatch, Execution, Invocation, Listing, Report, Role, Status, Test, TestFile,
 };
@@ -15,6 +15,7 @@ use super::git::Git;
 use super::test_history::read_source;
 use super::{Purpose, Steward, checks};
 use crate::isolation::say;
+use crate::isolation::setup::variables::expand;
 use crate::sessions::core::check_runs::{CheckFacts, Origin, RunOrder, Scope};
 use crate::sessions::core::verdict::Finding;
 use crate::sessions::journal::redact;
@@ -85,7 +86,7 @@ impl Steward<'_> {
             say(&format!("git shows the check the work as uncommitted: {error}"));
             None
         });
-        let variables = self.variables_of_checks(view.as_ref());
+        let variables = self.variables_of_checks(top, view.as_ref());
         let run = |command: &str| {
             checks::run_tests(Invocation { command, ..whole }, &variables, timeout, &self.secrets)
         };
@@ -138,12 +139,24 @@ impl Steward<'_> {
         Some(found)
     }
 
-    fn variables_of_checks(&self, view: Option<&CommittedView>) -> Variables {
+    /// They follow the `workspace.env` that the tree at `top` has now.
+    pub(super) fn variables_of_checks(&self, top: &Path, view: Option<&CommittedView>) -> Variables {
         let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-        Variables {
+        let mut variables = Variables {
             set: Vec::from_iter(view.map(|view| ("PATH".into(), view.search_path.clone()))),
             removed: names.filter(|name| self.work.hides_from_checks(name)).collect(),
+        };
+        if let Some(first) = &self.work.first_workspace
+            && let Ok(of_tree) = Settings::read(top)
+        {
+            for (name, value) in first.changed_variables(of_tree) {
+                match value {
+                    Some(value) => variables.set.push((name, expand(&value, &self.start.tree))),
+                    None => variables.removed.push(name),
+                }
+            }
         }
+        variables
     }
 
     fn directory_of(&self, check: &Check, origin: Origin, top: &Path) -> PathBuf {

@@ -7,30 +7,47 @@ use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use serde::Serialize;
 use stratavore_adapter::{Activity, Start, Task};
 use stratavore_journal::publishing::FORGE_DIR;
+use stratavore_settings::project::PreviewSettings;
 
 use super::Steward;
 use super::file_times::Files;
 use crate::isolation::fresh::RESULT_FILE;
 use crate::isolation::setup::kill_descendants;
-use crate::sessions::core::evidence::Trial;
+use crate::isolation::start_log::StartLog;
+use crate::sessions::core::evidence::{PreviewFailure, Trial};
 use crate::sessions::core::opinion;
 use crate::sessions::journal::redact;
+use crate::sessions::preview::application;
 
 /// More than a request quotes.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 impl Steward<'_> {
-    pub(in crate::sessions) fn run_trial(&self, setup_failure: Option<String>) -> io::Result<u8> {
+    pub(in crate::sessions) fn run_trial(&self, log: StartLog) -> io::Result<u8> {
         // The code under test has the same user, and must not write to the memory of this process.
         set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
         let files = self.work.order.changed.as_ref().map(|_| Files::of(&self.start.tree));
         let findings = self.run_checks(&self.start.tree, &self.work.order);
+        let has_changed_files = files.is_some_and(|files| files.have_changed());
+        let preview = self.work.tried_preview.as_ref().filter(|_| log.setup_failure.is_none());
         self.leave_result(&Trial {
             findings,
-            setup_failure,
-            has_changed_files: files.is_some_and(|files| files.have_changed()),
+            preview_failure: preview.and_then(|preview| self.try_preview(preview).err()),
+            setup_failure: log.setup_failure,
+            setup_output: log.setup_output.unwrap_or_default(),
+            shortfalls: log.shortfalls,
+            has_changed_files,
             needs_rebuild: false,
         })
+    }
+
+    /// A preview begins with empty databases.
+    fn try_preview(&self, settings: &PreviewSettings) -> Result<(), PreviewFailure> {
+        self.renew_servers().map_err(|found| PreviewFailure {
+            what: format!("`{}` {}", found.result.command, found.result.failure),
+            output: found.output.unwrap_or_default(),
+        })?;
+        application::try_out(settings)
     }
 
     pub(in crate::sessions) fn ask_for_rebuild(&self) -> io::Result<u8> {

@@ -128,3 +128,30 @@ fn a_push_during_the_trials_is_merged_and_tried_too() {
 fn g6_a_regression_is_caught_on_a_base_with_a_failing_test() {
     regression::tell(&ForgeFarm::of_team(Kind::Gitea, 1).0);
 }
+
+#[test]
+fn an_issues_edit_of_the_project_file_is_ready_only_if_it_works() {
+    let farm = farm(Kind::GitHub);
+    let edit = |keys: &str| format!("run: echo 'workspace: {{{keys}}}' >>.stratavore.yaml");
+    let (_, name) = farm.assign("Broken", &edit("setup: exit 7"));
+    let number = farm.await_pull(&name, "stuck", "the checks still fail")["number"].as_u64().unwrap();
+    let pull = farm.repo.pull(number);
+    farm.await_evidence(&pull, "failure", "Passes from scratch: no");
+    assert!(pull.is_draft && farm.has_model_read("exit status: 7"));
+
+    let work = format!("{}; echo 'test $REGION = eu' >>test.sh", edit("env: {REGION: eu}"));
+    let (_, name) = farm.assign("Regional", &work);
+    farm.await_ready(&name);
+    assert_eq!(farm.session(&name)["result"]["evidence"]["change"]["holds"], true);
+}
+
+#[test]
+fn a_broken_first_project_file_stays_a_draft() {
+    let farm =
+        ForgeFarm::start(SessionFarm::start(Plan::default(), 1), TestForge::start(Kind::GitHub), &FILES[1..]);
+    let (_, name) = farm.assign("Set it up", "run: echo 'checks: sh tset.sh' >.stratavore.yaml");
+    let number = farm.await_pull(&name, "stuck", "the checks still fail")["number"].as_u64().unwrap();
+    let pull = farm.repo.pull(number);
+    farm.await_evidence(&pull, "failure", "Passes from scratch: no");
+    assert!(pull.is_draft && farm.has_model_read("does not work as edited: `sh tset.sh`"));
+}

@@ -255,3 +255,69 @@ fn x7_a_build_reuses_earlier_downloads_but_never_those_of_a_trial() {
         assert!(log.contains(&format!("cached: base {name}.")), "{log}");
     }
 }
+
+/// Has a task put `file` in place of the project's, and run `work`.
+fn launch_edit(farm: &SessionFarm, flags: &str, file: &str, work: &str) {
+    std::fs::write(farm.work().join("edited"), file).unwrap();
+    launch(farm, flags, &format!("run: cp edited .stratavore.yaml; {work}"));
+}
+
+#[test]
+fn a_tasks_edit_of_the_project_file_is_proved_beside_the_old_checks() {
+    stratavore_needs::require_programs(&["python3"]);
+    let farm = with_project(SessionFarm::start(Plan::default(), 1), SHELL_PROJECT);
+    let reads_region = "echo 'test $REGION = eu' >tests/region";
+    let region = "checks: sh check\nworkspace: {env: {REGION: eu}}";
+    let preview =
+        |dir| format!("checks: sh check\npreview: {{port: 8000, command: python3 -m http.server -d {dir}}}");
+    let (good_preview, missing_page) = (preview("tests"), preview("none"));
+    for (name, file, work, holds, part) in [
+        ("variable", region, reads_region, Some(true), "the edited .stratavore.yaml works"),
+        ("new-check", "checks: [sh check, sh app]", "true", Some(true), "works"),
+        (
+            "misspelt",
+            "checks: [sh check, sh lnit]",
+            "true",
+            Some(false),
+            "does not work as edited: `sh lnit`",
+        ),
+        ("easier", "checks: 'true'", "echo 'echo 0' >app", None, "`sh check`"),
+        ("setup", "checks: sh check\nworkspace: {setup: exit 7}", "true", Some(false), "exit status: 7"),
+        ("refresh", "checks: sh check\nworkspace: {refresh: exit 8}", "true", Some(false), "exit status: 8"),
+        ("unparsable", "checks: [sh check", "true", None, "is invalid"),
+        ("quota", "checks: sh check\nquotas: {max_runners: many}", "true", None, "max_runners"),
+        ("no-port", "checks: sh check\npreview: {command: ls}", "true", Some(false), "is invalid"),
+        ("preview", &good_preview, "true", Some(true), "works"),
+        ("missing-page", &missing_page, "true", Some(false), "with the status 404"),
+    ] {
+        launch_edit(&farm, &format!("--name {name} --check-rounds 0"), file, work);
+        let result = result(&farm, name);
+        let outcome = if holds == Some(true) { "succeeded" } else { "checks_failed" };
+        let is_right = result["evidence"]["change"]["holds"].as_bool() == holds
+            && result["outcome"] == outcome
+            && result.to_string().contains(part);
+        assert!(is_right, "{name}: {result}\n{}", farm.cli(&["logs", name]));
+    }
+
+    farm.cli(&words("projects set web --evidence=false")).ok();
+    for (name, file, work, outcome) in [
+        ("plain-variable", region, reads_region, "succeeded"),
+        ("plain-misspelt", "checks: [sh check, sh lnit]", "true", "checks_failed"),
+    ] {
+        launch_edit(&farm, &format!("--name {name} --check-rounds 0"), file, work);
+        assert_eq!(result(&farm, name)["outcome"], outcome, "{}", farm.cli(&["logs", name]));
+    }
+}
+
+#[test]
+fn g8_a_projects_first_file_is_proved_and_repaired_and_grants_no_secret() {
+    let farm = with_project(SessionFarm::start(Plan::default(), 1), "echo 'echo 1' >app");
+    farm.secret("TOKEN", "a-secret-value");
+    farm.stub.teach("does not work as edited", "run: echo 'checks: sh app' >.stratavore.yaml");
+    let file =
+        "checks: sh app\nworkspace: {secrets: [TOKEN], setup: 'echo token=${TOKEN:-none}; test $TOKEN'}";
+    launch_edit(&farm, "--name first", file, "true");
+    expect(&farm, "first", "???", "the edited .stratavore.yaml works");
+    let feedback = farm.request_with("does not work as edited");
+    assert!(feedback.contains("token=none") && feedback.contains("use of the secret `TOKEN`"), "{feedback}");
+}

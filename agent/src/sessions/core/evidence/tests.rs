@@ -50,9 +50,8 @@ fn attempt(letter: char) -> Attempt {
     };
     let trial = Trial {
         findings: vec![found],
-        has_changed_files: false,
-        needs_rebuild: false,
         setup_failure: (letter == 's').then(|| "the setup has failed".into()),
+        ..Trial::default()
     };
     if letter == 'b' { Err("the disk is full".into()) } else { Ok(trial) }
 }
