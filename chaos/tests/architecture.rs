@@ -75,6 +75,7 @@ const EDGES: [(&str, &[&str]); 33] = [
             "checkpoint",
             "join",
             "journal",
+            "proposal",
             "proto",
             "proxy",
             "screen",

@@ -40,6 +40,7 @@ mod prepare;
 mod pressure;
 mod preview;
 mod programs;
+mod project_files;
 mod project_history;
 mod project_tools;
 pub mod proxy;

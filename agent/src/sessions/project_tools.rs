@@ -40,6 +40,9 @@ impl RunPlan {
     pub(super) fn provide_tools(&self, log: &mut StartLog) {
         let settings = &self.recipe.settings;
         registries::missing_secrets(settings).for_each(|text| log.warn_of_shortfall(text));
+        for problem in settings.version_files.values().filter_map(|file| file.problem.clone()) {
+            log.warn_of_shortfall(problem);
+        }
         if !settings.sets_variables() || (self.recipe.is_proof && log.setup_failure.is_some()) {
             return;
         }

@@ -18,6 +18,7 @@ use stratavore_test_report::{Summary, TestHistory};
 use super::core::History;
 use super::journal::redact;
 use super::owner::Access;
+use super::project_files::ProjectFiles;
 use super::start_log::Phase;
 use super::target::Receiver;
 use super::work::{Action, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
@@ -139,9 +140,23 @@ async fn follow_checks(receiver: Receiver<'_>, terms: &mut Terms, rule: &BaseRul
             .progress
             .note(format!("the target branch has changed the checks in {NAME}, so those now apply"));
         terms.checks = new.checks;
+        terms.outdated = new.outdated;
         terms.problem = None;
     }
     Ok(())
+}
+
+/// The target branch has moved since the last run, and its CI may have changed. A task whose checks differ from those of the branch
+/// stays out of date although the branch has caught up.
+async fn follow_sources(receiver: Receiver<'_>, terms: &mut Terms, tip: String) {
+    let (owner, tree) = (receiver.dir.owner.clone(), receiver.plan.start.tree.clone());
+    match run_blocking(move || owner.read_terms(tree, vec![tip])).await {
+        Ok(new) if !new.outdated.is_empty() || new.checks == terms.checks => terms.outdated = new.outdated,
+        Ok(_) => {}
+        Err(error) => receiver
+            .progress
+            .note(format!("{NAME} was not compared with the CI of the target branch: {error}")),
+    }
 }
 
 /// Completes `plan.work` once the tree is in place.
@@ -196,10 +211,16 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     if let Some(rule) = work.base_rule.clone().filter(|_| moves_base && !is_guarded) {
         follow_checks(receiver, &mut work.terms, &rule).await?;
     }
+    if let Some((known, target)) = history.change.target.as_ref().zip(work.target.as_ref())
+        && known.tip != target.tip
+    {
+        Box::pin(follow_sources(receiver, &mut work.terms, target.tip.clone())).await;
+    }
     if plan.preview.is_some() || plan.recipe.is_repair() {
         // A preview runs no checks, and those of a file that needs repair would only fail again.
         work.terms.checks = CheckSettings::default();
         work.terms.problem = None;
+        work.terms.outdated.clear();
     }
     if let Some(why) = work.terms.problem.as_ref().filter(|_| work.is_task) {
         progress.note(format!("the checks will fail, because {NAME} is invalid: {why}"));
@@ -237,7 +258,11 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
     }
     let checks = lint(&content, "checks").and_then(|_| CheckSettings::parse(&content));
     let problem = checks.as_ref().err().map(|why| format!("{why:.300}"));
+    let files = ProjectFiles { tree: &tree, commit: settings_commit.as_deref() };
+    // A file that is no valid YAML is reported as such, if at all.
+    let is_readable = problem.is_none() && Settings::parse(&content).is_ok();
     Ok(Terms {
+        outdated: if is_readable { files.outdated(&content) } else { Vec::new() },
         checks: checks.unwrap_or_default(),
         problem,
         first_commit: git.commit_of("HEAD"),
@@ -250,8 +275,8 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
 /// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree.
 pub(super) fn settings(tree: PathBuf, trusted: Option<String>) -> Result<Settings, Error> {
     let content;
-    let settings = if let Some(commit) = trusted {
-        content = Git(&tree).file(&commit, NAME)?.unwrap_or_default();
+    let settings = if let Some(commit) = &trusted {
+        content = Git(&tree).file(commit, NAME)?.unwrap_or_default();
         Settings::parse(&content)?
     } else {
         // This refuses a pipe or a huge file.
@@ -259,6 +284,7 @@ pub(super) fn settings(tree: PathBuf, trusted: Option<String>) -> Result<Setting
         content = std::fs::read(tree.join(NAME)).unwrap_or_default();
         settings
     };
+    let settings = ProjectFiles { tree: &tree, commit: trusted.as_deref() }.read_versions(settings);
     let invalid = |why| project::InvalidSettings { path: NAME.into(), why };
     Ok(Settings { warnings: lint(&content, "workspace").map_err(invalid)?, ..settings })
 }

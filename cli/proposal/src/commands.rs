@@ -24,6 +24,20 @@ pub(crate) fn one_script(commands: &[String]) -> Option<String> {
     }
 }
 
+impl Check {
+    /// As it stands in a file that sets the `shared` variables.
+    pub(crate) fn written(&self, shared: &Variables) -> project::Check {
+        let script = &self.script;
+        let is_plain_dir = !script.dir.starts_with('-') && crate::shell::quote(&script.dir) == script.dir;
+        project::Check {
+            run: if is_plain_dir { script.in_dir(shared) } else { script.at_top(shared) },
+            dir: is_plain_dir.then(|| script.dir.clone()),
+            paths: self.paths.clone(),
+            ..project::Check::default()
+        }
+    }
+}
+
 impl Proposal {
     /// The content of `workspace.env`: the variables that all tests of a language agree on.
     pub(crate) fn shared_variables(&self) -> Variables {
@@ -59,8 +73,12 @@ impl Proposal {
     }
 
     pub(crate) fn step_commands(&self, steps: &[Step]) -> Vec<String> {
-        let shared = self.shared_variables();
-        let commands = steps.iter().map(|step| step.script.at_top(&shared));
+        self.step_commands_with(steps, &self.shared_variables())
+    }
+
+    /// For a file that sets the `shared` variables.
+    pub(crate) fn step_commands_with(&self, steps: &[Step], shared: &Variables) -> Vec<String> {
+        let commands = steps.iter().map(|step| step.script.at_top(shared));
         let has_virtualenv = self.needs_virtualenv() || self.tools.contains_key(&Tool::Python);
         // In a virtualenv, pip refuses `--user`.
         commands
@@ -76,17 +94,7 @@ impl Proposal {
 
     pub(crate) fn written_checks(&self) -> Vec<project::Check> {
         let shared = self.shared_variables();
-        let convert = |check: &Check| {
-            let script = &check.script;
-            let is_plain_dir = !script.dir.starts_with('-') && crate::shell::quote(&script.dir) == script.dir;
-            project::Check {
-                run: if is_plain_dir { script.in_dir(&shared) } else { script.at_top(&shared) },
-                dir: is_plain_dir.then(|| script.dir.clone()),
-                paths: check.paths.clone(),
-                ..project::Check::default()
-            }
-        };
-        self.checks.iter().map(convert).collect()
+        self.checks.iter().map(|check| check.written(&shared)).collect()
     }
 
     /// The command of each check, as a host reads it from the file.

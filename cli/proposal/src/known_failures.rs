@@ -6,16 +6,16 @@ use stratavore_settings::project::CheckSettings;
 
 use crate::render::{command, scalar};
 
-fn has_content(line: &str) -> bool {
+pub(crate) fn has_content(line: &str) -> bool {
     !line.trim().is_empty() && !line.trim_start().starts_with('#')
 }
 
-fn indentation(line: &str) -> &str {
+pub(crate) fn indentation(line: &str) -> &str {
     &line[..line.len() - line.trim_start().len()]
 }
 
 /// What follows the colon, if the line begins with this key.
-fn value_of<'a>(line: &'a str, key: &str) -> Option<&'a str> {
+pub(crate) fn value_of<'a>(line: &'a str, key: &str) -> Option<&'a str> {
     let (name, value) = line.split_once(':')?;
     name.trim_matches([' ', '"', '\'']).replace('-', "_").eq_ignore_ascii_case(key).then_some(value)
 }

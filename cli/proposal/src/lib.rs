@@ -9,9 +9,11 @@ mod destinations;
 mod dotenv;
 mod effects;
 mod fallback;
+mod gates;
 mod inputs;
 mod installers;
 mod known_failures;
+mod layout;
 mod omission;
 mod packages;
 mod pattern;
@@ -24,19 +26,22 @@ mod server_variables;
 mod servers;
 mod services;
 mod shell;
+mod sources;
 mod stacks;
 mod suites;
 #[cfg(test)]
 mod tests;
 mod translate;
 mod tree;
+mod update;
 mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_settings::project::Tool;
+use stratavore_settings::project::{SourceVersion, Tool};
 
 pub use self::containers::{Devcontainer, Services, needs_of_compose};
+pub use self::gates::Gate;
 pub use self::known_failures::{with_known_failures, with_waivers};
 pub use self::omission::{Omission, Reason};
 pub use self::packages::{Language, Package};
@@ -45,10 +50,12 @@ pub use self::render::OMISSIONS_HEADING;
 pub use self::script::Script;
 pub use self::servers::Unapplied;
 pub use self::services::{COMPOSE_FILE, unreachable_in};
+pub use self::sources::outdated;
 pub use self::suites::Suite;
 pub use self::tree::{FILE_BYTES_MAX, ReadFile};
 use self::tree::{Tree, is_within};
-pub use self::versions::Pin;
+pub use self::update::{Update, UpdateError};
+pub use self::versions::{Pin, read_version_files};
 
 /// `.stratavore.yaml` takes 16.
 const CHECKS_MAX: usize = 16;
@@ -76,7 +83,12 @@ pub struct Proposal {
     pub checks: Vec<Check>,
     /// The checks that were given up, because they fail on the unchanged repository.
     pub failing: Vec<String>,
-    /// The test suites of CI that no check runs, by name.
+    /// All gates of CI, whether they run or not. Like `versions`, they stay as they were found when the proposal is revised.
+    pub gates: Vec<Gate>,
+    pub versions: Vec<SourceVersion>,
+    /// The file has checks already, so each of these may be given up.
+    pub extends_checks: bool,
+    /// The gates of CI that no check runs, by name.
     pub not_run: BTreeMap<String, Reason>,
     /// Why the jobs that are tried without their containers cannot have them.
     pub missing_containers: Option<Reason>,
@@ -132,6 +144,8 @@ pub struct Check {
     pub paths: Vec<String>,
     pub covers: BTreeSet<Package>,
     pub origin: Origin,
+    /// `None` if it comes from a manifest.
+    pub gate: Option<Gate>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -177,6 +191,7 @@ impl Check {
             paths: Vec::new(),
             covers: BTreeSet::new(),
             origin: Origin::default(),
+            gate: None,
         }
     }
 
@@ -198,26 +213,38 @@ impl Proposal {
     #[must_use]
     pub fn of(paths: &BTreeSet<String>, read: ReadFile<'_>) -> Self {
         let tree = Tree::new(paths, read);
-        let mut proposal = Self { layout: packages::find(&tree), ..Self::default() };
-        let pins = versions::of_files(&tree, &proposal.layout);
-        let jobs = ci::jobs(&tree, &pins);
-        tree.renew_budget();
-        let mut installed = translate::add_jobs(&mut proposal, &tree, &jobs);
-        tree.renew_budget();
-        fallback::add_untested(&mut proposal, &tree, &mut installed);
-        installed.move_pinned_linters_last(&mut proposal);
-        proposal.tools = versions::choose(&tree, &proposal, &installed.languages, pins, &jobs);
+        let mut proposal = Self::of_ci_and_manifests(&tree);
         proposal.devcontainer = containers::devcontainer(&tree);
         tree.renew_budget();
         proposal.preview = preview::find(&tree, &proposal);
         reports::adapt_checks(&mut proposal, &tree);
         proposal.inputs = inputs::of_setup(&tree, &proposal);
-        proposal.ci_files = ci::files(&tree, &jobs);
         proposal.has_yamllint = tree.top().files().any(|path| path.starts_with(".yamllint"))
             || proposal.checks.iter().any(|check| check.script.run.contains("yamllint"));
-        proposal.not_run = tree.take_unrun_suites();
         (proposal.sources, proposal.notes, proposal.omitted) = tree.into_findings();
         proposal.fit_into_file();
+        proposal
+    }
+
+    /// The part that finds the commands, the gates and the versions.
+    fn of_ci_and_manifests(tree: &Tree<'_>) -> Self {
+        let mut proposal = Self { layout: packages::find(tree), ..Self::default() };
+        let pins = versions::of_files(tree, &proposal.layout);
+        let jobs = ci::jobs(tree, &pins);
+        tree.renew_budget();
+        let mut installed = translate::add_jobs(&mut proposal, tree, &jobs);
+        tree.renew_budget();
+        fallback::add_untested(&mut proposal, tree, &mut installed);
+        installed.move_pinned_linters_last(&mut proposal);
+        proposal.tools = versions::choose(tree, &proposal, &installed.languages, pins, &jobs);
+        proposal.versions = proposal.found_versions();
+        proposal.ci_files = ci::files(tree, &jobs);
+        let mut gates = Vec::from_iter(proposal.checks.iter().filter_map(|check| check.gate.clone()));
+        for (gate, reason) in tree.take_unrun_gates() {
+            proposal.not_run.entry(gate.suite.clone()).or_insert(reason);
+            gates.push(gate);
+        }
+        proposal.gates = gates::bounded(gates);
         proposal
     }
 

@@ -1,7 +1,7 @@
 //! Writes a proposal as `.stratavore.yaml`, in the way that a person would.
 
 use serde_json::Value;
-use stratavore_settings::project::{Engine, Server};
+use stratavore_settings::project::{Check, Engine, Server, Tool, UnrunSuite};
 
 use crate::commands::one_script;
 use crate::tree::entries;
@@ -34,12 +34,12 @@ fn list<'a>(items: impl IntoIterator<Item = &'a String>) -> String {
     format!("[{}]", Vec::from_iter(items.into_iter().map(|item| scalar(item))).join(", "))
 }
 
-fn indent(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
+pub(crate) fn indent(lines: impl IntoIterator<Item = String>) -> impl Iterator<Item = String> {
     lines.into_iter().map(|line| format!("  {line}"))
 }
 
 /// Nothing if there are no lines.
-fn section(key: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
+pub(crate) fn section(key: &str, lines: impl IntoIterator<Item = String>) -> Vec<String> {
     let lines = Vec::from_iter([format!("{key}:")].into_iter().chain(indent(lines)));
     if lines.len() > 1 { lines } else { Vec::new() }
 }
@@ -52,6 +52,34 @@ pub(crate) fn command(head: &str, text: &str) -> Vec<String> {
     // Brackets and commas need no quotes outside a list in brackets.
     let masked = text.replace([',', '[', ']', '{', '}'], "_");
     vec![format!("{head} {}", if scalar(&masked) == masked { text.into() } else { scalar(text) })]
+}
+
+/// A reference to the `source` if hosts can read that, and otherwise a copy of the version.
+pub(crate) fn tool_value(tool: Tool, source: &str, version: &str) -> String {
+    if tool.has_version_file(source)
+        && !source.contains(|c| is_unprintable(c) || c == '\\')
+        && source.trim() == source
+    {
+        scalar(source)
+    } else {
+        format!("{} # {}", scalar(version), excerpt(source, 100))
+    }
+}
+
+pub(crate) fn check_item(check: &Check) -> Vec<String> {
+    if check.dir.is_none() && check.paths.is_empty() {
+        return command("-", &check.run);
+    }
+    let mut lines = Vec::from_iter(indent(check.dir.as_ref().map(|dir| format!("dir: {}", scalar(dir)))));
+    lines.extend(indent(command("run:", &check.run)));
+    lines.extend(indent((!check.paths.is_empty()).then(|| format!("paths: {}", list(&check.paths)))));
+    lines[0].replace_range(..1, "-");
+    lines
+}
+
+pub(crate) fn unrun_item(entry: &UnrunSuite) -> Vec<String> {
+    let reason = entry.reason.as_ref().map(|reason| command("  reason:", reason));
+    [command("- suite:", &entry.suite), reason.unwrap_or_default()].concat()
 }
 
 fn services_line(services: &Services) -> String {
@@ -182,12 +210,7 @@ impl Proposal {
             self.devcontainer.iter().map(|found| format!("devcontainer: {}", scalar(&found.file))),
         );
         let tools = self.tools.iter().map(|(tool, pin)| {
-            format!(
-                "{}: {} # {}",
-                tool.key(),
-                scalar(&pin.requirement.to_string()),
-                excerpt(&pin.source, 100)
-            )
+            format!("{}: {}", tool.key(), tool_value(*tool, &pin.source, &pin.requirement.to_string()))
         });
         lines.extend(section("tools", tools));
         // The server's installation has its clients.
@@ -221,18 +244,7 @@ impl Proposal {
     }
 
     fn check_lines(&self) -> Vec<String> {
-        let mut lines = Vec::new();
-        for check in self.written_checks() {
-            if check.dir.is_none() && check.paths.is_empty() {
-                lines.extend(command("-", &check.run));
-                continue;
-            }
-            let first = lines.len();
-            lines.extend(indent(check.dir.map(|dir| format!("dir: {}", scalar(&dir)))));
-            lines.extend(indent(command("run:", &check.run)));
-            lines.extend(indent((!check.paths.is_empty()).then(|| format!("paths: {}", list(&check.paths)))));
-            lines[first].replace_range(..1, "-");
-        }
+        let mut lines = Vec::from_iter(self.written_checks().iter().flat_map(check_item));
         if !self.failing.is_empty() {
             lines.push("# These fail in a fresh sandbox without any change:".into());
             lines.extend(
@@ -244,14 +256,7 @@ impl Proposal {
         let unchecked = self.unchecked();
         let unchecked = (!unchecked.is_empty()).then(|| format!("unchecked: {}", list(&unchecked)));
         let keys = Vec::from_iter(unchecked.into_iter().chain(self.port.map(|port| format!("port: {port}"))));
-        let entries = self.unrun_suites().into_iter().flat_map(|entry| {
-            [
-                command("- suite:", &entry.suite),
-                entry.reason.map(|reason| command("  reason:", &reason)).unwrap_or_default(),
-            ]
-            .concat()
-        });
-        let not_run = section("not_run", entries);
+        let not_run = section("not_run", self.unrun_suites().iter().flat_map(unrun_item));
         if not_run.is_empty() && (keys.is_empty() || lines.is_empty()) {
             return lines;
         }

@@ -31,7 +31,9 @@ impl Proposal {
             }
             let lost = check.origin.lost_steps.first();
             let mut reason = Some(lost.map_or(Reason::Fails, |step| Reason::FailsWithout(step.what.clone())));
-            if let Role::Test { simpler } = &check.role {
+            if let Role::Test { simpler } = &check.role
+                && !self.extends_checks
+            {
                 let mut check = Check { role: Role::Test { simpler: None }, ..check.clone() };
                 let run = simpler.as_ref()?.command();
                 check.script.run = run.into();
@@ -41,13 +43,14 @@ impl Proposal {
                     next.checks.push(check);
                 }
             }
-            next.not_run.extend(reason.and_then(|reason| self.lost_suite(check, &reason)));
+            next.not_run.extend(reason.and_then(|reason| check.lost_gate(&reason)));
             next.failing.push(command);
         }
         next.drop_unused_steps(&self.origins());
         // Without its tests, a file has nothing to lose by a failing lint.
-        (next != *self && !(next.checks.is_empty() && (self.has_tests() || self.not_run.is_empty())))
-            .then_some(next)
+        let is_useless =
+            next.checks.is_empty() && !self.extends_checks && (self.has_tests() || self.not_run.is_empty());
+        (next != *self && !is_useless).then_some(next)
     }
 
     /// A job that has failed without one of its services says nothing about the code, so its suites are listed as not run.
@@ -110,10 +113,7 @@ impl Proposal {
     fn remove_checks(&mut self, origins: &BTreeSet<Origin>, reason: &Reason, selects: fn(&Check) -> bool) {
         let is_removed = |check: &Check| origins.contains(&check.origin) && selects(check);
         let lost = Vec::from_iter(
-            self.checks
-                .iter()
-                .filter(|check| is_removed(check))
-                .filter_map(|check| self.lost_suite(check, reason)),
+            self.checks.iter().filter(|check| is_removed(check)).filter_map(|check| check.lost_gate(reason)),
         );
         self.not_run.extend(lost);
         self.checks.retain(|check| !is_removed(check));
@@ -158,7 +158,8 @@ impl Proposal {
         while is_too_large(self) {
             self.notes.insert("the commands are too large for one file, so some are left out".into());
             if self.checks.is_empty() {
-                *self = Self { notes: std::mem::take(&mut self.notes), ..Self::default() };
+                let Self { notes, gates, versions, not_run, .. } = std::mem::take(self);
+                *self = Self { notes, gates, versions, not_run, ..Self::default() };
             }
             self.drop_check(Reason::TooLarge);
         }
@@ -171,7 +172,7 @@ impl Proposal {
             (!check.is_required(), !is_needed, check.purpose)
         };
         let Some(at) = (0..self.checks.len()).max_by_key(|at| rank(&self.checks[*at])) else { return };
-        self.not_run.extend(self.lost_suite(&self.checks[at], &reason));
+        self.not_run.extend(self.checks[at].lost_gate(&reason));
         let mut check = self.checks.remove(at);
         check.script.variables.clear();
         self.omitted.push(Omission::of_command(&check.script.at_top(&Variables::new()), reason));

@@ -1,4 +1,4 @@
-//! Keeps track of CI's test suites. Each is run by a check, or is listed under `checks.not_run`.
+//! Keeps track of CI's gates in a draft. Each is run by a check, or is listed under `checks.not_run`.
 
 use stratavore_settings::project::{self, CheckSettings, UnrunSuite};
 
@@ -9,12 +9,14 @@ const NAME_CHARS_MAX: usize = 100;
 /// A file takes 100.
 const UNRUN_MAX: usize = 40;
 
-/// A suite that a repair must keep or list.
+/// A test suite or another gate that a repair must keep or list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Suite {
     pub name: String,
     /// The command of the check that runs it. `None` if it is not run.
     pub command: Option<String>,
+    /// Otherwise it is a lint or a build, whose check need not run any test.
+    pub is_test: bool,
 }
 
 /// A name that needs no quotes in YAML, so that no formatter changes it.
@@ -30,6 +32,10 @@ pub(crate) fn name(text: &str) -> String {
 /// For one test command of a job that has others.
 pub(crate) fn name_of_command(job: &str, command: &str) -> String {
     name(&format!("{job} ({})", excerpt(command, 50)))
+}
+
+pub(crate) fn unrun_entry(suite: &str, reason: &Reason) -> UnrunSuite {
+    UnrunSuite { suite: suite.into(), reason: Some(name(&reason.to_string())) }
 }
 
 impl Reason {
@@ -57,30 +63,19 @@ impl Check {
     pub(crate) const fn is_test(&self) -> bool {
         matches!(self.purpose, Purpose::Test | Purpose::BrowserTest)
     }
+
+    /// The entry for a check that is given up. `None` unless it is a gate of CI.
+    pub(crate) fn lost_gate(&self, reason: &Reason) -> Option<(String, Reason)> {
+        Some((self.gate.as_ref()?.suite.clone(), reason.clone()))
+    }
 }
 
 impl Proposal {
-    fn suite_name(&self, check: &Check) -> String {
-        let tests_of_job = self.checks.iter().filter(|other| other.is_test() && other.origin == check.origin);
-        if tests_of_job.count() > 1 {
-            name_of_command(&check.origin.name, &check.script.run)
-        } else {
-            name(&check.origin.name)
-        }
-    }
-
-    /// The entry for a check of this proposal that is given up. `None` unless it runs tests of CI.
-    pub(crate) fn lost_suite(&self, check: &Check, reason: &Reason) -> Option<(String, Reason)> {
-        (check.is_test() && check.origin.is_job).then(|| (self.suite_name(check), reason.clone()))
-    }
-
     /// The content of `checks.not_run`.
     pub(crate) fn unrun_suites(&self) -> Vec<UnrunSuite> {
-        let entry = |(suite, reason): (&String, &Reason)| UnrunSuite {
-            suite: suite.clone(),
-            reason: Some(name(&reason.to_string())),
-        };
-        let mut all = Vec::from_iter(self.not_run.iter().take(UNRUN_MAX).map(entry));
+        let mut all = Vec::from_iter(
+            self.not_run.iter().take(UNRUN_MAX).map(|(suite, reason)| unrun_entry(suite, reason)),
+        );
         let more = self.not_run.len().saturating_sub(UNRUN_MAX);
         all.extend((more > 0).then(|| UnrunSuite { suite: format!("and {more} more suites"), reason: None }));
         all
@@ -91,20 +86,26 @@ impl Proposal {
     pub fn suites_of(&self, draft: &CheckSettings, may_test: &dyn Fn(&project::Check) -> bool) -> Vec<Suite> {
         let commands = self.check_commands();
         // A guess only has to be accounted for where CI has no tests.
-        let has_ci_suites = !self.not_run.is_empty()
-            || self.checks.iter().any(|check| check.is_test() && check.origin.is_job);
+        let has_ci_suites = self.gates.iter().any(|gate| gate.is_test);
+        let is_test =
+            |name: &str| self.gates.iter().find(|gate| gate.suite == name).is_none_or(|gate| gate.is_test);
         let running = draft.checks().filter_map(|check| {
             let command = check.command();
             let proposed = self.checks.iter().zip(&commands).find(|(_, known)| **known == command);
-            let name = match proposed {
-                Some((own, _)) if own.origin.is_job => own.is_test().then(|| self.suite_name(own))?,
-                Some((own, _)) => (own.is_test() && !has_ci_suites).then(|| name(&command))?,
-                None => may_test(&check).then(|| check.name.clone().unwrap_or_else(|| name(&command)))?,
+            let name = match (proposed, &check.name) {
+                (Some((Check { gate: Some(gate), .. }, _)), _) => gate.suite.clone(),
+                (Some((own, _)), _) => (own.is_test() && !has_ci_suites).then(|| name(&command))?,
+                (None, Some(name)) if !is_test(name) => name.clone(),
+                (None, _) => {
+                    may_test(&check).then(|| check.name.clone().unwrap_or_else(|| name(&command)))?
+                }
             };
-            Some(Suite { name, command: Some(command) })
+            Some((name, Some(command)))
         });
+        let listed = draft.not_run.iter().map(|entry| (entry.suite.clone(), None));
         running
-            .chain(draft.not_run.iter().map(|entry| Suite { name: entry.suite.clone(), command: None }))
+            .chain(listed)
+            .map(|(name, command)| Suite { is_test: is_test(&name), name, command })
             .collect()
     }
 

@@ -14,7 +14,7 @@ use stratavore_settings::file;
 use crate::Reason;
 use crate::render::{excerpt, is_unprintable};
 use crate::script::WORKSPACE;
-use crate::{Omission, Variables, omission, shell};
+use crate::{Gate, Omission, Variables, omission, shell};
 
 /// Lock files are the largest that are read.
 pub const FILE_BYTES_MAX: usize = 16 << 20;
@@ -35,7 +35,7 @@ pub(crate) struct Tree<'a> {
     sources: RefCell<BTreeSet<String>>,
     notes: RefCell<BTreeSet<String>>,
     omitted: RefCell<Vec<Omission>>,
-    unrun_suites: RefCell<BTreeMap<String, Reason>>,
+    unrun_gates: RefCell<Vec<(Gate, Reason)>>,
     parsed: RefCell<BTreeMap<String, Rc<Value>>>,
     budget: Cell<usize>,
 }
@@ -55,7 +55,7 @@ impl<'a> Tree<'a> {
             sources: RefCell::default(),
             notes: RefCell::default(),
             omitted: RefCell::default(),
-            unrun_suites: RefCell::default(),
+            unrun_gates: RefCell::default(),
             parsed: RefCell::default(),
             budget: Cell::new(BUDGET),
         }
@@ -83,17 +83,20 @@ impl<'a> Tree<'a> {
         self.omit(omission);
     }
 
-    /// Records that no check runs these tests of CI.
-    pub(crate) fn lose_suite(&self, name: &str, reason: Reason) {
-        self.unrun_suites.borrow_mut().entry(crate::suites::name(name)).or_insert(reason);
+    /// Records that no check runs this gate of CI.
+    pub(crate) fn lose_gate(&self, gate: Gate, reason: Reason) {
+        let mut all = self.unrun_gates.borrow_mut();
+        if all.iter().all(|(known, _)| *known != gate) {
+            all.push((gate, reason));
+        }
     }
 
     pub(crate) fn has_unrun_suites(&self) -> bool {
-        !self.unrun_suites.borrow().is_empty()
+        self.unrun_gates.borrow().iter().any(|(gate, _)| gate.is_test)
     }
 
-    pub(crate) fn take_unrun_suites(&self) -> BTreeMap<String, Reason> {
-        self.unrun_suites.take()
+    pub(crate) fn take_unrun_gates(&self) -> Vec<(Gate, Reason)> {
+        self.unrun_gates.take()
     }
 
     /// Returns whether the work may go on.

@@ -2,14 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use stratavore_settings::project::{Requirement, Tool};
+use stratavore_settings::project::{Requirement, Settings, Tool};
 
 use crate::ci::{Job, Trigger};
 use crate::pattern::{file_name, is_in};
-use crate::tree::{Dir, Tree, entries, texts};
+use crate::tree::{Dir, ReadFile, Tree, entries, texts};
 use crate::{Language, Package, Proposal, unique};
 
-const SHARED_FILES: [&str; 4] = [".tool-versions", "mise.toml", ".mise.toml", ".config/mise.toml"];
 const NODE_RELEASES: [(&str, &str); 9] = [
     ("lts/erbium", "12"),
     ("lts/fermium", "14"),
@@ -59,19 +58,6 @@ pub(crate) fn tool_named(name: &str) -> Option<Tool> {
     }
 }
 
-/// In the order of their precedence.
-fn files(tool: Tool) -> impl Iterator<Item = &'static str> {
-    let (own, manifests) = match tool {
-        Tool::Node => (".nvmrc .node-version", "package.json"),
-        Tool::Python => (".python-version", "pyproject.toml Pipfile runtime.txt setup.cfg setup.py"),
-        Tool::Go => (".go-version", "go.mod"),
-        Tool::Java => (".java-version .sdkmanrc", "pom.xml build.gradle build.gradle.kts"),
-        Tool::Ruby => (".ruby-version", "Gemfile"),
-        Tool::Rust => ("rust-toolchain.toml rust-toolchain", "Cargo.toml"),
-    };
-    own.split(' ').chain(SHARED_FILES).chain(manifests.split(' '))
-}
-
 pub(crate) fn note_unprovided(tree: &Tree<'_>, language: &str, version: &str) {
     tree.note(format!("the repository uses {language} {version:.40}, which must be installed on the host"));
 }
@@ -93,7 +79,13 @@ pub(crate) fn pin(tree: &Tree<'_>, tool: Tool, text: &str, source: &str) -> Opti
         Tool::Ruby => number.split('p').next()?.trim_end_matches('-').into(),
         _ => number.to_owned(),
     };
-    let is_usable = !version.is_empty() && version.len() < 80 && !is_in(&text, "nightly* beta* pypy* jruby*");
+    // Another name, or `lts/-1`, is not the newest release with long-term support.
+    let is_unknown =
+        text.starts_with("lts/") && text != "lts/*" && NODE_RELEASES.iter().all(|(name, _)| *name != text);
+    let is_usable = !is_unknown
+        && !version.is_empty()
+        && version.len() < 80
+        && !is_in(&text, "nightly* beta* pypy* jruby*");
     let requirement = version.parse().ok().filter(|_| is_usable);
     if requirement.is_none() {
         tree.note(format!("{source}: cannot use `{text:.60}` as a version of {}", tool.key()));
@@ -102,6 +94,32 @@ pub(crate) fn pin(tree: &Tree<'_>, tool: Tool, text: &str, source: &str) -> Opti
 }
 
 pub(crate) fn read(dir: Dir<'_>, tool: Tool, file: &str) -> Option<Pin> {
+    pin(dir.tree, tool, &spelling(dir, tool, file)?, &dir.join(file))
+}
+
+/// Gives each tool that refers to a file the version which that names. If there is none, it says why and allows any version.
+pub fn read_version_files(settings: &mut Settings, read: ReadFile<'_>) {
+    for (&tool, file) in &mut settings.version_files {
+        let path = &file.path;
+        let paths = BTreeSet::from([path.clone()]);
+        let tree = Tree::new(&paths, read);
+        let text = spelling(tree.top(), tool, path);
+        let found = text.as_ref().and_then(|text| pin(&tree, tool, text, path));
+        settings.tools.insert(tool, found.map_or_else(Requirement::any, |pin| pin.requirement));
+        let (_, mut notes, _) = tree.into_findings();
+        let cause = notes
+            .pop_first()
+            .or_else(|| text.is_none().then(|| format!("{path} names no version of {}", tool.key())));
+        file.problem = cause.map(|cause| {
+            format!(
+                "{cause}; so any version of {tool} is used, until you correct that file or `workspace.tools`"
+            )
+        });
+    }
+}
+
+/// The version as the file writes it.
+fn spelling(dir: Dir<'_>, tool: Tool, file: &str) -> Option<String> {
     let text = Some(dir.text(file)).filter(|text| !text.is_empty())?;
     let lines = || {
         text.lines().filter_map(|line| line.split('#').next()).map(str::trim).filter(|line| !line.is_empty())
@@ -125,7 +143,7 @@ pub(crate) fn read(dir: Dir<'_>, tool: Tool, file: &str) -> Option<Pin> {
         numbers.into_iter().find(|number| !number.is_empty())
     };
     let at_least = |version: &str| format!(">={}", version.trim());
-    let version = match file_name(file) {
+    Some(match file_name(file) {
         "package.json" => at("/volta/node /engines/node")?,
         "pyproject.toml" => at("/project/requires-python /tool/poetry/dependencies/python")?,
         "Pipfile" => quoted("python_version")?.into(),
@@ -152,8 +170,7 @@ pub(crate) fn read(dir: Dir<'_>, tool: Tool, file: &str) -> Option<Pin> {
         }
         _ if text.contains("[toolchain]") => quoted("channel")?.into(),
         _ => lines().next()?.into(),
-    };
-    pin(dir.tree, tool, &version, &dir.join(file))
+    })
 }
 
 /// Keeps `first`, unless `second` only narrows it down.
@@ -181,8 +198,9 @@ pub(crate) fn of_files(tree: &Tree<'_>, packages: &[Package]) -> Pins {
     let of_tool = |tool: Tool| {
         let own = packages.iter().filter(|package| package.language.tool() == Some(tool));
         let dirs = unique([""].into_iter().chain(own.map(Package::root)));
-        let found =
-            files(tool).flat_map(|file| dirs.iter().filter_map(move |dir| read(tree.dir(dir), tool, file)));
+        let found = tool
+            .version_files()
+            .flat_map(|file| dirs.iter().filter_map(move |dir| read(tree.dir(dir), tool, file)));
         Some((tool, found.reduce(|first, second| reconcile(tree, tool, first, second))?))
     };
     Tool::ALL.into_iter().filter_map(of_tool).collect()

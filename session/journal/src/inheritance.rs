@@ -176,7 +176,8 @@ impl Inheritance {
                 }
             }
             Record::Terms(terms) => {
-                let has_open_suites = terms.checks.open_suites().next().is_some();
+                let has_open_suites =
+                    terms.checks.open_suites().next().is_some() || !terms.outdated.is_empty();
                 if self.has_open_suites && !has_open_suites {
                     self.resolve(WarningKind::UnrunSuite);
                 }

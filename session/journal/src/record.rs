@@ -143,6 +143,9 @@ pub struct Terms {
     pub checks: CheckSettings,
     /// Why the checks cannot be read.
     pub problem: Option<String>,
+    /// How CI and the version files differ from what the project file was derived from.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outdated: Vec<String>,
     /// The commit that the session began with.
     pub first_commit: Option<String>,
     /// The commit from which a guarded session has its settings (rule G5).

@@ -50,10 +50,10 @@ pub struct CheckSettings {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Texts", extend("examples" = [["mobile"]]))]
     pub unchecked: Vec<String>,
-    /// The test suites of CI that no check runs. Every result warns of each until it is waived.
+    /// The gates of CI, such as test suites and lints, that no check runs. Every result warns of each until it is waived.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub not_run: Vec<UnrunSuite>,
-    /// The suites under `not_run` that you accept to go without. Results then only mention them.
+    /// The gates under `not_run` that you accept to go without. Results then only mention them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     #[schemars(with = "Texts", extend("examples" = [["ci.yml, job e2e"]]))]
     pub waived: BTreeSet<String>,
@@ -67,7 +67,7 @@ pub struct CheckSettings {
     pub details: Vec<(usize, Check)>,
 }
 
-/// A test suite that no check runs.
+/// A gate of CI that no check runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[schemars(deny_unknown_fields)]
 pub struct UnrunSuite {

@@ -9,6 +9,7 @@ mod registries;
 mod schema;
 mod servers;
 mod services;
+mod sources;
 mod tools;
 pub mod used_registries;
 mod workspace;
@@ -29,7 +30,8 @@ pub use self::registries::{Registry, RegistryKind};
 pub use self::schema::schema;
 pub use self::servers::{Engine, Server};
 pub use self::services::Services;
-pub use self::tools::{InvalidVersion, Requirement, Tool, Version};
+pub use self::sources::{SourceJob, SourceVersion, Sources};
+pub use self::tools::{InvalidVersion, Requirement, Tool, Version, VersionFile};
 pub use self::workspace::{InvalidSettings, Settings, is_package_name, is_settable_variable};
 use crate::quotas::{self, Quota};
 use crate::yaml::Leaf;
@@ -139,7 +141,7 @@ impl ProjectFile {
         let path = leaf.path.as_str();
         let (section, key) = path.split_once('.').unwrap_or((path, ""));
         let text = match &leaf.value {
-            _ if matches!(section, "workspace" | "checks" | "preview") => {
+            _ if matches!(section, "workspace" | "checks" | "preview" | "sources") => {
                 return Ok(leaf
                     .has_dotted_section()
                     .then(|| format!("{path} is ignored; write {key} indented below `{section}:`")));
@@ -154,7 +156,7 @@ impl ProjectFile {
             }
             _ if !SECTIONS.contains(&section) => {
                 return Ok(Some(format!(
-                    "{path} is ignored; the sections are {}, workspace, checks, preview",
+                    "{path} is ignored; the sections are {}, workspace, checks, preview, sources",
                     SECTIONS.join(", ")
                 )));
             }

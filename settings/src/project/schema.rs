@@ -9,7 +9,7 @@ use schemars::transform::RecursiveTransform;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde_json::{Map, Value, json};
 
-use super::{Check, CheckSettings, NAME, PreviewSettings, ProjectFile, Settings};
+use super::{Check, CheckSettings, NAME, PreviewSettings, ProjectFile, Settings, Sources};
 use crate::quotas::Quota;
 
 /// A value that can be written in two ways.
@@ -66,6 +66,7 @@ pub fn schema() -> Value {
     let mut sections = json!({
         "workspace": schema_of::<Settings>(),
         "preview": schema_of::<PreviewSettings>(),
+        "sources": schema_of::<Sources>(),
         "checks": schema_of::<Either<Commands, CheckSettings>>(),
     });
     // `ProjectFile` holds three sections, and names each field by its path.

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 const REQUIREMENT_BYTES_MAX: usize = 200;
 const VERSION_PARTS: usize = 3;
+const SHARED_VERSION_FILES: &str = ".tool-versions mise.toml .mise.toml .config/mise.toml";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -41,6 +42,25 @@ impl Tool {
         Self::ALL.into_iter().find(|tool| tool.key() == key)
     }
 
+    /// The files that can name its version, in the order of their precedence.
+    pub fn version_files(self) -> impl Iterator<Item = &'static str> {
+        let (own, manifests) = match self {
+            Self::Node => (".nvmrc .node-version", "package.json"),
+            Self::Python => (".python-version", "pyproject.toml Pipfile runtime.txt setup.cfg setup.py"),
+            Self::Go => (".go-version", "go.mod"),
+            Self::Java => (".java-version .sdkmanrc", "pom.xml build.gradle build.gradle.kts"),
+            Self::Ruby => (".ruby-version", "Gemfile"),
+            Self::Rust => ("rust-toolchain.toml rust-toolchain", "Cargo.toml"),
+        };
+        [own, SHARED_VERSION_FILES, manifests].into_iter().flat_map(|names| names.split(' '))
+    }
+
+    /// Whether `path` is one of [`Self::version_files`], in any directory.
+    #[must_use]
+    pub fn has_version_file(self, path: &str) -> bool {
+        self.version_files().any(|name| std::path::Path::new(path).ends_with(name))
+    }
+
     /// The release series of a version, such as 22 for Node.js 22.14.0 and 3.13 for Python 3.13.2.
     #[must_use]
     pub fn series(self, version: &Version) -> Version {
@@ -59,6 +79,14 @@ impl fmt::Display for Tool {
             Self::Rust => "Rust",
         })
     }
+}
+
+/// A file of the repository that `workspace.tools` names in place of a version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionFile {
+    pub path: String,
+    /// Why it gave no version when it was read.
+    pub problem: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -126,6 +154,11 @@ pub struct Requirement {
 }
 
 impl Requirement {
+    #[must_use]
+    pub fn any() -> Self {
+        Self { text: "*".into(), alternatives: vec![Vec::new()] }
+    }
+
     #[must_use]
     pub fn matches(&self, version: &Version) -> bool {
         let holds = |bound: &Bound| bound.accepts.contains(&version.compare_to(&bound.version));

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::document::{self, inside_tree};
 use super::schema::{Amount, Either, Texts, keys_of};
-use super::{Engine, NAME, Registry, Requirement, Server, Services, Tool};
+use super::{Engine, NAME, Registry, Requirement, Server, Services, Tool, VersionFile};
 use crate::file;
 use crate::yaml::Leaf;
 
@@ -59,10 +59,14 @@ pub struct Settings {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(example = &".devcontainer/ci/devcontainer.json")]
     pub devcontainer: Option<String>,
-    /// A version or range for `node`, `python`, `go`, `java`, `ruby` or `rust`. A missing version is installed.
+    /// A version or range for `node`, `python`, `go`, `java`, `ruby` or `rust`, or a file that names one, such as `.nvmrc`. A missing version is installed.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(with = "BTreeMap<Tool, Amount>", extend("examples" = [{"node": "22", "python": ">=3.12"}]))]
+    #[schemars(with = "BTreeMap<Tool, Amount>", extend("examples" = [{"node": ".nvmrc", "python": ">=3.12"}]))]
     pub tools: BTreeMap<Tool, Requirement>,
+    /// The `tools` that refer to a file. Each allows any version until its file has been read.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(skip)]
+    pub version_files: BTreeMap<Tool, VersionFile>,
     /// Environment variables for the setup, the checks and the coding agent. `${WORKSPACE}` is the top of the tree.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(with = "BTreeMap<String, Either<Amount, Option<bool>>>", extend("examples" = [{"TZ": "UTC"}]))]
@@ -156,8 +160,17 @@ impl Settings {
         let unknown = || format!("tools has no key {name:.60}, only {}", Tool::ALL.map(Tool::key).join(", "));
         let tool = Tool::from_key(name).ok_or_else(unknown)?;
         let text = leaf.text()?.unwrap_or_default();
-        let requirement =
-            text.parse().map_err(|hint| format!("tools.{name} cannot be \"{text:.60}\"; {hint}"))?;
+        let path = text.trim().replace('\\', "/").trim_start_matches("./").to_owned();
+        let requirement = if tool.has_version_file(&path) && !path.contains(char::is_control) {
+            inside_tree(vec![path.clone()], "tools")?;
+            self.version_files.insert(tool, VersionFile { path, problem: None });
+            Requirement::any()
+        } else {
+            text.parse().map_err(|hint| {
+                let files = Vec::from_iter(tool.version_files()).join(", ");
+                format!("tools.{name} cannot be \"{text:.60}\"; {hint}, or the path of one of these files: {files}")
+            })?
+        };
         self.tools.insert(tool, requirement);
         Ok(())
     }

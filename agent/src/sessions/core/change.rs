@@ -8,6 +8,7 @@ use stratavore_journal::inheritance::{Inheritance, Inherited};
 use stratavore_journal::publishing::TurnKind;
 use stratavore_journal::{Record, Verdict};
 use stratavore_proto::CheckStatus;
+use stratavore_settings::project::NAME;
 use stratavore_test_report::TestHistory;
 
 use super::{History, NOT_STARTED, task_report};
@@ -409,19 +410,32 @@ impl History {
         const NAMED_MAX: usize = 3;
         let is_checked =
             self.change.run.as_ref().is_some_and(|run| run.is_task) || !self.change.results.is_empty();
-        let open = Vec::from_iter(
-            self.terms.as_ref().filter(|_| is_checked)?.checks.open_suites().map(ToString::to_string),
-        );
-        let subject = match open.len() {
-            0 => return None,
-            1 => "1 test suite of CI does not run".to_owned(),
-            count => format!("{count} test suites of CI do not run"),
+        let terms = self.terms.as_ref().filter(|_| is_checked)?;
+        let name_first = |all: &[String]| {
+            let named =
+                Vec::from_iter(all.iter().take(NAMED_MAX).map(|text| format!("{text:.160}"))).join(", ");
+            if all.len() > NAMED_MAX { named + " and more" } else { named }
         };
-        let named =
-            Vec::from_iter(open.iter().take(NAMED_MAX).map(|suite| format!("{suite:.160}"))).join(", ");
-        let more = if open.len() > NAMED_MAX { " and more" } else { "" };
-        let text = format!("{subject}: {named}{more}; run `stratavore init` to repair or waive that");
-        Some(Warning::new(WarningKind::UnrunSuite, &open.join("\n"), text))
+        let mut parts = Vec::new();
+        if !terms.outdated.is_empty() {
+            parts.push(format!(
+                "{NAME} is out of date, so the checks may differ from CI: {}; run `stratavore init` on the target branch, and commit the file",
+                name_first(&terms.outdated)
+            ));
+        }
+        let open = Vec::from_iter(terms.checks.open_suites().map(ToString::to_string));
+        if !open.is_empty() {
+            let subject = match open.len() {
+                1 => "1 gate of CI does not run".to_owned(),
+                count => format!("{count} gates of CI do not run"),
+            };
+            parts.push(format!(
+                "{subject}: {}; run `stratavore init` to repair or waive that",
+                name_first(&open)
+            ));
+        }
+        let subject = [&open[..], &terms.outdated].concat().join("\n");
+        (!parts.is_empty()).then(|| Warning::new(WarningKind::UnrunSuite, &subject, parts.join(". Also, ")))
     }
 
     fn build_warning(&self) -> Option<Warning> {

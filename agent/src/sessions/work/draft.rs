@@ -20,6 +20,7 @@ use crate::isolation::setup::{Recipe, compose_command, registries, tools};
 use crate::isolation::{TRY, say};
 use crate::sessions::preview::application::Application;
 use crate::sessions::preview::failure;
+use crate::sessions::project_files::ProjectFiles;
 
 const USAGE: &str = "usage: stratavore-agent try [--skip-setup] [--preview] [-- COMMAND]";
 /// Set once the process has the variables of the file.
@@ -42,8 +43,6 @@ enum Error {
     Checks(usize),
     #[error(transparent)]
     Preview(#[from] failure::Failure),
-    #[error("a server of the preview answers with the status {0}")]
-    Status(u16),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -100,6 +99,7 @@ fn run(options: &Options) -> Result<(), Error> {
     std::env::set_current_dir(&tree)?;
     ProjectFile::read(&tree).map_err(Error::Invalid)?;
     let settings = Settings::read(&tree).map_err(|error| Error::Invalid(error.why))?;
+    let settings = ProjectFiles { tree: &tree, commit: None }.read_versions(settings);
     let checks = CheckSettings::parse(&std::fs::read(NAME)?).map_err(Error::Invalid)?;
     let places = Places::in_sandbox(&tree);
     if std::env::var_os(RESTARTED).is_none() {
@@ -126,6 +126,7 @@ fn set_up(recipe: &Recipe, places: &Places, options: &Options) -> Result<(), Err
     let settings = &recipe.settings;
     registries::configure(settings, places)?;
     let tools = tools::provide(&settings.tools, places, recipe.timeout(), &[])?;
+    settings.version_files.values().flat_map(|file| &file.problem).for_each(|text| say(text));
     tools.warnings().for_each(|text| say(&text));
     let installed = servers::install(&settings.servers, places, recipe.timeout(), &[])?;
     installed.iter().filter_map(servers::Installed::warning).for_each(|text| say(&text));
@@ -148,10 +149,7 @@ fn try_preview(command: Option<&str>, recipe: &Recipe) -> Result<(), Error> {
     }
     command.map_or(Ok(()), |command| step(command, "the command", recipe))?;
     application.check_servers()?;
-    answers
-        .iter()
-        .find(|answer| answer.status >= 500)
-        .map_or(Ok(()), |answer| Err(Error::Status(answer.status)))
+    Ok(crate::sessions::preview::application::check_answers(&answers)?)
 }
 
 fn use_servers(

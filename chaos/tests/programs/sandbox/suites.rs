@@ -1,7 +1,8 @@
-//! Tests that every test suite of CI runs or is waived by name, and how `init` repairs a draft that leaves one out.
+//! Tests that every gate of CI runs or is waived by name, also after CI has changed, and how `init` repairs a draft that leaves one out.
 
 use stratavore_needs as needs;
 
+use super::languages::Channel;
 use super::{Farm, words};
 
 const APPLICATION: &str = r#"mkdir -p .github/workflows client server; printf '__pycache__\nmade\n' >.gitignore
@@ -31,7 +32,7 @@ fn a_suite_that_does_not_run_is_in_every_result_and_only_a_person_waives_it() {
     let own_waiver = format!("run: sed -i 's/^checks:/&\\n  waived: [\"{SERVER}\"]/' .stratavore.yaml");
     for task in ["run: touch new", &own_waiver] {
         let shown = run(task);
-        assert!(shown.contains(&format!("1 test suite of CI does not run: `{SERVER}`")), "{shown}");
+        assert!(shown.contains(&format!("1 gate of CI does not run: `{SERVER}`")), "{shown}");
     }
     farm.cli(&["init", "--project", "web", "--waive", SERVER]).ok();
     let shown = run("run: touch new");
@@ -69,7 +70,7 @@ fn a_repair_accounts_for_every_suite_and_can_try_its_draft() {
         "for at most $2.00",
         "| it needs no search.",
         "ci.yml, job server: not run -> 1 test",
-        "all tests that ran: 1 -> 2",
+        "all tests that pass: 1 -> 2",
     ]);
     assert!(!ran.stderr.contains("does not run, so"), "{ran}");
     let request = farm.request_with("tests: 1 passed, 0 failed");
@@ -151,4 +152,76 @@ fn a_repaired_file_outlasts_an_interrupted_proof() {
     terminal.signal(rustix::process::Signal::TERM);
     terminal.wait();
     farm.laptop("grep -q 'sleep 600' .git/stratavore-draft/.stratavore.yaml");
+}
+
+#[test]
+fn a_proven_draft_outlasts_an_interrupted_repair() {
+    let Some(farm) = Farm::start(1) else { return };
+    farm.laptop(APPLICATION);
+    let slow = "run: echo '  setup: sleep 600' >new; sed -i '/^workspace:/r new' .stratavore.yaml";
+    for (script, moment, dir) in [
+        ("run: sleep 600", "is repairing the file", "stratavore-draft"),
+        (slow, "the draft that has passed stays in", "stratavore-draft.proven"),
+    ] {
+        farm.stub.teach("Repair .stratavore.yaml", script);
+        let mut terminal = farm.terminal(&words("init --project web --yes --repair"), 200, 200);
+        terminal.shows(moment);
+        terminal.signal(rustix::process::Signal::TERM);
+        terminal.wait();
+        let kept = farm.laptop(&format!("cat .git/{dir}/.stratavore.yaml"));
+        assert!(kept.contains("discover client") && !kept.contains("sleep"), "{kept}");
+    }
+}
+
+const SHOP: &str = r#"mkdir -p .github/workflows; echo 'lts/*' >.nvmrc; echo 1 >price; echo update-notifier=false >.npmrc
+echo '{"scripts": {"test": "node --test unit.js", "test:contract": "node --test contract.js"}}' >package.json
+echo "require('node:test')('unit', () => {})" >unit.js
+echo "require('node:test')('price', () => require('assert').equal(require('fs').readFileSync('price'), 1))" >contract.js
+cat >.github/workflows/ci.yml <<'END'
+on: pull_request
+jobs:
+  test:
+    steps: [{uses: actions/setup-node@v4, with: {node-version-file: .nvmrc}}, {run: npm test}]
+END
+git add .; git commit -qm application"#;
+
+#[test]
+fn the_file_follows_ci_and_the_version_file() {
+    needs::require_programs(&["node"]);
+    let Some(farm) = Farm::start(1) else { return };
+    let _channel = Channel::start(&farm, None);
+    farm.cli(&words("projects set web --evidence=false")).ok();
+    farm.laptop(SHOP);
+    farm.cli(&words("init --project web --yes")).ok().says(&["node: .nvmrc", "using node.js"]);
+    farm.laptop("sed -i '0,/- npm test/s//- TZ=UTC npm test # ours/' .stratavore.yaml; git add .; git commit -qm ready");
+    let run = |task: &str| farm.cli(&["run", "--project", "web", task]);
+
+    farm.laptop(r"printf '\357\273\277# new\r\nv98\r\n' >.nvmrc; echo '# why' >>.github/workflows/ci.yml; git commit -qam node");
+    let newer = run("run: node -v >version-$(node -v)");
+    assert!(newer.stdout.contains("version-98.1.0") && !newer.stdout.contains("out of date"), "{newer}");
+    // That Node.js can only print its version.
+    farm.laptop("git checkout HEAD~ .nvmrc");
+
+    let jobs = r"  contract: {steps: [run: 'npm run test:contract']}\n  lint: {steps: [run: sh lint.sh]}\n";
+    farm.laptop(&format!(
+        "printf \"{jobs}\" >>.github/workflows/ci.yml; echo false >lint.sh; git add .; git commit -qm jobs"
+    ));
+    let stale = run("run: echo 2 >price");
+    for part in ["is out of date", "ci.yml now runs `npm run test:contract`", "run `stratavore init`"] {
+        assert!(stale.stdout.contains(part), "{stale}");
+    }
+
+    farm.cli(&words("init --project web")).exits(5).says(&["is out of date", "init --yes"]);
+    let ran =
+        farm.cli(&words("init --project web --yes")).ok().says(&["listed as not run", "--repair or --waive"]);
+    assert!(ran.stdout.contains("wrote .stratavore.yaml"), "{ran}");
+    farm.laptop("grep -q 'TZ=UTC npm test # ours' .stratavore.yaml; git commit -qam current");
+    let broken = run("run: echo 2 >price");
+    assert!(broken.code != Some(0) && broken.stdout.contains("1 failed"), "{broken}");
+    assert!(broken.stdout.contains("1 gate of CI does not run: `ci.yml, job lint (sh lint.sh)`"), "{broken}");
+    assert!(!broken.stdout.contains("out of date"), "{broken}");
+
+    farm.laptop("echo newest >.nvmrc; git commit -qam typo");
+    let unknown = run("run: touch new");
+    assert!(unknown.stdout.contains(".nvmrc: cannot use `newest`"), "{unknown}");
 }

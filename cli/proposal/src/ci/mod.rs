@@ -14,11 +14,12 @@ use stratavore_settings::project::Tool;
 
 pub(crate) use self::expression::unresolved;
 use crate::effects::{Kind, kind_of_name};
+use crate::gates::names_inspection;
 use crate::pattern::{file_name, is_in, mentions};
 use crate::services::Service;
 use crate::tree::{Tree, texts};
 use crate::versions::{self, Pins};
-use crate::{Omission, Reason, Variables};
+use crate::{Gate, Omission, Reason, Variables};
 
 const TRANSLATED_FILES: &str =
     ".github/workflows/*.y*ml .gitea/workflows/*.y*ml .forgejo/workflows/*.y*ml .gitlab-ci.yml";
@@ -74,8 +75,11 @@ impl Job {
 
     /// For a job of which nothing is known but its name.
     fn omit_unread(&self, tree: &Tree<'_>, reason: Reason) {
-        if self.trigger == Trigger::PullRequest && self.is_named_as_tests() && reason.loses_tests() {
-            tree.lose_suite(&self.label(), reason.clone());
+        let is_gate = self.is_named_as_tests()
+            || names_inspection(&self.name)
+            || matches!(&reason, Reason::Unavailable(name) if names_inspection(name) || mentions(name, "ci test*"));
+        if self.trigger == Trigger::PullRequest && is_gate && reason.loses_tests() {
+            tree.lose_gate(Gate::of_job(self, self.is_named_as_tests()), reason.clone());
         }
         tree.omit(self.omission(reason));
     }
@@ -136,7 +140,7 @@ pub(crate) fn files(tree: &Tree<'_>, jobs: &[Job]) -> Vec<String> {
             "{file} is not translated; `stratavore init --repair` lets a coding agent read it"
         ));
         if !has_tests {
-            tree.lose_suite(&format!("the tests of {file}"), Reason::OtherSystem);
+            tree.lose_gate(Gate::of_file(file, &tree.top().text(file)), Reason::OtherSystem);
         }
     }
     named(TRANSLATED_FILES).chain(named(OTHER_FILES)).map(String::from).collect()

@@ -6,6 +6,7 @@ mod revisions;
 mod services;
 mod suites;
 mod translation;
+mod updates;
 
 use stratavore_settings::project::{CheckSettings, PreviewSettings, Settings};
 
@@ -70,6 +71,8 @@ fn job(entries: &str) -> String {
 /// Also checks that the way in which the files are saved changes nothing.
 fn of(files: Files<'_>) -> Proposal {
     let clean = saved_as(files, |text| text.into());
+    let recorded = clean.update("").unwrap().text;
+    assert_eq!(updates::differences(&recorded, files), "", "{recorded}");
     let windows = |text: &str| format!("\u{feff}{}\r\n\r\n", text.replace('\n', "\r\n"));
     assert_eq!(saved_as(files, |text| windows(text).into()), clean);
     assert_eq!(

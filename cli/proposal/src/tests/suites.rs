@@ -26,6 +26,54 @@ fn every_suite_of_ci_runs_or_is_listed() {
 }
 
 #[test]
+fn every_other_gate_of_ci_runs_or_is_listed() {
+    for (steps, expected) in [
+        ("{run: npx eslint .}", ""),
+        ("{run: npx eslint --fix .}", "npx eslint --fix ."),
+        ("{run: npx eslint --fix ., continue-on-error: true}", ""),
+        ("{run: npx tsc --noEmit, env: {KEY: '${{ secrets.KEY }}'}}", "npx tsc --noEmit"),
+        ("{run: npx eslint .}, {run: npm audit}", "npm audit"),
+        ("{run: npx eslint .}, {run: git diff --exit-code}", "git diff --exit-code"),
+        ("{run: npx eslint .}, {run: node scripts/contract.js}", "node scripts/contract.js"),
+        ("{run: node scripts/contract.js}", "node scripts/contract.js"),
+        ("{run: npm test}, {run: npx tsc --noEmit}", "npx tsc --noEmit"),
+        ("{run: pre-commit run --all-files}", "pre-commit run --all-files"),
+        ("{uses: golangci/golangci-lint-action@v6}", "golangci-lint run"),
+        ("{uses: crate-ci/typos@v1}", "crate-ci/typos"),
+        ("{run: docker build .}", "docker build ."),
+        ("{uses: actions/labeler@v5}", ""),
+        ("{run: npm run build}, {run: npm publish}", ""),
+        ("{run: npx eslint .}, {run: npx codecov}, {run: git fetch}", ""),
+    ] {
+        let listed = with_jobs(&format!("  more: {{steps: [{steps}]}}")).not_run;
+        let expected = (!expected.is_empty()).then(|| format!("ci.yml, job more ({expected})"));
+        assert_eq!(Vec::from_iter(listed.into_keys()), Vec::from_iter(expected), "{steps}");
+    }
+    assert!(
+        with_jobs("  lint: {uses: acme/shared/.github/workflows/a.yml@v1}")
+            .not_run
+            .contains_key("ci.yml, job lint")
+    );
+}
+
+#[test]
+fn a_check_that_lacks_the_output_of_a_step_is_listed_and_a_repair_must_account_for_it() {
+    let ci =
+        job("steps: [{id: key, run: 'echo key=$(openssl rand -hex 8) >> $GITHUB_OUTPUT'}, {run: pytest}, \
+        {run: python manage.py makemigrations --check, env: {SECRET_KEY: '${{ steps.key.outputs.key }}'}}]");
+    let proposal = of(&[PROJECT, PYTEST, ("manage.py", ""), (WORKFLOW, &ci)]);
+    let failed = &proposal.check_commands()[1..];
+    let name = "ci.yml, job test (python manage.py makemigrations --check)";
+    for (proposal, is_listed) in [(proposal.clone(), false), (proposal.without(failed).unwrap(), true)] {
+        let draft = CheckSettings::parse(proposal.render("").as_bytes()).unwrap();
+        assert_eq!(draft.open_suites().any(|entry| entry.suite == name), is_listed);
+        let suites = proposal.suites_of(&draft, &|_| false);
+        let suites = Vec::from_iter(suites.iter().map(|suite| (suite.name.as_str(), suite.is_test)));
+        assert_eq!(suites, [("ci.yml, job test", true), (name, false)]);
+    }
+}
+
+#[test]
 fn a_suite_that_fails_its_proof_is_listed_with_what_it_lacks() {
     let proposal = with_jobs("  server: {steps: [{uses: acme/start-queue@v1}, {run: npx mocha server}]}");
     let failed = ["npx mocha server".to_owned()];
@@ -67,7 +115,7 @@ fn steps_keep_their_order_and_go_with_what_they_need() {
         (&["npm run build", "python manage.py migrate", "npm test"], &["refresh: python manage.py migrate"]),
         (
             &["python -m build", "mypy dist/a", "ruff check src/a.py", "pytest"],
-            &["checks: - ruff check src/a.py - pytest", "`mypy dist/a`: needs the output"],
+            &["commands: - ruff check src/a.py - pytest", "(mypy dist/a) reason: needs the output"],
         ),
     ] {
         let steps = Vec::from_iter(steps.iter().map(|run| serde_json::json!({"run": run})));
@@ -78,7 +126,7 @@ fn steps_keep_their_order_and_go_with_what_they_need() {
 
 #[test]
 fn a_repaired_file_runs_a_suite_under_its_name_or_with_its_command() {
-    let suite = Suite { name: "ci.yml, job test".into(), command: Some("npm test".into()) };
+    let suite = Suite { name: "ci.yml, job test".into(), command: Some("npm test".into()), is_test: true };
     for (checks, count) in [
         ("[npm test]", 1),
         ("[TZ=UTC npm test -- -i]", 1),

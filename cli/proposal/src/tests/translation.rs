@@ -31,7 +31,7 @@ jobs:
     ];
     let expected = r#"workspace:
   tools:
-    node: "22.14.0" # .nvmrc
+    node: .nvmrc
     python: "3.13" # .forgejo/workflows/deploy.yml
   packages: [libpq-dev]
   env:
@@ -310,7 +310,15 @@ fn versions_are_read_from_version_files_and_manifests() {
             ("spec/a_spec.rb", ""),
             (file, content),
         ];
-        assert_shows(&of(&files), &[expected]);
+        let proposal = of(&files);
+        let Some((name, version)) = expected.split_once(": ") else {
+            assert_shows(&proposal, &[expected]);
+            continue;
+        };
+        assert_shows(&proposal, &[&format!("{name}: {file}")]);
+        let mut settings = Settings::parse(proposal.render("").as_bytes()).unwrap();
+        read_version_files(&mut settings, &|_| Ok(content.into()));
+        assert_eq!(settings.tools[&Tool::from_key(name).unwrap()].to_string(), version.trim_matches('"'));
     }
 }
 

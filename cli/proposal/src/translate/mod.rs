@@ -20,7 +20,7 @@ use crate::effects::{Effect, Effects, Kind};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::{self, Service};
 use crate::tree::Tree;
-use crate::{Check, Language, Package, Proposal, Purpose, Reason, Role, Substitute, suites};
+use crate::{Check, Gate, Language, Package, Proposal, Purpose, Reason, Role, Substitute};
 
 /// Words in the names of jobs that repeat the tests in an unusual environment.
 const VARIANTS: &str = "msrv min minimal minimum old oldest lowest nightly beta future next compat* upgrade \
@@ -41,11 +41,11 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     for (position, job) in jobs.iter().enumerate() {
         match reader::read(tree, &layout, job) {
             Ok(plan) => plans.push((position, plan)),
-            Err(Rejection { reason, has_tests }) => {
-                rejected.extend(
-                    (has_tests && reason.loses_tests() && is_gate(job))
-                        .then(|| (job.label(), reason.clone())),
-                );
+            Err(Rejection { reason, has_tests, lost_gates }) => {
+                let is_suite = has_tests && reason.loses_tests();
+                let lost =
+                    if is_suite { vec![(Gate::of_job(job, true), reason.clone())] } else { lost_gates };
+                rejected.extend(is_gate(job).then(|| (job.label(), lost)));
                 tree.omit(job.omission(reason));
             }
         }
@@ -53,6 +53,7 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     plans.sort_by_cached_key(|(_, plan)| priority(plan));
     let mut installed = Installed::default();
     let mut taken: Vec<Plan<'_>> = Vec::new();
+    let mut skipped = Vec::new();
     let mut checks = Vec::new();
     let mut services: Vec<Service> = Vec::new();
     for (position, mut plan) in plans {
@@ -63,29 +64,17 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
             .extract_if(.., |action| has_lints && names_variant(action) && is_covered(action, &taken));
         plan.omitted
             .extend(repeats.map(|action| crate::Omission::of_command(&action.script.run, Reason::Redundant)));
-        if is_redundant(&plan, &taken) {
-            if !taken.iter().any(|other| other.job.label() == plan.job.label()) {
-                tree.omit(plan.job.omission(Reason::Redundant));
-                if is_gate(plan.job) && has_other_tests(&plan, &taken) {
-                    tree.lose_suite(
-                        &plan.job.label(),
-                        plan.lost_steps.first().map_or(Reason::FurtherSuite, |step| step.reason.clone()),
-                    );
-                }
-            }
-            continue;
+        if is_gate(plan.job) {
+            plan.lost_gates.drain(..).for_each(|(gate, reason)| tree.lose_gate(gate, reason));
         }
-        if taken.iter().any(|other| conflicts(&plan, other)) {
-            tree.omit(plan.job.omission(Reason::Conflict));
-            if is_gate(plan.job) && has_other_tests(&plan, &taken) {
-                tree.lose_suite(&plan.job.label(), Reason::Conflict);
-            }
+        if let Some(reason) = skip(tree, &plan, &taken, is_gate(plan.job)) {
+            skipped.extend(is_gate(plan.job).then_some((plan, reason)));
             continue;
         }
         tree.top().uses(&plan.job.file);
         plan.omitted.drain(..).for_each(|omission| tree.omit(omission));
-        for (command, reason) in plan.unrun.drain(..).filter(|_| is_gate(plan.job)) {
-            tree.lose_suite(&suites::name_of_command(&plan.job.label(), &command), reason);
+        for (gate, reason) in plan.unrun.drain(..).filter(|_| is_gate(plan.job)) {
+            tree.lose_gate(gate, reason);
         }
         installed.add(proposal, tree, &plan);
         for service in &plan.services {
@@ -100,14 +89,57 @@ pub(crate) fn add_jobs(proposal: &mut Proposal, tree: &Tree<'_>, jobs: &[Job]) -
     }
     // Another row of the same matrix may have been taken.
     rejected.retain(|(label, _)| taken.iter().all(|plan| plan.job.label() != *label));
-    rejected.into_iter().for_each(|(label, reason)| tree.lose_suite(&label, reason));
+    rejected.into_iter().flat_map(|(_, lost)| lost).for_each(|(gate, reason)| tree.lose_gate(gate, reason));
+    for (plan, reason) in skipped {
+        lose_lints(tree, &plan, &taken, &reason);
+    }
     let of_jobs = taken
         .iter()
         .find(|plan| !plan.services.is_empty())
         .and_then(|plan| services::compose_file(tree, &services, &plan.job.file));
     proposal.services = of_jobs.or_else(|| taken.into_iter().find_map(|plan| plan.compose));
     proposal.checks = merge_checks(checks);
+    name_suites(&mut proposal.checks);
     installed
+}
+
+/// If a job is not to be taken, records its loss and returns why its lints are lost too.
+fn skip(tree: &Tree<'_>, plan: &Plan<'_>, taken: &[Plan<'_>], is_gate: bool) -> Option<Reason> {
+    let (omission, of_tests, of_lints) = if is_redundant(plan, taken) {
+        if taken.iter().any(|other| other.job.label() == plan.job.label()) {
+            return Some(Reason::OtherEnvironment);
+        }
+        let of_tests = plan.lost_steps.first().map_or(Reason::FurtherSuite, |step| step.reason.clone());
+        (Reason::Redundant, of_tests, Reason::NotTranslated)
+    } else if taken.iter().any(|other| conflicts(plan, other)) {
+        (Reason::Conflict, Reason::Conflict, Reason::Conflict)
+    } else {
+        return None;
+    };
+    tree.omit(plan.job.omission(omission));
+    if is_gate && has_other_tests(plan, taken) {
+        tree.lose_gate(Gate::of_job(plan.job, true), of_tests);
+    }
+    Some(of_lints)
+}
+
+/// Records the lints of a skipped job that no other job runs.
+fn lose_lints(tree: &Tree<'_>, plan: &Plan<'_>, taken: &[Plan<'_>], reason: &Reason) {
+    for action in plan.actions.iter().filter(|action| action.kind == Kind::Lint) {
+        if !taken.iter().flat_map(|plan| &plan.actions).any(|other| other.repeats(action)) {
+            tree.lose_gate(action.gate(plan.job), reason.clone());
+        }
+    }
+}
+
+fn name_suites(checks: &mut [Check]) {
+    let tests =
+        Vec::from_iter(checks.iter().filter(|check| check.is_test()).map(|check| check.origin.clone()));
+    for check in checks.iter_mut().filter(|check| check.is_test()) {
+        if tests.iter().filter(|origin| **origin == check.origin).count() == 1 {
+            check.gate.iter_mut().for_each(Gate::take_name_of_job);
+        }
+    }
 }
 
 /// Whether a job has tests that are more than those of the `taken` jobs in another environment.
@@ -280,6 +312,7 @@ fn check(
         paths: plan.job.paths.clone(),
         covers: action.covers.clone(),
         origin: plan.origin(),
+        gate: Some(action.gate(plan.job)),
     })
 }
 

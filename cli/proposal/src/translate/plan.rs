@@ -8,7 +8,7 @@ use crate::pattern::{is_command, is_in};
 use crate::services::Service;
 use crate::tree::{Tree, resolve_path};
 use crate::versions::Pins;
-use crate::{Language, Omission, Origin, Package, Purpose, Reason, Script, Services, packages};
+use crate::{Gate, Language, Omission, Origin, Package, Purpose, Reason, Script, Services, packages};
 
 pub(super) struct Plan<'a> {
     pub(super) job: &'a Job,
@@ -23,7 +23,9 @@ pub(super) struct Plan<'a> {
     pub(super) lost_tests: Option<Reason>,
     pub(super) omitted: Vec<Omission>,
     /// The test commands that are left out, and that nothing replaces.
-    pub(super) unrun: Vec<(String, Reason)>,
+    pub(super) unrun: Vec<(Gate, Reason)>,
+    /// Its other gates that are left out.
+    pub(super) lost_gates: Vec<(Gate, Reason)>,
     /// See [`Origin::lost_steps`].
     pub(super) lost_steps: Vec<Omission>,
 }
@@ -31,6 +33,8 @@ pub(super) struct Plan<'a> {
 /// One statement of a step.
 pub(super) struct Action {
     pub(super) kind: Kind,
+    /// The statement, without the variables and the shell that `script` adds.
+    pub(super) text: String,
     pub(super) script: Script,
     pub(super) effects: Effects,
     pub(super) covers: BTreeSet<Package>,
@@ -48,6 +52,15 @@ impl Action {
             Kind::Build | Kind::Unknown => Some(Purpose::Build),
             _ => None,
         }
+    }
+
+    pub(super) fn gate(&self, job: &Job) -> Gate {
+        Gate::of_command(
+            job,
+            &self.script.dir,
+            &self.text,
+            matches!(self.kind, Kind::Test | Kind::BrowserTest),
+        )
     }
 
     /// Whether only names suggest what it does.
@@ -92,6 +105,7 @@ impl<'a> Plan<'a> {
             lost_tests: None,
             omitted: Vec::new(),
             unrun: Vec::new(),
+            lost_gates: Vec::new(),
             lost_steps: Vec::new(),
         }
     }

@@ -10,6 +10,7 @@ use super::state::State;
 use super::{branches, rewrite};
 use crate::ci::{Job, Step, Trigger};
 use crate::effects::{Effect, Effects, Kind, kind_of_name};
+use crate::gates::{self, Gate};
 use crate::pattern::{is_command, is_in, mentions};
 use crate::services::Service;
 use crate::shell::{self, Statement};
@@ -30,7 +31,7 @@ struct Reader<'a> {
     /// Why the tests that follow cannot work.
     obstacle: Option<Reason>,
     /// The packages whose test commands were left out, although the rest of the job would work.
-    untested: BTreeMap<Package, (String, Reason)>,
+    untested: BTreeMap<Package, (Gate, Reason)>,
     /// A statement that may have produced files is left out.
     has_lost_output: bool,
 }
@@ -39,6 +40,8 @@ struct Reader<'a> {
 pub(super) struct Rejection {
     pub(super) reason: Reason,
     pub(super) has_tests: bool,
+    /// Its gates other than tests.
+    pub(super) lost_gates: Vec<(Gate, Reason)>,
 }
 
 pub(super) fn read<'a>(
@@ -64,13 +67,20 @@ pub(super) fn read<'a>(
             Err(Reason::OtherToolchain)
                 if !tree.top().files().any(|path| path.starts_with("rust-toolchain")) =>
             {
-                return Err(Rejection { reason: Reason::OtherToolchain, has_tests: false });
+                return Err(Rejection {
+                    reason: Reason::OtherToolchain,
+                    has_tests: false,
+                    lost_gates: Vec::new(),
+                });
             }
             Err(Reason::Server) => reader.obstacle = Some(Reason::Server),
-            Err(reason) => reader
-                .plan
-                .omitted
-                .push(Omission { what: format!("a step of {}", job.label()), reason: reason.clone() }),
+            Err(reason) => {
+                reader.lose_step(reason);
+                reader
+                    .plan
+                    .omitted
+                    .push(Omission { what: format!("a step of {}", job.label()), reason: reason.clone() });
+            }
         }
     }
     reader.replace_lost_tests();
@@ -78,6 +88,22 @@ pub(super) fn read<'a>(
 }
 
 impl<'a> Reader<'a> {
+    /// Only names can tell whether a step that cannot be read is a gate.
+    fn lose_step(&mut self, reason: &Reason) {
+        let job = self.plan.job;
+        let (what, is_gate) = match reason {
+            Reason::Unavailable(action) => {
+                // The other steps of such a job say what it does.
+                let is_all = job.steps.iter().all(Result::is_err) && gates::names_inspection(&job.name);
+                (action.as_str(), (is_all || gates::names_inspection(action)) && !mentions(action, "setup"))
+            }
+            _ => ("a step", reason.loses_tests() && gates::names_inspection(&job.name)),
+        };
+        self.plan
+            .lost_gates
+            .extend(is_gate.then(|| (Gate::of_command(job, "", what, false), reason.clone())));
+    }
+
     fn script(&mut self, script: &str, step: &Step) {
         for statement in shell::statements(script).iter().take_while(|_| self.tree.spend(1)) {
             let dir = self.state.dir().unwrap_or_default();
@@ -154,7 +180,12 @@ impl<'a> Reader<'a> {
     fn statement(&mut self, text: &str, dir: &str, step: &Step) {
         let has_virtualenv =
             self.plan.effects().any(|effect| is_command(&effect.words, "uv venv|sync, venv|virtualenv"));
+        let original = text;
         let mut text = rewrite::command(self.tree.dir(dir), text, has_virtualenv);
+        if mentions(original, "golangci") && text.starts_with("go vet") {
+            let gate = Gate::of_command(self.plan.job, dir, original, false);
+            self.plan.lost_gates.push((gate, Reason::Unavailable("golangci-lint".into())));
+        }
         if !self.state.has_variable("TOXENV") {
             text = rewrite::one_tox_environment(&text).unwrap_or(text);
         }
@@ -183,14 +214,19 @@ impl<'a> Reader<'a> {
             self.obstacle = refusal(kind);
         }
         let covers = coverage(self.tree, self.layout, &effects);
+        let is_gate = !has_tests && gates::is_gate(kind, &effects, &text, step.name.as_deref());
         if let Err(reason) = self.take(&text, kind, effects) {
+            let lost = (Gate::of_command(self.plan.job, dir, &text, has_tests), reason.clone());
+            // A step that may fail in CI is no gate, whatever else is wrong with it.
+            if is_gate && reason.loses_tests() && !text.ends_with("|| true") {
+                self.plan.lost_gates.push(lost.clone());
+            }
             self.has_lost_output |= matches!(
                 kind,
                 Kind::Unrelated | Kind::Network | Kind::Docker | Kind::Build | Kind::Install | Kind::Prepare
             );
             if has_tests && reason != Reason::Redundant {
                 self.plan.lost_tests.get_or_insert_with(|| reason.clone());
-                let lost = (text.clone(), reason.clone());
                 if kind == Kind::Test
                     && !covers.is_empty()
                     && matches!(reason, Reason::Secret | Reason::Expression(_) | Reason::GitState)
@@ -311,7 +347,7 @@ impl<'a> Reader<'a> {
             );
         }
         let plain = self.plain_test(&covers, &script.dir);
-        let action = Action { kind, script, effects, covers, plain };
+        let action = Action { kind, text: text.clone(), script, effects, covers, plain };
         let is_rerun = |other: &Action| {
             other.kind == Kind::Test
                 && other.covers == action.covers
@@ -364,6 +400,10 @@ impl<'a> Reader<'a> {
         let has_tests = plan.has(Kind::Test) || plan.has(Kind::BrowserTest);
         let is_check = |action: &Action| action.purpose().is_some() && action.kind != Kind::Unknown;
         let last = plan.actions.iter().rposition(is_check);
+        // Nothing shows that an unknown command after the last check is not a check itself.
+        let trailing = &plan.actions[last.map_or(0, |last| last + 1)..];
+        let unknown = trailing.iter().filter(|action| action.effects.kind() == Kind::Unknown);
+        plan.lost_gates.extend(unknown.map(|action| (action.gate(plan.job), Reason::NotTranslated)));
         if !has_tests {
             let first_reason = plan.omitted.iter().map(|omission| &omission.reason).min().cloned();
             let is_unrelated = matches!(kind_of_name(&plan.job.name), Some(Kind::Publish | Kind::Unrelated))
@@ -380,7 +420,16 @@ impl<'a> Reader<'a> {
                     ));
             if last.is_none() || is_unrelated || is_for_something_else {
                 let has_tests = !plan.unrun.is_empty() || plan.job.is_named_as_tests();
+                let lints = plan.actions.iter().filter(|action| action.kind == Kind::Lint);
+                plan.lost_gates.extend(lints.map(|action| (action.gate(plan.job), Reason::NotTranslated)));
+                let publishes =
+                    first_reason == Some(Reason::Publishes) && !gates::names_inspection(&plan.job.name);
+                if publishes || matches!(kind_of_name(&plan.job.name), Some(Kind::Publish | Kind::Unrelated))
+                {
+                    plan.lost_gates.clear();
+                }
                 return Err(Rejection {
+                    lost_gates: plan.lost_gates,
                     reason: plan.lost_tests.or(first_reason).unwrap_or(Reason::NoCheck),
                     has_tests,
                 });

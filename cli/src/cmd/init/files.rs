@@ -7,9 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use stratavore_checkpoint::{CheckSettings, Settings};
-use stratavore_proposal::{FILE_BYTES_MAX, Proposal};
+use stratavore_proposal::{FILE_BYTES_MAX, Proposal, UpdateError};
 use stratavore_settings::file;
-use stratavore_settings::project::{NAME, PreviewSettings, ProjectFile};
+use stratavore_settings::project::{NAME, PreviewSettings, ProjectFile, Sources};
 
 use crate::cmd::shared::repository::Repository;
 use crate::errors::{Exit, Failure, Result};
@@ -30,6 +30,7 @@ pub(super) struct Draft {
     pub(super) workspace: Settings,
     pub(super) checks: CheckSettings,
     pub(super) preview: Option<PreviewSettings>,
+    pub(super) sources: Option<Sources>,
     pub(super) new_files: NewFiles,
 }
 
@@ -37,6 +38,17 @@ fn invalid(why: impl ToString) -> Failure {
     Failure::usage(format!("cannot use {NAME}"))
         .cause(why.to_string())
         .advise("correct that file, or remove it")
+}
+
+pub(super) fn cannot_update(error: UpdateError) -> Failure {
+    let next = match error {
+        UpdateError::Unreadable(_) => "correct that file, and run `stratavore init`",
+        UpdateError::Invalid(_) => "begin each of its sections at the start of a line, without braces",
+        UpdateError::Layout(_) => {
+            "write it with one key on each line and without anchors, or make those edits yourself; then run `stratavore init`"
+        }
+    };
+    Failure::usage(format!("cannot add to {NAME}")).cause(error.to_string()).advise(next)
 }
 
 /// A file that is missing is empty.
@@ -71,15 +83,11 @@ impl Draft {
         new_files.extend(
             proposal.compose().cloned().and_then(|services| Some((services.file, services.new_content?))),
         );
-        let mut text = proposal.render(existing);
+        let mut text = proposal.update(existing).map_err(cannot_update)?.text;
         if existing.is_empty() && !text.is_empty() {
             text += COST_LIMIT;
         }
-        Self::parse(text, new_files).map_err(|why| {
-            Failure::usage(format!("cannot add to {NAME}"))
-                .cause(why)
-                .advise("begin each of its sections at the start of a line, without braces")
-        })
+        Self::parse(text, new_files).map_err(|why| cannot_update(UpdateError::Invalid(why)))
     }
 
     /// Reads it as a node and a host will. The error says what they would refuse.
@@ -96,6 +104,7 @@ impl Draft {
             project,
             preview,
             checks: CheckSettings::parse(text.as_bytes())?,
+            sources: Sources::parse(text.as_bytes()).ok().flatten(),
             new_files,
             workspace,
             text,
@@ -112,13 +121,28 @@ impl Draft {
         Self::parse(format!("{}\n{COST_LIMIT}", self.text.trim_end()), self.new_files.clone()).unwrap_or(self)
     }
 
+    /// Gives a repaired file its record again, because a model may not choose what counts as out of date.
+    pub(super) fn with_record_of(
+        self,
+        proposal: &Proposal,
+        original: &Self,
+    ) -> std::result::Result<Self, String> {
+        if original.sources.is_none() && self.sources.is_none() && !original.text.is_empty() {
+            return Ok(self);
+        }
+        let text = proposal
+            .with_record(&self.text)
+            .ok_or("its sections do not each begin at the start of a line")?;
+        Self::parse(text, self.new_files)
+    }
+
     /// Whether both mean the same, whatever their layout.
     pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         let data = |draft: &Self| {
             Vec::from_iter(draft.new_files.values().map(|text| stratavore_proposal::yaml_value(text)))
         };
-        (&self.project, &self.workspace, &self.checks, &self.preview)
-            == (&other.project, &other.workspace, &other.checks, &other.preview)
+        (&self.project, &self.workspace, &self.checks, &self.preview, &self.sources)
+            == (&other.project, &other.workspace, &other.checks, &other.preview, &other.sources)
             && data(self) == data(other)
     }
 

@@ -21,6 +21,11 @@ impl KeptDraft {
         Ok(Self { dir: PathBuf::from(git_dir.trim_end_matches('\n')).join("stratavore-draft") })
     }
 
+    /// Where a draft that has passed stays while the file of its repair is still unproven.
+    pub(super) fn proven(&self) -> Self {
+        Self { dir: self.dir.with_extension("proven") }
+    }
+
     /// The path for the user to edit.
     pub(super) fn shown(&self) -> String {
         let file = self.dir.join(NAME);
@@ -49,7 +54,7 @@ impl KeptDraft {
         };
         let missing = || {
             Failure::new(Exit::NotFound, "there is no draft to resume")
-                .cause("only a failed `init` leaves one")
+                .cause("only a failed or interrupted `init` leaves one")
                 .advise("stratavore init")
         };
         if !self.dir.exists() {

@@ -22,7 +22,7 @@ use crate::session::failed_to;
 use clap::Args;
 use serde::Serialize;
 use stratavore_proposal::Proposal;
-use stratavore_settings::project::{self, NAME, Settings};
+use stratavore_settings::project::{self, CheckSettings, NAME, Settings};
 
 use self::files::{Draft, NewFiles};
 use self::kept_draft::KeptDraft;
@@ -56,13 +56,13 @@ pub(crate) struct InitArgs {
     /// Let the project's sandboxes reach this destination too.
     #[arg(long, value_name = "DESTINATION", value_delimiter = ',')]
     allow: Vec<String>,
-    /// If verification or the preview fails, or a test suite of CI does not run, have a coding agent repair the file without asking. This uses model tokens.
+    /// If verification or the preview fails, or a gate of CI does not run, have a coding agent repair the file without asking. This uses model tokens.
     #[arg(long)]
     repair: bool,
     /// The most that a repair may cost, in dollars.
     #[arg(long, value_name = "USD", default_value = "5", value_parser = stratavore_settings::amount::parse_cost_limit)]
     repair_limit: u64,
-    /// Accept that this test suite of CI does not run, so that results no longer warn about it.
+    /// Accept that this test suite or lint of CI does not run, so that results no longer warn about it.
     #[arg(long, value_name = "SUITE")]
     waive: Vec<String>,
     /// Record the tests that fail without any change as known failures, without asking.
@@ -88,7 +88,7 @@ struct ReadyJson<'a> {
     project: Option<&'a str>,
     content: &'a str,
     written: Vec<String>,
-    /// The test suites of CI that neither run nor are waived.
+    /// The gates of CI that neither run nor are waived.
     not_run: Vec<&'a str>,
 }
 
@@ -117,7 +117,7 @@ fn show(text: &str) {
 /// What a draft is made of.
 struct Parts {
     proposal: Proposal,
-    /// The existing file or the resumed draft. The proposal only adds the sections that it lacks.
+    /// The existing file or the resumed draft. The proposal adds the sections that it lacks, and what has changed since its record.
     base: String,
     new_files: NewFiles,
 }
@@ -128,6 +128,10 @@ impl Parts {
             Self { proposal: files::propose(repository)?, base: existing.into(), new_files: NewFiles::new() };
         if args.resume {
             Draft { text: parts.base, new_files: parts.new_files, .. } = KeptDraft::of(repository)?.load()?;
+        }
+        parts.proposal.extends_checks =
+            CheckSettings::parse(parts.base.as_bytes()).is_ok_and(|own| !own.commands.is_empty());
+        if args.resume {
             return Ok(parts);
         }
         let Proposal { sources, notes, .. } = &parts.proposal;
@@ -138,6 +142,11 @@ impl Parts {
         // The notes are about the proposal, of which a complete file takes nothing.
         if first.text != existing || first.is_empty() {
             notes.iter().for_each(|note| say(&format!("note: {note}")));
+        }
+        let changes = parts.proposal.update(existing).map_err(files::cannot_update)?.changes;
+        if !changes.is_empty() {
+            say(&format!("{NAME} is out of date:"));
+            show(&changes.join("\n"));
         }
         Ok(parts)
     }
@@ -213,9 +222,11 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
         return Err(declined());
     }
     let written = draft.save(&repository, &existing)?;
-    if args.resume || is_by_model {
-        KeptDraft::of(&repository)?.remove();
+    let kept = KeptDraft::of(&repository)?;
+    if args.resume || is_by_model || kept.load().is_ok_and(|kept| kept.text == unrepaired) {
+        kept.remove();
     }
+    kept.proven().remove();
     if prover.level != usual_level {
         access::require_container(app, &project).await?;
     }
@@ -225,7 +236,7 @@ pub(crate) async fn run(app: &App, args: InitArgs) -> Result<ExitCode> {
     print_ready(app, ReadyJson::of(Some(&project), &draft, written))
 }
 
-/// Returns a draft that has passed. Offers a repair if this one or its preview has failed, or it leaves out tests of CI.
+/// Returns a draft that has passed. Offers a repair if this one or its preview has failed, or it leaves out a gate of CI.
 async fn repair_if_needed(
     prover: &mut Prover<'_>,
     args: &InitArgs,
@@ -249,6 +260,13 @@ async fn repair_if_needed(
         proof.failure.iter().for_each(|failure| say(failure));
         suites::show_open(&draft.checks);
         prover.show_refused();
+        if proof.failure.is_none() && draft.text != prover.existing {
+            kept.save(&draft).map_err(failed_to("keep the draft"))?;
+            say(&format!(
+                "note: the draft has passed; if you stop now, `stratavore init --resume` continues with {}",
+                kept.shown()
+            ));
+        }
     }
     let cost = view::report::format_cost(args.repair_limit);
     if !args.repair
@@ -333,7 +351,11 @@ fn warn_of_gaps(proposal: &Proposal, draft: &Draft) {
     let has_no_tests =
         draft.checks.commands.is_empty() || (proposed == draft.checks.commands && !proposal.has_tests());
     suites::warn_of_open(&draft.checks);
-    if has_no_tests && draft.checks.not_run.is_empty() {
+    let lists_tests = proposal
+        .suites_of(&draft.checks, &|_| false)
+        .iter()
+        .any(|suite| suite.is_test && suite.command.is_none());
+    if has_no_tests && !lists_tests {
         say(&format!(
             "warning: no tests were found, so nothing will test a task's work; add their command under `checks` in {NAME}"
         ));
@@ -384,21 +406,25 @@ async fn prove_and_adapt(
         let Parts { proposal, base: existing, .. } = &mut *parts;
         let allowed = prover.allowed_count();
         let mut proof = Box::pin(prover.prove(&mut draft)).await?;
-        let lost = proposal.lost_steps(&proof.failed_checks).join("; ");
+        let failed = proposal.own_commands(&proof.failed_checks, &draft.workspace.env);
+        let lost = proposal.lost_steps(&failed).join("; ");
         if !lost.is_empty() {
             say(&format!("note: the checks may fail because this is left out of their CI job: {lost}"));
             proof.failure =
                 proof.failure.map(|failure| format!("{failure}; its CI job also has {lost:.300}"));
         }
         let Some(failure) = &proof.failure else { return Ok((draft, proof)) };
-        let differs = |other: &Proposal| other.render(existing) != proposal.render(existing);
+        let differs = |other: &Proposal| {
+            other.update(existing).ok().map(|new| new.text)
+                != proposal.update(existing).ok().map(|new| new.text)
+        };
         let in_sandbox = Proposal { devcontainer: None, ..proposal.clone() };
         if prover.allowed_count() > allowed {
             say("trying again with the allowed destinations");
         // A repair may make the tests pass, so it comes first.
         } else if !args.repair && known.offer(prover.app, args, &proof.failed_tests)? {
             say("trying again with the known failures");
-        } else if let Some(smaller) = proposal.without(&proof.failed_checks).filter(differs) {
+        } else if let Some(smaller) = proposal.without(&failed).filter(differs) {
             let measuring =
                 |one: &Proposal| one.checks.iter().filter(|check| check.without_coverage.is_some()).count();
             if measuring(&smaller) < measuring(proposal) {
@@ -409,9 +435,14 @@ async fn prove_and_adapt(
                 say("those tests may need a service that was left out, so they are listed as not run");
             } else if smaller.failing != proposal.failing {
                 proof.show_output();
-                say(
-                    "a check that already fails on the unchanged code cannot judge a task, so it is left out",
-                );
+                let fate = if smaller.not_run == proposal.not_run {
+                    "left out"
+                } else {
+                    "left out and listed as not run"
+                };
+                say(&format!(
+                    "a check that already fails on the unchanged code cannot judge a task, so it is {fate}"
+                ));
             }
             *proposal = smaller;
         } else if let Some(smaller) = proof

@@ -65,7 +65,11 @@ impl<'a> Repair<'a> {
                 }
                 Some(Err(why)) => Proof::failed(format!("the repaired file is refused: {why}")),
                 Some(Ok(new)) => {
-                    self.keep(prover, &draft, &new)?;
+                    let proven = usable
+                        .as_ref()
+                        .map(|(draft, _)| draft)
+                        .or(first.failure.is_none().then_some(self.original));
+                    self.keep(prover, &draft, &new, proven)?;
                     draft = new;
                     Box::pin(self.prove_strictly(prover, &mut draft)).await?
                 }
@@ -129,9 +133,15 @@ impl<'a> Repair<'a> {
         Ok(session)
     }
 
-    /// The repair has cost money, so its file must outlast an interrupted proof.
-    fn keep(&self, prover: &Prover<'_>, old: &Draft, new: &Draft) -> Result<()> {
+    /// The repair has cost money, so its file must outlast an interrupted proof. So must the last draft that has passed.
+    fn keep(&self, prover: &Prover<'_>, old: &Draft, new: &Draft, proven: Option<&Draft>) -> Result<()> {
         let kept = KeptDraft::of(prover.repository)?;
+        if let Some(draft) = proven.filter(|draft| draft.text != prover.existing) {
+            let place = kept.proven();
+            place.remove();
+            place.save(draft).map_err(failed_to("keep the draft"))?;
+            say(&format!("note: the draft that has passed stays in {}", place.shown()));
+        }
         let has_users_edits = self.args.resume && old.text == self.original.text;
         if !has_users_edits && kept.load().is_ok_and(|draft| draft.text == old.text) {
             kept.remove();
@@ -171,6 +181,7 @@ impl<'a> Repair<'a> {
         // The agent may have added what that list names.
         let text = text.map(|text| text.replace(OMISSIONS_HEADING, "# Left out before the repair:"));
         let new = Draft::parse(text.unwrap_or_else(|| old.text.clone()), new_files);
+        let new = new.and_then(|new| new.with_record_of(self.proposal, self.original));
         Ok(Some(new.and_then(|new| self.within_bounds(prover, new.with_cost_limit_of(self.original), old))))
     }
 
@@ -239,7 +250,8 @@ impl<'a> Repair<'a> {
 }
 
 fn dropped(suite: &Suite) -> String {
-    format!("no check named \"{}\" runs any test, and `checks.not_run` does not list that suite", suite.name)
+    let lack = if suite.is_test { "runs any test" } else { "exists" };
+    format!("no check named \"{}\" {lack}, and `checks.not_run` does not list that suite", suite.name)
 }
 
 /// A session that has ended early, such as at its cost limit, would be listed as a failure although its file works.

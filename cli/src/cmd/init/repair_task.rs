@@ -13,7 +13,7 @@ const GOAL: &str = "Repair .stratavore.yaml at the top of this repository, or wr
 fresh checkout in a sandbox, and which checks judge a change. It should run the same tests and lints as the project's CI, or else \
 those that its documentation describes. `stratavore init --schema` prints all keys.
 
-- `workspace.tools` installs languages, as in `{node: \"22\", python: \"3.12\"}`. With `python`, a virtual environment is on PATH.
+- `workspace.tools` installs languages, as in `{node: .nvmrc, python: \"3.12\"}`. Keep references to version files. With `python`, a virtual environment is on PATH.
 - `workspace.env` sets variables for every command. `${WORKSPACE}` is the top of the tree.
 - `workspace.setup` is a list of shell commands that install the dependencies. Its result is cached. It may write to the home \
 directory and to files that git ignores. It has no root, no services run yet, and its processes are stopped when it ends.
@@ -42,7 +42,7 @@ const RULES: &str = "Your file is then tried in a fresh sandbox, which has nothi
 must not change tracked files, and the checks must fail when the code is broken. Do not exclude single tests that fail for a reason \
 outside the setup; name them in your last message, and the user can record them as known failures. If a download is refused, only the user \
 can allow that destination; name it too, and say what needs it. Do not change `quotas`, `carry`, `secrets`, `registries`, \
-`ca_file`, `protect`, `tests`, `known_failures` or `waived`. End with a short message that says what you changed, and what still does \
+`ca_file`, `protect`, `tests`, `known_failures`, `waived` or `sources`. End with a short message that says what you changed, and what still does \
 not run.";
 
 /// What is known about the repository and the last try.
@@ -82,7 +82,7 @@ impl Facts<'_> {
     }
 
     fn suites(&self) -> Option<String> {
-        let heading = "Account for each of these test suites. Give the check that runs it the suite's exact name as its `name`, and remove the \
+        let heading = "Account for each of these suites, which are the tests, lints and builds of CI. Give the check that runs it the suite's exact name as its `name`, and remove the \
              suite from `not_run`. If several checks run it, add a part in square brackets to each name. If one cannot run here, list it \
              under `checks.not_run` as `{suite: NAME, reason: WHY}` instead.";
         let line = |suite: &Suite| match &suite.command {
@@ -101,7 +101,7 @@ impl Facts<'_> {
             (None, Trial::Failed { why, log }) => {
                 (format!("The checks pass, but the preview has failed: {why}"), Some(log))
             }
-            (None, _) => return "The file passes as it is, but leaves out tests.".into(),
+            (None, _) => return "The file passes as it is, but leaves out gates of CI.".into(),
         };
         if let Some(output) = output {
             let output = view::session::sanitized(output.as_bytes());

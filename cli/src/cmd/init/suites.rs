@@ -1,4 +1,4 @@
-//! Shows the test suites of CI that a draft does not run, and asks which of them to waive.
+//! Shows the gates of CI that a draft does not run, and asks which of them to waive.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) fn may_test(repository: &Repository, check: &Check) -> bool {
 pub(super) fn show_open(checks: &CheckSettings) {
     let open = Vec::from_iter(checks.open_suites().map(ToString::to_string));
     if !open.is_empty() {
-        say("these test suites of CI do not run:");
+        say("these gates of CI do not run:");
         show(&open.join("\n"));
     }
 }
@@ -66,22 +66,47 @@ pub(super) fn warn_of_open(checks: &CheckSettings) {
     for entry in checks.open_suites() {
         let option = shlex::try_quote(&entry.suite).unwrap_or_default();
         say(&format!(
-            "warning: {entry} does not run, so a task can break what it tests; every result warns of that until you run `stratavore init` \
+            "warning: {entry} does not run, so a task can break what it checks; every result warns of that until you run `stratavore init` \
              with --repair or --waive {option}"
         ));
     }
 }
 
-/// How many tests these checks have run. `None` if none of them has a test report.
-fn tests_run(checks: &[Check], proof: &Proof) -> Option<u32> {
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Counts {
+    passed: u32,
+    failed: u32,
+}
+
+impl Counts {
+    fn sum(self, other: Self) -> Self {
+        Self {
+            passed: self.passed.saturating_add(other.passed),
+            failed: self.failed.saturating_add(other.failed),
+        }
+    }
+
+    fn describe(self) -> String {
+        match self {
+            Self { passed: 1, failed: 0 } => "1 test".into(),
+            Self { passed, failed: 0 } => format!("{passed} tests"),
+            Self { passed, failed } => format!("{passed} of {} tests passing", passed.saturating_add(failed)),
+        }
+    }
+}
+
+/// The tests that these checks have run. `None` if none of them has a test report.
+fn tests_run(checks: &[Check], proof: &Proof) -> Option<Counts> {
     // The cluster keeps only the beginning of a long command.
     let count = |check: &Check| {
         let label = check.name.clone().unwrap_or_else(|| check.command()).replace(char::is_control, " ");
         let summaries =
             proof.tests.iter().filter(|tests| label.starts_with(tests.check.trim_end_matches('…')));
-        summaries.max_by_key(|tests| tests.check.len()).map(|tests| tests.passed.saturating_add(tests.failed))
+        summaries
+            .max_by_key(|tests| tests.check.len())
+            .map(|tests| Counts { passed: tests.passed, failed: tests.failed })
     };
-    checks.iter().filter_map(count).reduce(u32::saturating_add)
+    checks.iter().filter_map(count).reduce(Counts::sum)
 }
 
 fn is_listed(suite: &Suite, checks: &CheckSettings) -> bool {
@@ -97,17 +122,28 @@ pub(super) fn find_dropped<'a>(
 ) -> Option<&'a Suite> {
     suites.iter().find(|suite| {
         let own = suite.checks_in(checks);
-        let is_run = own.iter().any(|check| may_test(repository, check))
-            && proof.is_none_or(|proof| tests_run(&own, proof) != Some(0));
+        let runs_tests = || {
+            own.iter().any(|check| may_test(repository, check))
+                && proof.is_none_or(|proof| tests_run(&own, proof) != Some(Counts { passed: 0, failed: 0 }))
+        };
+        let is_run = if suite.is_test { runs_tests() } else { !own.is_empty() };
         !is_run && !is_listed(suite, checks)
     })
 }
 
 fn describe(suite: &Suite, draft: &Draft, proof: &Proof) -> String {
-    match tests_run(&suite.checks_in(&draft.checks), proof) {
+    let own = suite.checks_in(&draft.checks);
+    match tests_run(&own, proof) {
         _ if is_listed(suite, &draft.checks) => "not run".into(),
-        Some(1) => "1 test".into(),
-        Some(count) => format!("{count} tests"),
+        Some(counts) => counts.describe(),
+        None if own.iter().any(|check| proof.failed_checks.contains(&check.command())) => "fails".into(),
+        // Nothing counts what a lint has looked at, so the person has to see its command.
+        None if !suite.is_test && (proof.failure.is_none() || !proof.failed_checks.is_empty()) => {
+            format!(
+                "`{:.100}`",
+                Vec::from_iter(own.iter().map(Check::command)).join("; ").replace('\n', "; ")
+            )
+        }
         None if proof.failure.is_some() => "no result".into(),
         None => "passes, without a test report".into(),
     }
@@ -115,7 +151,7 @@ fn describe(suite: &Suite, draft: &Draft, proof: &Proof) -> String {
 
 /// The commands that no longer run, such as a lint or a build. The checks of suites are compared by their counts instead.
 fn removed_checks(suites: &[Suite], before: &CheckSettings, after: &CheckSettings) -> Vec<String> {
-    let of_suites = suites.iter().flat_map(|suite| suite.checks_in(before));
+    let of_suites = suites.iter().filter(|suite| suite.is_test).flat_map(|suite| suite.checks_in(before));
     let accounted = Vec::from_iter(after.checks().chain(of_suites).map(|check| check.command()));
     let commands = before.checks().map(|check| check.command());
     commands.filter(|command| !accounted.contains(command)).collect()
@@ -123,7 +159,9 @@ fn removed_checks(suites: &[Suite], before: &CheckSettings, after: &CheckSetting
 
 /// Shows what a repair has changed.
 pub(super) fn compare(suites: &[Suite], before: (&Draft, &Proof), after: (&Draft, &Proof)) {
-    let total = |(draft, proof): (&Draft, &Proof)| tests_run(&Vec::from_iter(draft.checks.checks()), proof);
+    let total = |(draft, proof): (&Draft, &Proof)| {
+        tests_run(&Vec::from_iter(draft.checks.checks()), proof).map(|counts| counts.passed)
+    };
     let line = |suite: &Suite| {
         format!(
             "{}: {} -> {}",
@@ -136,7 +174,7 @@ pub(super) fn compare(suites: &[Suite], before: (&Draft, &Proof), after: (&Draft
         [before, after].map(|side| total(side).map_or_else(|| "unknown".into(), |count| count.to_string()));
     say("before and after the repair:");
     show(
-        &Vec::from_iter(suites.iter().map(line).chain([format!("all tests that ran: {old} -> {new}")]))
+        &Vec::from_iter(suites.iter().map(line).chain([format!("all tests that pass: {old} -> {new}")]))
             .join("\n"),
     );
     let removed = removed_checks(suites, &before.0.checks, &after.0.checks);
@@ -146,7 +184,40 @@ pub(super) fn compare(suites: &[Suite], before: (&Draft, &Proof), after: (&Draft
     }
     if total(after) < total(before) {
         say(
-            "warning: fewer tests are known to run than before the repair, so read the file before you commit it",
+            "warning: fewer tests are known to pass than before the repair, so read the file before you commit it",
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use stratavore_proto::v1::TestSummary;
+
+    use super::*;
+
+    #[test]
+    fn a_summary_counts_only_passing_tests_as_passing() {
+        let draft = Draft::parse("checks: [{name: api, run: pytest}]".into(), Default::default()).unwrap();
+        for (is_test, counts, has_failed, expected) in [
+            (true, Some((2, 38)), true, "2 of 40 tests passing"),
+            (true, Some((39, 1)), false, "39 of 40 tests passing"),
+            (true, Some((40, 0)), false, "40 tests"),
+            (true, Some((1, 0)), false, "1 test"),
+            (true, None, true, "fails"),
+            (true, None, false, "passes, without a test report"),
+            (false, None, true, "fails"),
+            (false, None, false, "`pytest`"),
+        ] {
+            let mut proof = if has_failed { Proof::failed("a check has failed") } else { Proof::default() };
+            proof.failed_checks.extend(has_failed.then(|| "pytest".into()));
+            proof.tests.extend(counts.map(|(passed, failed)| TestSummary {
+                check: "api".into(),
+                passed,
+                failed,
+                ..Default::default()
+            }));
+            let suite = Suite { name: "api".into(), command: None, is_test };
+            assert_eq!(describe(&suite, &draft, &proof), expected);
+        }
     }
 }

@@ -32,6 +32,8 @@ fn run(input: &[u8]) -> u64 {
     let setup = Settings::parse(written.as_bytes())
         .map(|read| Vec::from_iter(read.setup_commands().iter().map(|step| step.trim().to_owned())));
     assert_eq!(setup.map_err(|error| error.to_string()), Ok(proposal.setup_commands()), "{written}");
+    let recorded = proposal.update("").map(|update| update.text);
+    assert!(recorded.is_ok(), "{recorded:?}\n{written}");
     let counts =
         [proposal.setup.len(), proposal.checks.len(), proposal.destinations.len(), proposal.notes.len()];
     counts.iter().fold(0, |kind, count| kind * 8 + *count as u64)
