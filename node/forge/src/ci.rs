@@ -130,14 +130,18 @@ impl CiJob {
     /// Whether it still counts beside the jobs of a later run, which is in `state`.
     fn outlasts(&self, newer: &[Self], state: CiState) -> bool {
         let successor = newer.iter().find(|new| new.key == self.key);
+        let has_ended = matches!(state, CiState::Passed | CiState::Failed);
+        let is_complete = has_ended && newer.iter().all(|new| new.state != CiState::Skipped);
         match self.state {
             CiState::Skipped => false,
+            // A later run that has done all the work leaves nothing to wait for.
+            CiState::Running if is_complete => false,
             CiState::Running => successor.is_none_or(|new| new.state != CiState::Running),
             _ if self.is_interrupted() || self.key == self.key.of_run() => {
                 state == CiState::Cancelled && successor.is_none()
             }
             _ if newer.iter().any(|new| new.is_blank_of(self)) => true,
-            _ => successor.is_none() && !matches!(state, CiState::Passed | CiState::Failed),
+            _ => successor.is_none() && !has_ended,
         }
     }
 }
@@ -191,7 +195,7 @@ mod tests {
     fn a_later_run_hides_a_result_only_with_one_of_its_own() {
         let failed: Run<'_> = (Failed, &[("lint", Passed), ("test", Failed)]);
         let cancelled: Run<'_> = (Cancelled, &[("all", Failed), ("ship", Cancelled), ("test", Cancelled)]);
-        let cases: [(&[Run<'_>], &str); 13] = [
+        let cases: [(&[Run<'_>], &str); 14] = [
             (&[failed, (Passed, &[("lint", Passed), ("test", Passed)])], "lint Passed, test Passed"),
             (&[failed, (Passed, &[("lint", Passed), ("test", Skipped)])], "lint Passed, test Failed"),
             (&[failed, (Skipped, &[("lint", Skipped), ("test", Skipped)])], "lint Passed, test Failed"),
@@ -205,7 +209,11 @@ mod tests {
             (&[(Skipped, &[("test", Skipped)]), (Cancelled, &[("test", Cancelled)])], "test Cancelled"),
             (&[cancelled, (Running, &[("test", Running)])], "test Running"),
             (&[cancelled, (Passed, &[("ship", Skipped), ("test", Passed)])], "ship Skipped, test Passed"),
-            (&[(Running, &[("build", Running)]), (Passed, &[("build", Passed)])], "build Running"),
+            (&[(Running, &[("build", Running)]), (Passed, &[("build", Passed)])], "build Passed"),
+            (
+                &[(Running, &[("build", Running)]), (Passed, &[("build", Passed), ("test", Skipped)])],
+                "build Running, test Skipped",
+            ),
             (&[(Failed, &[]), (Passed, &[("test", Passed)])], "test Passed"),
             (&[(Blocked, &[("test", Failed)])], "test Failed, workflow Blocked"),
         ];

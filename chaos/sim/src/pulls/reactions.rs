@@ -7,7 +7,7 @@ use stratavore_contributions::Contribution;
 use stratavore_forge::{CiState, EventKind};
 use stratavore_model::forge::ContributionState;
 
-use super::workflows::{Actions, BROKEN, Behaviour, Skips, Trigger};
+use super::workflows::{Actions, BROKEN, Behaviour, Skips, Trigger, Workflow};
 use super::world::World;
 
 /// Longer than any timer of the bot.
@@ -106,6 +106,7 @@ fn truth(actions: &Actions, now_ms: u64) -> Truth {
             .all(|job| (job.may_fail || job.behaviour == Behaviour::Passes) && !job.needs_approval)
             && !actions.is_unpaid
             && !has_gates
+            && !actions.workflows.iter().any(Workflow::cancels_its_only_test)
             && shown.iter().any(|job| job.state == CiState::Passed),
         is_erratic: jobs().any(|job| job.behaviour == Behaviour::Alternates || job.needs_approval),
         has_gates: has_gates || actions.misses_drafts(),

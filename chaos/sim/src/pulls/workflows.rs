@@ -159,7 +159,11 @@ impl Job {
             1 | 2 => Skips::Always,
             _ => Skips::Never,
         };
-        let longest_ms = if random.chance(100) { 1_200_000 } else { 120_000 };
+        let longest_ms = match random.below(10) {
+            0 => 1_200_000,
+            1..=4 => 3000,
+            _ => 120_000,
+        };
         Self {
             behaviour,
             skips,
@@ -188,6 +192,13 @@ impl Workflow {
         }
         let longest_ms = if random.chance(100) { 400_000 } else { PROMPT_MS };
         Self { triggers, skipped_for, jobs, cancels: random.chance(400), delay_ms: random.below(longest_ms) }
+    }
+
+    /// A draft's run, which skips every job, cancels that of the push. Nothing on the forge says that the draft was the cause.
+    pub(super) fn cancels_its_only_test(&self) -> bool {
+        self.cancels
+            && self.triggers.contains(&Trigger::Push)
+            && self.jobs.iter().all(|job| job.skips != Skips::Never)
     }
 
     pub(super) const fn is_late(&self) -> bool {

@@ -28,6 +28,18 @@ fn briefly(JobList(names, count): &JobList) -> String {
     listed(names.iter().take(NAMED_MAX).cloned(), *count)
 }
 
+/// GitLab gives only a code.
+fn explained(cause: &str) -> String {
+    let meaning = match cause {
+        "ci_quota_exceeded" => ": the compute minutes are used up",
+        "no_matching_runner" | "stuck_pending_no_matching_runners" => ": no runner matches the job",
+        "stuck_or_timeout_failure" => ": no runner has taken or finished the job",
+        "user_blocked" => ": the account that started it is blocked",
+        _ => "",
+    };
+    cut(&text::plain(cause), CAUSE_BYTES_MAX) + meaning
+}
+
 /// Why these jobs need a person. A cause that several have in common is given once.
 pub(crate) fn alert<'a>(class: Class, jobs: impl Iterator<Item = &'a CiJob>) -> String {
     let jobs = Vec::from_iter(jobs);
@@ -36,7 +48,7 @@ pub(crate) fn alert<'a>(class: Class, jobs: impl Iterator<Item = &'a CiJob>) -> 
         let cause =
             cause_of(job).filter(|cause| matches!(class, Class::NeedsPerson(_)) && !causes.contains(cause));
         causes.extend(cause);
-        let cause = cause.map(|cause| format!(" ({})", cut(&text::plain(cause), CAUSE_BYTES_MAX)));
+        let cause = cause.map(|cause| format!(" ({})", explained(cause)));
         job_name(job) + &cause.unwrap_or_default()
     };
     let names = listed(jobs.iter().take(NAMED_MAX).map(describe), jobs.len());
