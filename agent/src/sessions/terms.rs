@@ -146,19 +146,6 @@ async fn follow_checks(receiver: Receiver<'_>, terms: &mut Terms, rule: &BaseRul
     Ok(())
 }
 
-/// The target branch has moved since the last run, and its CI may have changed. A task whose checks differ from those of the branch
-/// stays out of date although the branch has caught up.
-async fn follow_sources(receiver: Receiver<'_>, terms: &mut Terms, tip: String) {
-    let (owner, tree) = (receiver.dir.owner.clone(), receiver.plan.start.tree.clone());
-    match run_blocking(move || owner.read_terms(tree, vec![tip])).await {
-        Ok(new) if !new.outdated.is_empty() || new.checks == terms.checks => terms.outdated = new.outdated,
-        Ok(_) => {}
-        Err(error) => receiver
-            .progress
-            .note(format!("{NAME} was not compared with the CI of the target branch: {error}")),
-    }
-}
-
 /// Completes `plan.work` once the tree is in place.
 pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<Work, Error> {
     let Receiver { progress, dir, plan } = receiver;
@@ -210,11 +197,6 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     let moves_base = work.is_update() || work.merged.is_some();
     if let Some(rule) = work.base_rule.clone().filter(|_| moves_base && !is_guarded) {
         follow_checks(receiver, &mut work.terms, &rule).await?;
-    }
-    if let Some((known, target)) = history.change.target.as_ref().zip(work.target.as_ref())
-        && known.tip != target.tip
-    {
-        Box::pin(follow_sources(receiver, &mut work.terms, target.tip.clone())).await;
     }
     if plan.preview.is_some() || plan.recipe.is_repair() {
         // A preview runs no checks, and those of a file that needs repair would only fail again.
