@@ -110,6 +110,9 @@ pub(super) async fn pull_session(
         }
     }
     view::result::announce_without(&session, &["diff", "pull", "publish", "pull_request", "message"]);
+    if let Some(pull) = session.pull.as_ref().filter(|pull| !pull.url.is_empty() && !pull.detail.is_empty()) {
+        view::print_message(&filter::one_line(&format!("{} is {}: {}", pull.url, pull.state, pull.detail)));
+    }
     if has_later_edits(&session, &content) {
         view::print_message(
             "note: the session's files have changed since that result, and those changes were not checked",

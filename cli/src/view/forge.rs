@@ -296,6 +296,7 @@ pub(crate) fn print_pull(output: Output, pull: &Pull) -> Result<()> {
     print_fields([
         ("pull request", &pull.url),
         ("state", &pull.state),
+        ("detail", &pull.detail),
         ("branch", &format!("{} into {}", pull.branch, pull.base)),
     ])
 }

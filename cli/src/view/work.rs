@@ -172,6 +172,10 @@ pub(crate) fn brief(session: &Session) -> String {
     if let Some(pull) = pull.filter(|pull| !["merged", "closed"].contains(&pull.state.as_str())) {
         words.extend(non_empty(&pull.ci).filter(|ci| ci != "passed").map(|ci| format!("CI {ci}")));
         words.extend(non_empty(&pull.review.replace('_', " ")));
+        let clashes = pull.merge_check.iter().flat_map(|check| &check.clashes);
+        words.extend(
+            clashes.filter(|clash| clash.files.is_empty()).take(1).map(|_| "fails with another".into()),
+        );
     }
     words.extend(session.chosen.then(|| "chosen".into()));
     words.extend((!session.overlaps.is_empty()).then(|| "overlaps".into()));

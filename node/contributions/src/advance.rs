@@ -4,6 +4,7 @@ use stratavore_forge::{Update, text};
 use stratavore_model::command::PullMessage;
 use stratavore_model::forge::ContributionState;
 
+use crate::arrival::MERGED_WHILE_WORKING;
 use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, Rest};
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
@@ -422,12 +423,14 @@ impl Contribution {
         let is_examining = session.is_some_and(|session| self.needs_examination(session));
         if let Some(Rest::StoppedBy(login)) = &notes.rest {
             self.status.state = Resting;
-            self.status.detail = format!("the work was stopped by {login}");
+            self.status.detail = self.with_foreign_head(&format!("the work was stopped by {login}"));
             return;
         }
         let held = self.held_by_checks();
         let standing = messages::standing::line(self, setting);
         let remarks = messages::ci::line(&notes.head.ci, &standing);
+        let without_ci =
+            messages::standing::after(notes.head.ci.alert.as_deref().unwrap_or("waits for CI"), &standing);
         let (state, detail) = match (&notes.obstacle, session.map(|session| &session.activity)) {
             // Whoever waits for the work to settle is to find its draft.
             (Some(_), _) if self.is_about_to_open(setting) => (Working, notes.problem.as_str()),
@@ -448,13 +451,21 @@ impl Contribution {
             _ if notes.head.ci.has_failed() => (Draft, "CI has failed"),
             _ if notes.head.fails_on_target() => (Draft, standing.as_str()),
             _ if let Some((state, reason)) = &held => (*state, reason.as_str()),
-            _ if !notes.head.ci.has_passed() => {
-                (Draft, notes.head.ci.alert.as_deref().unwrap_or("waits for CI"))
-            }
+            _ if !notes.head.ci.has_passed() => (Draft, without_ci.as_str()),
             _ if !notes.outbox.is_marked_ready => (Draft, notes.problem.as_str()),
             _ => (Ready, if notes.problem.is_empty() { remarks.as_str() } else { notes.problem.as_str() }),
         };
-        (self.status.state, self.status.detail) = (state, detail.into());
+        (self.status.state, self.status.detail) = (state, self.with_foreign_head(detail));
+    }
+
+    /// `pull` shows the detail, and would otherwise lack that commit without a word.
+    fn with_foreign_head(&self, detail: &str) -> String {
+        let (head, pushed) = (&self.notes.head.commit, &self.status.pushed);
+        if head.is_empty() || pushed.is_empty() || head == pushed || self.notes.own_commits.contains(head) {
+            return detail.into();
+        }
+        let lacks = format!("the session does not have {head:.7} yet, which somebody has pushed");
+        messages::standing::after(&lacks, detail)
     }
 
     /// A person's own run goes on. The closing comment waits for the end of the cluster's, so that it has the whole cost.
@@ -462,13 +473,22 @@ impl Contribution {
         let session = facts.session.as_ref();
         orders.stops = session.is_some_and(|session| session.is_live && session.is_woken);
         self.notes.obstacle = None;
-        let is_busy = session.is_some_and(|session| session.activity == Activity::Working);
+        let is_merged = self.status.state == ContributionState::Merged;
+        let is_busy = session.is_some_and(|session| match session.activity {
+            Activity::Working => true,
+            Activity::Waiting(_) | Activity::Asking => is_merged,
+            _ => false,
+        });
+        if is_merged && is_busy && !orders.stops {
+            self.status.detail = MERGED_WHILE_WORKING.into();
+        }
         if !orders.stops
             && !is_busy
             && !std::mem::replace(&mut self.notes.outbox.has_posted_closing_comment, true)
         {
-            let has_leftovers =
-                session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined));
+            let is_published_again = is_merged && self.note_missed_work(session);
+            let has_leftovers = !is_published_again
+                && session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined));
             let farewell = for_forge::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.
             self.say(self.pull_request(), format!("end-{}", self.status.state.as_str()), farewell);

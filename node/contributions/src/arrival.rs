@@ -5,7 +5,11 @@ use stratavore_forge::{PullRequest, Thread, ThreadId, Time};
 use stratavore_model::SessionRecord;
 
 use crate::contribution::{Contribution, ObstacleKind};
-use crate::facts::Setting;
+use crate::facts::{Activity, Session, Setting};
+use crate::messages;
+
+pub(crate) const MERGED_WHILE_WORKING: &str =
+    "the task was still working, so its newest work gets another pull request";
 
 /// Teams merge these branches again and again, so even their first merge does not end them.
 const LASTING_BRANCHES: [&str; 10] =
@@ -20,6 +24,8 @@ pub(crate) struct Delivery {
     pub(crate) merged_at: Option<Time>,
     /// The last examination has found work that could not be pushed.
     pub(crate) was_held_back: bool,
+    /// A turn has finished too late for the merge.
+    pub(crate) has_missed_turn: bool,
 }
 
 /// Whether merged work has reached a branch that is still in use.
@@ -103,9 +109,40 @@ impl Contribution {
             arrival: if is_final { Arrival::Arrived } else { Arrival::Unknown(at) },
             merged_at: (!is_final).then_some(at),
             was_held_back: matches!(kind, Some(ObstacleKind::Refusal | ObstacleKind::Approval(_)))
-                || (self.notes.needs_run && !self.has_unchecked_head()),
+                || (self.notes.needs_run && self.notes.head.commit == self.status.pushed),
+            has_missed_turn: false,
         };
         self.notes.delivery = (delivery != Delivery::default()).then_some(delivery);
+    }
+
+    /// Call it once, when the session has come to rest after the merge. Returns whether that has left out a finished turn, which is
+    /// then published by itself. A run that the merge has stopped is not, and neither is a chat.
+    pub(crate) fn note_missed_work(&mut self, session: Option<&Session>) -> bool {
+        let examined = self.notes.examined.files.as_ref();
+        let has_missed_turn = session.is_some_and(|session| {
+            let is_edited =
+                examined.zip(session.files.as_ref()).is_some_and(|(old, new)| old.tree != new.tree);
+            session.activity == Activity::Done
+                && !session.is_planning
+                && (is_edited || self.was_pushed_late())
+        });
+        self.status.detail = if has_missed_turn { MERGED_WHILE_WORKING } else { messages::MERGED }.into();
+        if has_missed_turn {
+            self.notes.delivery.get_or_insert_default().has_missed_turn = true;
+            let text = "The merge does not include the session's last turn, which is published in a new pull request.";
+            self.say(self.pull_request(), "missed".into(), text.into());
+        }
+        has_missed_turn
+    }
+
+    #[must_use]
+    pub fn has_missed_turn(&self) -> bool {
+        self.notes.delivery.as_ref().is_some_and(|delivery| delivery.has_missed_turn)
+    }
+
+    fn was_pushed_late(&self) -> bool {
+        let merged = self.notes.merged_head.as_ref();
+        merged.is_some_and(|head| *head != self.status.pushed && self.notes.own_commits.contains(head))
     }
 
     /// Whether `thread` has merged the branch that this was merged into, and may thus have taken its work along.
@@ -166,15 +203,13 @@ impl Contribution {
 
     fn lacks(&self, tree: Option<&str>, turns: u32) -> bool {
         let notes = &self.notes;
-        let was_pushed_late = notes
-            .merged_head
-            .as_ref()
-            .is_some_and(|head| *head != self.status.pushed && notes.own_commits.contains(head));
         let is_edited = match notes.examined.files.as_ref().zip(tree) {
             Some((examined, tree)) => examined.tree != tree,
             None => notes.examined.run.as_ref().is_none_or(|run| run.turns != turns),
         };
-        was_pushed_late || is_edited || notes.delivery.as_ref().is_some_and(|delivery| delivery.was_held_back)
+        self.was_pushed_late()
+            || is_edited
+            || notes.delivery.as_ref().is_some_and(|delivery| delivery.was_held_back)
     }
 }
 

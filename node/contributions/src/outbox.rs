@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use stratavore_forge::{NewPullRequest, Place, ThreadId, Update, Upload, WRITE_TIMEOUT, text};
+use stratavore_forge::{NewPullRequest, Place, StatusState, ThreadId, Update, Upload, WRITE_TIMEOUT, text};
 use stratavore_journal::publishing::Image;
 use stratavore_model::forge::ContributionState;
 
@@ -262,6 +262,9 @@ impl Contribution {
             && !head.needs_target()
             && !self.is_stopped()
             && self.held_by_checks().is_none();
+        if let Some(status) = self.withdrawn_pass(setting) {
+            return Some(Write::Update(status));
+        }
         if self.must_be_draft() {
             return Some(Write::MarkDraft);
         }
@@ -324,6 +327,18 @@ impl Contribution {
             .title
             .as_ref()
             .map_or_else(|| letters(title) == letters(&self.status.title), |written| written == title)
+    }
+
+    /// A status that is green on the forge, and no longer should be. People merge by it, so it waits for no other write.
+    fn withdrawn_pass(&self, setting: &Setting) -> Option<Update> {
+        let is_green = |of: &String, name: &String| {
+            self.notes.outbox.statuses.values().any(|written| {
+                matches!(written, Update::Status { commit, name: its, state: StatusState::Success, .. } if commit == of && its == name)
+            })
+        };
+        self.statuses(setting).into_iter().find(|status| {
+            matches!(status, Update::Status { commit, name, state, .. } if *state != StatusState::Success && is_green(commit, name))
+        })
     }
 
     fn next_status(&self, setting: &Setting) -> Option<Update> {

@@ -126,8 +126,9 @@ impl Api {
         }
         if session.publishing.is_some() && !session.includes_commits {
             let target = session.target.clone().unwrap_or(base);
-            let other_ways =
-                format!("start from {target}, push them there, or choose another target with --branch");
+            let other_ways = format!(
+                "start from origin/{target}, push them there, or choose another target with --branch"
+            );
             Box::pin(self.refuse_foreign_commits(&project, beginning, target, &other_ways)).await?;
         }
         Ok(())

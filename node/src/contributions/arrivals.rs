@@ -1,4 +1,4 @@
-//! Publishes work again that was merged into an already merged branch.
+//! Publishes work again that a merge has not delivered: it came too late, or was merged into an already merged branch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -57,23 +57,35 @@ fn merged_into(pull: &ContributionRecord, base: &str) -> Option<(u64, Vec<String
     }
 }
 
-/// What publishes the work of `pull` again, if that is stranded and its session has had no pull request since.
+/// What publishes the work that the merge of `pull` has not delivered, unless its session has had a pull request since.
 pub(crate) fn republication(state: &State, pull: &Contribution) -> Option<PublishSession> {
-    let Arrival::Stranded(parent) = pull.arrival() else { return None };
+    let parent = match pull.arrival() {
+        Arrival::Stranded(parent) => Some(parent),
+        Arrival::Arrived | Arrival::Carried(_) if pull.has_missed_turn() => None,
+        _ => return None,
+    };
     let session = state.session(pull.session?).filter(|session| !session.deleted)?;
     let newest = state.contribution_of(session).or_else(|| session.earlier_pulls(state).last())?;
     if newest.id != pull.id || !state.is_version_at_least(TARGETS_VERSION) {
         return None;
     }
     // Its host forgets these when the work moves.
-    let stated = session.summary.change.as_ref().filter(|change| !change.description_is_cut);
-    let wording = Wording {
-        title: Some(pull.status.title.clone()),
-        description: pull.wording.description.clone().or_else(|| stated?.description.clone()),
+    let stated = session.summary.change.as_ref();
+    let description =
+        stated.filter(|change| !change.description_is_cut).and_then(|it| it.description.clone());
+    let wording = if parent.is_some() {
+        Wording {
+            title: Some(pull.status.title.clone()),
+            description: pull.wording.description.clone().or(description),
+        }
+    } else {
+        let title = stated.and_then(|change| change.title.clone());
+        // Under the old title, the description is that of the merged work.
+        Wording { description: description.filter(|_| title.as_ref() != Some(&pull.status.title)), title }
     };
     Some(PublishSession {
         wording: Some(wording),
-        target: Some(parent.base.clone()),
+        target: parent.map(|parent| parent.base.clone()),
         ..PublishSession::new(session.id)
     })
 }

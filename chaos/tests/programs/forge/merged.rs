@@ -51,7 +51,9 @@ fn g9_work_after_a_merge_builds_on_the_merged_work() {
     farm.cli(&["run", "-c", "note", "run: rm src/a"]).ok();
     farm.connect("--poll 1s --ci-wait 1ms", &farm.forge.token()).ok();
     await_merge(&farm, &letters);
-    let (late, commits) = publish(&farm);
+    farm.await_comment(letters.number, "does not include the session's last turn");
+    let late = farm.await_ready("note");
+    let commits = farm.repo.log(&format!("main..{}", late.branch)).len();
     assert_eq!((changed_paths(&farm, "note"), commits), (vec!["src/a".to_owned()], 1));
     farm.repo.squash("writer", late.number);
     assert_eq!(farm.repo.file("main", "src/a"), None);
@@ -150,4 +152,28 @@ fn g9_a_follow_up_goes_where_its_merged_target_has_gone() {
     farm.repo.squash("writer", second.number);
     assert_eq!(farm.repo.file("main", "src/note"), None);
     assert_eq!(farm.repo.file("main", "src/feature").unwrap(), "reviewed\n");
+}
+
+#[test]
+fn g9_a_follow_up_that_is_under_way_at_the_merge_gets_its_own_pull_request() {
+    let farm = checked_farm();
+    farm.cli(&["run", "--pr", "--name", "note", "run: echo note >src/note"]).ok();
+    let first = farm.await_ready("note");
+    let waits = format!(
+        "run: until test -e /tmp/go; do sleep 0.2; done; echo more >src/more; {}",
+        states("Add more", "Adds more.")
+    );
+    farm.cli(&["run", "-c", "note", "-d", &waits]).ok();
+    farm.request_with("/tmp/go");
+    farm.repo.squash("writer", first.number);
+    farm.await_pull("note", "merged", "gets another pull request");
+    farm.beside("note", "touch /tmp/go");
+
+    let second = farm.await_ready("note");
+    assert_eq!((second.title.as_str(), changed_paths(&farm, "note")), ("Add more", vec!["src/more".into()]));
+    assert!(second.body.contains("Adds more."), "{}", second.body);
+    farm.repo.squash("writer", second.number);
+    await_merge(&farm, &second);
+    farm.await_comment(second.number, "The session has ended");
+    assert_eq!((farm.repo.pulls().len(), text(&farm.session("note"), "stage")), (2, "done".into()));
 }

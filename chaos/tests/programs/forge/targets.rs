@@ -119,4 +119,11 @@ fn a_colleagues_commit_is_pulled_also_without_checks() {
     });
     assert_eq!(farm.await_ready(&name).head, theirs);
     assert_eq!(farm.stub.requests().len(), requests);
+
+    farm.repo.comment("writer", pull.number, "@bot stop");
+    farm.await_pull(&name, "resting", "");
+    let later = farm.repo.commit("writer", &pull.branch, "Add more", &[("theirs", "more\n")]);
+    let lacks = format!("does not have {later:.7} yet");
+    farm.await_pull(&name, "resting", &lacks);
+    farm.line(&format!("pull {name}")).says(&[&lacks]);
 }

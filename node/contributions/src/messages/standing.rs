@@ -11,7 +11,8 @@ use crate::merge_checks::{Clash, ClashCause, Conclusion, Finding, RedTarget, Sta
 
 pub(crate) const NO_CHECKS: &str = "the target names no checks in .stratavore.yaml";
 pub(crate) const FLAKY: &str = "the checks both pass and fail on the same files";
-pub(crate) const TARGET_FAILS: &str = "no test report tells the target's own failures from new ones";
+pub(crate) const TARGET_FAILS: &str =
+    "the target fails too, and no usable test report tells its failures from new ones";
 pub(crate) const CANNOT_MERGE: &str = "git cannot merge a part of the pull requests without the others";
 
 /// Longer lists of pull requests are counted where there is only one line.
@@ -113,6 +114,11 @@ pub(crate) fn line(contribution: &Contribution, setting: &Setting) -> String {
     cut(&parts.unwrap_or_default().join("; ").replace(char::is_control, " "), REASON_BYTES_MAX)
 }
 
+/// A reason, followed by `more`, such as the [`line()`], unless that is empty.
+pub(crate) fn after(reason: &str, more: &str) -> String {
+    if more.is_empty() { reason.into() } else { cut(&format!("{reason}; {more}"), REASON_BYTES_MAX) }
+}
+
 /// For the description.
 pub(crate) fn section(contribution: &Contribution, setting: &Setting) -> String {
     let parts =
@@ -140,7 +146,10 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> Option<(
         Conclusion::Passes { .. } if finding.is_current => StatusState::Success,
         _ => StatusState::Pending,
     };
-    let text = capitalised(&words.finding(finding)).replace(char::is_control, " ");
+    // Whoever merges by this status must see the clashes, so they come before what may be cut off.
+    let clashes = words.standing.clashes.iter().filter(|_| state != StatusState::Failure);
+    let parts = Vec::from_iter(clashes.map(|clash| words.clash(clash)).chain([words.finding(finding)]));
+    let text = capitalised(&parts.join("; ")).replace(char::is_control, " ");
     Some((state, format!("{text:.STATUS_CHARS_MAX$}")))
 }
 

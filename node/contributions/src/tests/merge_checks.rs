@@ -15,6 +15,7 @@ use crate::merge_checks::{
     Standing, plan,
 };
 use crate::messages::for_forge;
+use crate::outbox::Write;
 
 /// `words` are the target's commit, the tree, the blob of the project's file, and the checks of the launches.
 fn candidate(words: &str) -> Candidate {
@@ -186,6 +187,25 @@ fn g10_only_a_confirmed_failure_of_its_own_wakes_a_session() {
         assert_eq!(told(&orders).contains("adapt the code"), state == "working", "{standing:?}");
         assert_eq!(orders.run.is_some_and(|run| run.merges_base), state == "working", "{standing:?}");
     }
+}
+
+#[test]
+fn g10_a_pass_names_its_clashes_and_is_withdrawn_before_any_other_write() {
+    let mut scene = ready();
+    let partners = vec![Partner { number: 7, head: "h".into() }];
+    let clash = Clash { partners, cause: ClashCause::Failure { commit: "new".into(), summary: "no".into() } };
+    let passes = Conclusion::Passes { with: Vec::new() };
+    scene.row.take_standing("c2", &Standing { clashes: vec![clash], ..standing("new", passes.clone()) });
+    scene.step();
+    let (_, words) = crate::messages::standing::status(&scene.row, &scene.setting).unwrap();
+    assert!(words.starts_with("Fails together with #7; passes on"), "{words}");
+
+    scene.row.take_standing("c2", &standing("old", passes));
+    let write = scene.row.next_write(&scene.setting);
+    assert!(
+        matches!(write, Some(Write::Update(Update::Status { state: StatusState::Pending, .. }))),
+        "{write:?}"
+    );
 }
 
 #[test]
