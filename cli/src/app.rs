@@ -75,6 +75,14 @@ impl App {
         self.target.get().zip(self.client.get())
     }
 
+    /// Nobody answers the node's pings while a prompt waits. The next request would find the connection broken, and could not tell
+    /// whether it had taken effect.
+    pub(crate) fn hang_up(&self) {
+        if let Some(client) = self.client.get() {
+            client.disconnect();
+        }
+    }
+
     /// See [`Client::accept_any_release`]. If there is no client, the command's first call reports why.
     pub(crate) fn accept_any_release(&self) {
         if let Ok(client) = self.client() {

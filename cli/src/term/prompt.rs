@@ -12,10 +12,11 @@ use crate::errors::{Failure, Result};
 /// # Errors
 /// Fails with exit code 130 when the answer is no.
 pub(crate) fn confirm_or_abort(app: &App, yes: bool, question: &str) -> Result<()> {
-    if yes || app.globals.no_input || !super::is_interactive() || ask_yes_no(question)? {
+    if yes || app.globals.no_input || !super::is_interactive() {
         return Ok(());
     }
-    Err(Failure::interrupted())
+    app.hang_up();
+    if ask_yes_no(question)? { Ok(()) } else { Err(Failure::interrupted()) }
 }
 
 /// Asks a yes-or-no question. Any reply other than "y" or "yes" means no.
@@ -43,6 +44,7 @@ pub(crate) enum Usually {
 pub(crate) fn offer(app: &App, question: &str, usually: Usually) -> Result<bool> {
     let choices = if usually == Usually::Yes { "[Y/n]" } else { "[y/N]" };
     while can_ask(app) {
+        app.hang_up();
         discard_typed_input();
         match ask_for_line(&format!("{} {choices} ", crate::filter::one_line(question)))?
             .to_lowercase()

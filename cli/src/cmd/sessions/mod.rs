@@ -266,7 +266,7 @@ async fn delete(app: &App, names: &[String], yes: bool, abandon_pr: bool) -> Res
         // The most recently reported summary of the session's work.
         let summary = session::latest_report(&session);
         let question = format!(
-            "Delete {} for good, with {} turns and {} changed files? [y/N] ",
+            "Delete {} for good (turns: {}, changed files: {})? [y/N] ",
             session.name, summary.turns, summary.files_changed
         );
         // The cluster refuses to delete a live session, so there is nothing to confirm for it.
