@@ -76,9 +76,10 @@ fn g4_nothing_of_a_reader_starts_work_or_reaches_the_model(kind: Kind) {
     ] {
         assert!(farm.has_model_read(words), "{words}");
     }
+    assert!(!farm.has_model_read("unheard"));
     farm.await_comment(issue, "parts of this text that the page hides");
     farm.await_comment(issue, "nobody with write access has written or admitted it");
-    assert!(commands.iter().all(|id| repo.reactions(*id).is_empty()) && !farm.has_model_read("unheard"));
+    assert!(commands.iter().all(|id| repo.reactions(*id).is_empty()));
     assert_eq!((farm.session_names().len(), farm.comments_of_bot(ignored).len()), (1, 1));
     farm.forge.assert_conforms();
 }
