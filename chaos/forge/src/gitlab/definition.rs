@@ -98,7 +98,7 @@ impl Definition {
                 stage: stage.into(),
                 rank,
                 when: rule.and_then(|rule| rule.when).or(job.when).unwrap_or(When::OnSuccess),
-                may_fail: may_fail.unwrap_or(job.when == Some(When::Manual)),
+                may_fail: may_fail.unwrap_or_else(|| job.when == Some(When::Manual)),
                 is_interruptible: job.interruptible,
                 script: job.script.all().join("\n"),
             }));

@@ -68,7 +68,7 @@ impl<'a> Repair<'a> {
                     let proven = usable
                         .as_ref()
                         .map(|(draft, _)| draft)
-                        .or(first.failure.is_none().then_some(self.original));
+                        .or_else(|| first.failure.is_none().then_some(self.original));
                     self.keep(prover, &draft, &new, proven)?;
                     draft = new;
                     Box::pin(self.prove_strictly(prover, &mut draft)).await?
