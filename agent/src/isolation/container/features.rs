@@ -33,6 +33,21 @@ case $1 in
   *) exit 1 ;;
 esac
 "#;
+/// Node.js 26 hangs up if a socket has unread bytes when a request gets it. In a proxy's tunnel the TLS hello is sent before that,
+/// so the server's answer can be those bytes. This turns the check off until the handshake has ended.
+const HANDSHAKE_SCRIPT: &str = r"const tls = require('node:tls');
+const { connect } = tls;
+tls.connect = (...args) => {
+  const socket = connect(...args);
+  const handle = socket._handle;
+  if (args[0]?.socket && handle?.hasPendingRead) {
+    handle.hasPendingRead = () => false;
+    socket.once('secureConnect', () => delete handle.hasPendingRead);
+  }
+  return socket;
+};
+";
+const HANDSHAKE_FILE: &str = "handshake.cjs";
 /// The command line passes the features on in an image of this name, which would be the same for all sessions.
 const CONTENT_IMAGE: &str = "dev_container_feature_content_temp";
 
@@ -60,6 +75,7 @@ pub(in crate::isolation) fn plan_builds(
         ("image.json", images.runtime.output(&["image", "inspect", base])?),
         ("version", images.runtime.output(&["--version"])?),
         (runtime, RUNTIME_SCRIPT.into()),
+        (HANDSHAKE_FILE, HANDSHAKE_SCRIPT.into()),
         ("passwd", format!("agent:x:{uid}:{uid}::/tmp:/bin/sh\n")),
         // With this, it does not ask its makers for their list of withdrawn features at every start.
         ("tmp/devcontainercli-agent/control-manifest.json", r#"{"disallowedFeatures": []}"#.into()),
@@ -133,6 +149,7 @@ fn run_command_line(fetcher: &Fetcher<'_>, dir: &Path, arguments: &[&str]) -> io
         ("HOME".into(), "/tmp".into()),
         ("TMPDIR".into(), format!("{INSIDE}/tmp")),
         ("PATH".into(), path),
+        ("NODE_OPTIONS".into(), format!("--require={INSIDE}/{HANDSHAKE_FILE}")),
     ]);
     env.extend(certificates.map(|file| ("NODE_EXTRA_CA_CERTS".into(), file.display().to_string())));
     let command =
