@@ -450,6 +450,7 @@ impl Contribution {
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),
             _ if notes.head.ci.has_failed() => (Draft, "CI has failed"),
             _ if notes.head.fails_on_target() => (Draft, standing.as_str()),
+            _ if notes.upkeep.blocks_merge() => (Stuck, messages::upkeep::NEEDS_REBASE),
             _ if let Some((state, reason)) = &held => (*state, reason.as_str()),
             _ if !notes.head.ci.has_passed() => (Draft, without_ci.as_str()),
             _ if !notes.outbox.is_marked_ready => (Draft, notes.problem.as_str()),

@@ -24,6 +24,8 @@ const PATIENCE_MS: u64 = 10 * 60_000;
 /// The time that workflows get to appear. Whoever polls much more often than usual gets a shorter one.
 const SETTLING_MS_MAX: u64 = 60_000;
 const SETTLING_POLLS: u64 = 10;
+/// A job that has failed on the commit before gets this many times `ci_wait_ms` to appear. It may have been renamed or removed.
+const FAILED_JOB_WAITS: u64 = 3;
 /// How often a commit may get the same setback, and any, before CI is no longer followed.
 const SAME_SETBACKS_MAX: usize = 3;
 const SETBACKS_MAX: usize = 12;
@@ -81,6 +83,8 @@ pub(crate) struct Ci {
     reported: BTreeSet<String>,
     /// The ids of the jobs behind the present failure. It is no news when one of them fails again.
     told: BTreeSet<String>,
+    /// Those behind the last failure of an earlier commit, which this one should mend.
+    awaited: BTreeSet<String>,
     /// The ids of the jobs that have had a result, and of their workflows.
     ended: BTreeSet<String>,
     /// The names of the jobs that fail on the base too, by their ids.
@@ -131,6 +135,12 @@ impl JobList {
 }
 
 impl Ci {
+    /// What is known about the commit that follows this one.
+    pub(crate) fn of_next_commit(&self) -> Self {
+        let awaited = if self.has_passed() { BTreeSet::new() } else { &self.told | &self.awaited };
+        Self { awaited, ..Self::default() }
+    }
+
     pub(crate) fn has_passed(&self) -> bool {
         self.outcome == CiOutcome::Passed
     }
@@ -302,6 +312,16 @@ impl Contribution {
         !self.notes.head.ci.has_passed() && now_ms.saturating_sub(self.ci_since_ms()) < time_ms
     }
 
+    /// Whether other jobs have passed, but one that has failed before is yet to report.
+    fn awaits_failed_job(&self, reading: &CiReading, rules: &ForgeRules, now_ms: u64) -> bool {
+        let ci = &self.notes.head.ci;
+        let time_ms = rules.ci_wait_ms.saturating_mul(FAILED_JOB_WAITS);
+        reading.has(Class::Passed)
+            && !ci.has_passed()
+            && now_ms.saturating_sub(self.ci_since_ms()) < time_ms
+            && ci.awaited.iter().any(|id| reading.all().all(|(job, _)| job_id(job) != *id))
+    }
+
     pub(crate) fn tested(&mut self, reading: &CiReading, rules: &ForgeRules, now_ms: u64) {
         // It may have been read while the pull request was a draft.
         let is_stale = matches!(self.notes.head.ci.lift, Some(Lift::Done { at_ms }) if now_ms < at_ms);
@@ -334,8 +354,10 @@ impl Contribution {
         let has_failed = own.iter().any(|job| ci.is_reported(job));
         let may_pass = own.is_empty() && reading.has_ended;
         ci.lift.take_if(|lift| !may_pass && matches!(lift, Lift::Due { .. }));
-        let is_held =
-            may_pass && (self.is_settling(rules, now_ms) || self.hold_for_lift(reading, has_waited));
+        let is_held = may_pass
+            && (self.is_settling(rules, now_ms)
+                || self.hold_for_lift(reading, has_waited)
+                || self.awaits_failed_job(reading, rules, now_ms));
         let (summary, alert) = if !is_held {
             self.summarize(reading, rules, now_ms)
         } else if reading.is_empty() && !self.notes.head.follows_failure {

@@ -1,7 +1,7 @@
 //! Decides whether the session's checks let a pull request be ready (rule G9).
 
 use serde::{Deserialize, Serialize};
-use stratavore_model::forge::ContributionState;
+use stratavore_model::forge::{CiSummary, ContributionState};
 use stratavore_model::session::change::CheckStatus;
 
 use crate::contribution::{Contribution, ObstacleKind};
@@ -174,9 +174,13 @@ impl Contribution {
 
     /// Whether the cluster must take back its word that the pull request is ready. It leaves a person's own commit to them.
     pub(crate) fn must_be_draft(&self) -> bool {
+        let ci = &self.notes.head.ci;
+        // No code can mend it, but it blocks the merge too.
+        let is_refused = self.status.ci == CiSummary::Failed && ci.alert.is_some() && ci.lift.is_none();
         let is_unfit = self.notes.pushed_checks.is_some_and(|checks| !checks.allow_ready())
             || self.notes.head.fails_on_target()
-            || (self.notes.head.ci.has_failed() && !self.notes.outbox.drafts.miss_ci && !self.is_stopped());
+            || self.notes.upkeep.blocks_merge()
+            || ((ci.has_failed() || is_refused) && !self.notes.outbox.drafts.miss_ci && !self.is_stopped());
         is_unfit && self.is_open() && self.notes.outbox.is_marked_ready && !self.has_unchecked_head()
     }
 }

@@ -249,6 +249,7 @@ impl Contribution {
             follows_failure: self.status.ci == CiSummary::Failed
                 || (head.follows_failure && !head.ci.has_passed()),
             since_ms: now_ms,
+            ci: head.ci.of_next_commit(),
             ..Head::default()
         };
         self.status.ci = CiSummary::NoResult;

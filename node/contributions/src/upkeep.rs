@@ -76,6 +76,11 @@ impl Upkeep {
         self.is_rebased() && self.rebase != Some(Rebase::Failed)
     }
 
+    /// Whether the branch has merge commits that the repository does not take, and that only a person can remove.
+    pub(crate) fn blocks_merge(&self) -> bool {
+        self.is_rebased() && self.has_merges && self.rebase == Some(Rebase::Failed)
+    }
+
     pub(crate) fn allow_another_rebase(&mut self) {
         self.rebase.take_if(|step| *step == Rebase::Failed);
     }

@@ -215,12 +215,11 @@ fn g2_a_branch_that_cannot_be_rebased_keeps_its_commits_and_says_so() {
         };
         let main = repo.commit("writer", "main", "Clash", &[(clashing, "first\nsecond\n")]);
         farm.await_comment(pull.number, "rebase it yourself");
-        await_update(&farm, &name, &pull, &main);
-        assert!(repo.log(&pull.branch).iter().any(|commit| commit.id == kept));
+        farm.await_pull(&name, "stuck", "could not rebase");
+        for id in [kept, main] {
+            assert!(repo.log(&pull.branch).iter().any(|commit| commit.id == id));
+        }
         assert!(repo.file(&pull.branch, clashing).unwrap().ends_with("second\n"));
-
-        let path = format!("/repos/{}/pulls/{}/merge", repo.name(), pull.number);
-        let merge = farm.forge.try_api("writer", "PUT", &path, json!({"merge_method": "rebase"}));
-        assert!(merge.text().contains("can't be rebased"), "{}", merge.text());
+        eventually_true("a draft", TIMEOUT, || repo.pull(pull.number).is_draft);
     }
 }

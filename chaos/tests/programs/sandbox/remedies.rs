@@ -108,14 +108,14 @@ fn commands_in<'a>(text: &'a str, marker: &str) -> Vec<&'a str> {
 #[test]
 fn the_quick_start_needs_one_printed_command_where_apparmor_restricts_namespaces() {
     let machine = Machine::boot(&MAKE_UP);
-    let up = machine.cli("up --nodes 3 --agents 2").ok().says(&["bubblewrap is not installed"]);
+    let up = machine.cli("up --nodes 3 --agents 2").ok().says(&["bubblewrap was not installed"]);
     let [remedy] = commands_in(&up.stderr, "warning: coding agents need a sandbox")[..] else {
         panic!("{up}")
     };
 
     // What the package manager says is shown.
     machine.shell("mv /run/packages/bubblewrap /run/withdrawn").ok();
-    machine.shell(remedy).exits(1).says(&["there is no package bubblewrap", "bubblewrap is not installed"]);
+    machine.shell(remedy).exits(1).says(&["there is no package bubblewrap", "bubblewrap was not installed"]);
     machine.shell("mv /run/withdrawn /run/packages/bubblewrap").ok();
 
     machine.shell(remedy).ok().says(&["installing bubblewrap", "apparmor.d/stratavore-bwrap"]);

@@ -25,7 +25,11 @@ pub(crate) const DOCKER_OFF: &str = "no-docker:off";
 const NO_FEATURES: &str = "no-features:programs";
 
 static CAUSES: [Cause; 20] = [
-    Cause { feature: "no-sandbox:bubblewrap", reason: "bubblewrap is not installed", remedy: Remedy::SetUp },
+    Cause {
+        feature: "no-sandbox:bubblewrap",
+        reason: "bubblewrap was not installed when the host agent started",
+        remedy: Remedy::SetUp,
+    },
     Cause {
         feature: "no-sandbox:version",
         reason: "bubblewrap must have version 0.5 or later",

@@ -146,9 +146,11 @@ pub(crate) fn status(contribution: &Contribution, setting: &Setting) -> Option<(
         Conclusion::Passes { .. } if finding.is_current => StatusState::Success,
         _ => StatusState::Pending,
     };
-    // Whoever merges by this status must see the clashes, so they come before what may be cut off.
-    let clashes = words.standing.clashes.iter().filter(|_| state != StatusState::Failure);
-    let parts = Vec::from_iter(clashes.map(|clash| words.clash(clash)).chain([words.finding(finding)]));
+    // Whoever merges by this status must see the clashes. A failure comes first, since no forge will show it after the other merge.
+    let mut clashes = Vec::from_iter(&words.standing.clashes);
+    clashes.sort_by_key(|clash| matches!(clash.cause, ClashCause::Conflict { .. }));
+    let mut parts = vec![words.finding(finding)];
+    parts.extend(clashes.into_iter().map(|clash| words.clash(clash)));
     let text = capitalised(&parts.join("; ")).replace(char::is_control, " ");
     Some((state, format!("{text:.STATUS_CHARS_MAX$}")))
 }

@@ -5,6 +5,8 @@ use stratavore_checkpoint::WorkflowRefusal;
 use super::cut;
 use super::for_forge::sentence;
 
+pub(crate) const NEEDS_REBASE: &str = "the repository takes no merge commits, and the bot could not rebase the branch; rebase it yourself, and push it";
+
 const NAMED_MAX: usize = 3;
 const GRANT: &str =
     "give a classic token the scope `workflow`, or a fine-grained token or an App write access to Workflows";

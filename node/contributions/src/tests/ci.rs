@@ -48,6 +48,34 @@ fn repeat(scene: &mut Scene, jobs: Jobs<'_>, attempt: u64) -> String {
 }
 
 #[test]
+fn g6_a_job_that_has_failed_is_awaited_on_the_next_commit() {
+    let lint = ("lint", Passed);
+    // The jobs of the fix, the hours since it has settled, and the state.
+    let cases: [(Jobs<'_>, u64, &str); 3] =
+        [(&[lint], 0, "draft"), (&[lint, ("test", Passed)], 0, "ready"), (&[lint], 1, "ready")];
+    for (jobs, hours, expected) in cases {
+        let mut scene = Scene::with_pull_request();
+        report(&mut scene, &[lint, ("test", Failed)], &[], 0);
+        scene.end_turn(Outcome::Published("c2".into()), turn("Fixed.", json!({})));
+        report(&mut scene, jobs, &[], hours * HOUR_MS);
+        assert_eq!(scene.state(), expected, "{jobs:?} {hours}");
+    }
+}
+
+#[test]
+fn g6_a_ready_pull_request_becomes_a_draft_also_for_a_failure_that_no_code_can_fix() {
+    let mut scene = Scene::with_pull_request();
+    report(&mut scene, &[("deploy", Passed)], &[], 0);
+    assert!(scene.row.notes.outbox.is_marked_ready);
+    let refused =
+        CiJob { summary: Some("Authorization required to deploy.".into()), ..job(&("deploy", Failed)) };
+    assert_eq!(read(&mut scene, vec![refused], &[], HOUR_MS), "");
+    assert_eq!((scene.state(), scene.row.notes.outbox.is_marked_ready), ("stuck", false));
+    report(&mut scene, &[("deploy", Passed)], &[], HOUR_MS);
+    assert_eq!(scene.state(), "ready");
+}
+
+#[test]
 fn g6_only_what_is_known_to_have_passed_is_ready_and_every_wait_ends() {
     let cases: [(Jobs<'_>, &[&str], u64, &str); 16] = [
         (&[], &[], 0, "draft "),

@@ -198,7 +198,7 @@ fn g10_a_pass_names_its_clashes_and_is_withdrawn_before_any_other_write() {
     scene.row.take_standing("c2", &Standing { clashes: vec![clash], ..standing("new", passes.clone()) });
     scene.step();
     let (_, words) = crate::messages::standing::status(&scene.row, &scene.setting).unwrap();
-    assert!(words.starts_with("Fails together with #7; passes on"), "{words}");
+    assert!(words.ends_with("at new; fails together with #7"), "{words}");
 
     scene.row.take_standing("c2", &standing("old", passes));
     let write = scene.row.next_write(&scene.setting);

@@ -146,6 +146,8 @@ fn g2_a_rebase_is_tried_once_and_merge_commits_that_stay_are_named_once() {
         scene.push_with_merges(commit, true);
         assert!(!scene.row.commit_rules(&scene.setting).rebases);
         assert_eq!(scene.count_comments("rebase it yourself"), 1);
+        super::ci::report(&mut scene, &[("a", stratavore_forge::CiState::Passed)], &[], 0);
+        assert_eq!((scene.state(), scene.row.notes.outbox.is_marked_ready), ("stuck", false));
     }
 
     scene.row.saw_head("theirs", 0);
