@@ -190,6 +190,13 @@ impl<'a> Ledger<'a> {
             .collect()
     }
 
+    /// Whether the candidate's tree has had only inconclusive runs, and gets another later.
+    pub(super) fn will_retry(&self, candidate: &Candidate) -> bool {
+        let is_lost = |record: &&Record| matches!(record.outcome, Some(Outcome::Unknown { .. }));
+        let records = self.by_tree.get(candidate.tree.as_str());
+        records.is_some_and(|records| records.iter().all(is_lost)) && !self.is_given_up(candidate)
+    }
+
     /// Whether the candidate's tree has had so many inconclusive runs that no further one is started.
     pub(super) fn is_given_up(&self, candidate: &Candidate) -> bool {
         let records = self.by_tree.get(candidate.tree.as_str()).into_iter().flatten();

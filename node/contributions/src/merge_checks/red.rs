@@ -48,7 +48,7 @@ pub(super) fn search(
     let red = RedTarget {
         since: history[failing].commit.clone(),
         is_first: passing == Some(failing + 1),
-        is_searched: next.is_none(),
+        is_searched: next.is_none() && !ledger.will_retry(&candidate(at)),
         summary,
     };
     Search { red: Some(red), next }
