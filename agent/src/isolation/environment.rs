@@ -38,8 +38,9 @@ const CERTIFICATE_VARIABLES: [&str; 7] = [
 const BASE_VARIABLES: [&str; 7] =
     ["TERM", "COLORTERM", "STRATAVORE_RUNNER_ID", "STRATAVORE_EPOCH", "STRATAVORE_PROJECT", "LANG", "SHELL"];
 /// Coding agents would otherwise contact their makers, and each such host would become a question.
-const QUIET_VARIABLES: [&str; 3] = [
+const QUIET_VARIABLES: [&str; 4] = [
     "CLAUDE_CODE_DISABLE_NONESSENTIAL_TRAFFIC",
+    "CLAUDE_CODE_DISABLE_OFFICIAL_MARKETPLACE_AUTOINSTALL",
     "OPENCODE_DISABLE_MODELS_FETCH",
     "OPENCODE_DISABLE_LSP_DOWNLOAD",
 ];

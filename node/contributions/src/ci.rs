@@ -137,7 +137,9 @@ impl JobList {
 impl Ci {
     /// What is known about the commit that follows this one.
     pub(crate) fn of_next_commit(&self) -> Self {
-        let awaited = if self.has_passed() { BTreeSet::new() } else { &self.told | &self.awaited };
+        // The jobs of a merge queue run only once a person has queued it again.
+        let awaited =
+            if self.has_passed() || self.was_queued { BTreeSet::new() } else { &self.told | &self.awaited };
         Self { awaited, ..Self::default() }
     }
 

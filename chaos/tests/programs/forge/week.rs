@@ -265,6 +265,7 @@ fn g6_each_job_counts_and_a_merged_pull_request_is_followed_up(kind: Kind) {
     farm.await_comment(pull.number, "Mended.");
     let head = repo.head(&pull.branch).unwrap();
     others(&head);
+    repo.post_ci(&head, "e2e", CiState::Passed, "");
     if kind != Kind::Gitea {
         farm.stub
             .teach("connection reset", &format!("{} ;; say: By chance.", state(json!({"rerun_ci": true}))));
