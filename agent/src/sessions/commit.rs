@@ -43,7 +43,7 @@ impl SessionRun {
         let mut publishing = Publishing::from(publishing);
         check_owns_tree(session_dir, plan)?;
         let guard = sessions.lock_of(&format!("commit of {}", session_dir.session)).lock_owned().await;
-        publishing.rules = self.rules_for_commit().await?;
+        publishing.take_rules(self.rules_for_commit().await?, plan.start.is_guarded);
         let known = self.with_journal(|_, journal| Ok(journal.change.target.clone())).await?;
         let receiver = Receiver { progress: &Progress::unseen(sessions, gateway), dir: session_dir, plan };
         let merged = receiver.if_not_followed(publishing.rules.merged.clone()).await?;

@@ -9,10 +9,11 @@ use std::time::Duration;
 use stratavore_adapter::Start;
 use stratavore_checkpoint::{Base, BaseRule, CheckSettings, PreviewSettings, Settings, SharedHistory};
 use stratavore_journal::change::Target;
+use stratavore_journal::setup::{Origin, SettingsSource};
 use stratavore_journal::test_list::{self, TestList};
 use stratavore_journal::{Terms, Verdict};
 use stratavore_proto::v1::{self, host_call::Call};
-use stratavore_settings::project::{self, NAME};
+use stratavore_settings::project::{self, NAME, Sources};
 use stratavore_test_report::{Summary, TestHistory};
 
 use super::core::History;
@@ -20,6 +21,7 @@ use super::journal::redact;
 use super::owner::Access;
 use super::project_files::ProjectFiles;
 use super::start_log::Phase;
+use super::stored_setup::Fallback;
 use super::target::Receiver;
 use super::work::{Action, Git, Publishing, TEST_HISTORY_FILE, TESTS_FILE, VERDICT_FILE, Work};
 use super::{Error, GatewayClient, RunPlan, SessionDir, SessionRun, forge, run_blocking};
@@ -30,6 +32,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(45);
 const RESULTS_MAX: usize = 33;
 pub(super) const TEST_HISTORY_BYTES_MAX: u64 = 16 << 20;
+const WAITS_IN_STACK: &str = "the task builds on another pull request, and cannot move on top of it now; next: run `stratavore pr` to see why";
 const NO_TRUSTED_SETTINGS: &str = "this session takes its settings from the base branch, which cannot be fetched; next: resume it when the forge answers";
 
 /// The login for the host's own fetches. That of the forge is kept in no plan and no variable.
@@ -90,7 +93,10 @@ async fn settle_publishing(
         publishing.omissions = Vec::from_iter(rules.author.is_none().then(|| {
             "the forge has not named the bot's account, so new commits may belong to nobody".into()
         }));
-        publishing.rules = rules;
+        publishing.take_rules(rules, is_guarded);
+        if is_update && !publishing.merges_base {
+            return Err(Error::Failed(WAITS_IN_STACK.into()));
+        }
         if let Some(run_dir) = dir.run_dir(plan).filter(|_| is_guarded) {
             publishing.omissions.extend(
                 progress.time(Phase::Repository, forge::fetch_files(progress.gateway, &run_dir)).await?,
@@ -124,26 +130,103 @@ async fn settle_publishing(
     Ok(trusted)
 }
 
+/// For a guarded session without a pull request. Its settings are those of its first commit, which no text from the forge has shaped.
+async fn settle_unpublished(
+    receiver: Receiver<'_>,
+    history: &History,
+    trusted: &mut Vec<String>,
+) -> Result<(), Error> {
+    let Receiver { progress, dir, plan } = receiver;
+    if let Some(run_dir) = dir.run_dir(plan) {
+        for omission in
+            progress.time(Phase::Repository, forge::fetch_files(progress.gateway, &run_dir)).await?
+        {
+            progress.warn(omission);
+        }
+    }
+    if !trusted.is_empty() {
+        return Ok(());
+    }
+    let (owner, tree) = (dir.owner.clone(), plan.start.tree.clone());
+    let earlier = history.terms.clone();
+    let read = move || {
+        let own =
+            earlier.map_or_else(|| owner.read_terms(tree.clone(), Vec::new(), Fallback::default()), Ok)?;
+        let committed = own
+            .first_commit
+            .clone()
+            .and_then(|commit| owner.read_terms(tree, vec![commit], Fallback::default()).ok());
+        Ok((own, committed))
+    };
+    if let (own, Some(committed)) = run_blocking(read).await? {
+        if own.checks != committed.checks {
+            progress.warn(format!(
+                "the uncommitted checks in {NAME} are not used, because the session reads text from a forge; commit that file, and start a new task"
+            ));
+        }
+        trusted.extend(committed.settings_commit);
+    }
+    Ok(())
+}
+
 /// An update brings the checks of the target branch along, if that branch has changed them.
-async fn follow_checks(receiver: Receiver<'_>, terms: &mut Terms, rule: &BaseRule) -> Result<(), Error> {
+async fn follow_checks(
+    receiver: Receiver<'_>,
+    terms: &mut Terms,
+    rule: &BaseRule,
+    branch: &str,
+) -> Result<(), Error> {
     let owner = receiver.dir.owner.clone();
     let tree = receiver.plan.start.tree.clone();
-    let commits = [rule.current.commit.clone(), rule.tip.clone()];
-    let read = move || Ok(commits.map(|commit| owner.read_terms(tree.clone(), vec![commit]).ok()));
-    if let [Some(old), Some(new)] = run_blocking(read).await?
-        && old.checks != new.checks
+    let of_base = Fallback { stored: terms.stored_files(), needs_digest: false };
+    let sides =
+        [(rule.current.commit.clone(), of_base), (rule.tip.clone(), fallback(receiver.plan, Some(terms)))];
+    let read =
+        move || Ok(sides.map(|(commit, stored)| owner.read_terms(tree.clone(), vec![commit], stored).ok()));
+    let [Some(old), Some(new)] = run_blocking(read).await? else { return Ok(()) };
+    if old.checks != new.checks
         && terms.checks != new.checks
         && new.problem.is_none()
         && !new.checks.commands.is_empty()
     {
-        receiver
-            .progress
-            .note(format!("the target branch has changed the checks in {NAME}, so those now apply"));
-        terms.checks = new.checks;
-        terms.outdated = new.outdated;
+        let is_stored = !new.stored_files().is_empty();
+        receiver.progress.note(if is_stored {
+            "the project's stored setup has changed, so its checks now apply".into()
+        } else {
+            format!("the target branch has changed the checks in {NAME}, so those now apply")
+        });
+        terms.checks = new.checks.clone();
         terms.problem = None;
     }
+    // CI can have changed without the file.
+    if terms.checks == new.checks {
+        terms.outdated = new.outdated;
+        terms.source = new.source.map(|source| SettingsSource { branch: branch.into(), ..source });
+    }
     Ok(())
+}
+
+/// A session whose project has lost its stored setup keeps the one that it has.
+fn fallback(plan: &RunPlan, earlier: Option<&Terms>) -> Fallback {
+    let current = Some(plan.work.stored_setup.clone()).filter(|stored| !stored.is_empty());
+    Fallback {
+        stored: current.or_else(|| earlier.map(Terms::stored_files)).unwrap_or_default(),
+        needs_digest: plan.work.is_task && plan.sandbox.is_some(),
+    }
+}
+
+/// The checks of a setup task are those of its proofs. Later runs of its session have those of its proven file.
+fn settle_setup(work: &mut Work, history: &History) {
+    let terms = &mut work.terms;
+    if let Some(setup) = &mut work.setup {
+        setup.is_current = history.terms.is_none() && terms.outdated.is_empty() && terms.problem.is_none();
+        setup.earlier.clone_from(&history.setup);
+        (terms.checks, terms.problem, terms.preview) = Default::default();
+        terms.outdated.clear();
+    } else if let Some(proven) = history.setup.as_ref().filter(|progress| progress.failure.is_none()) {
+        terms.checks = CheckSettings::parse(proven.text.as_bytes()).unwrap_or_default();
+        terms.outdated.clear();
+    }
 }
 
 /// Completes `plan.work` once the tree is in place.
@@ -153,6 +236,7 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
     let earlier = history.terms.clone();
     let mut work = plan.work.clone();
     work.owns_tree = dir.owns_tree(&plan.start.tree);
+    work.has_predecessors = history.handover.is_some();
     work.target = work.target.or_else(|| history.change.target.clone());
     let mut trusted = Box::pin(settle_publishing(receiver, &mut work, history)).await?;
     let may_follow_merge = work.publishing.is_none()
@@ -179,27 +263,43 @@ pub(super) async fn settle(receiver: Receiver<'_>, history: &History) -> Result<
         work.target =
             Box::pin(receiver.of_unpublished(&work, usual_branch, history.previous_run.is_some())).await?;
     }
-    trusted.retain(|_| is_guarded);
+    if is_guarded && work.publishing.is_none() && plan.helped_session().is_none() {
+        Box::pin(settle_unpublished(receiver, history, &mut trusted)).await?;
+    }
+    // A pull request has no say in the checks of those that build on it.
+    let has_unmerged_base = work.publishing.as_ref().is_some_and(Publishing::has_unmerged_base);
+    trusted.retain(|_| is_guarded || (has_unmerged_base && earlier.is_none()));
     let (owner, tree) = (dir.owner.clone(), plan.start.tree.clone());
+    let stored = fallback(plan, earlier.as_ref());
     work.terms = match earlier {
         // No pull request has a say in its own checks, and all of them together are the change.
         None if let Some(target) = work.merge_order().map(|order| order.target.clone()) => {
             let first_commit = Some(target.clone());
-            Terms { first_commit, ..run_blocking(move || owner.read_terms(tree, vec![target])).await? }
+            Terms {
+                first_commit,
+                ..run_blocking(move || owner.read_terms(tree, vec![target], stored)).await?
+            }
         }
         // The cluster has copied them from the task, whose files need not have the commit that they were read from.
         Some(earlier) if (is_guarded && work.check_run.is_some()) || work.merge_order().is_some() => earlier,
         Some(earlier) if trusted.is_empty() && earlier.problem.is_none() => earlier,
-        earlier => renew(earlier, run_blocking(move || owner.read_terms(tree, trusted)).await?),
+        earlier => renew(earlier, run_blocking(move || owner.read_terms(tree, trusted, stored)).await?),
     };
+    let uploaded =
+        history.newest_checkpoint.as_ref().and_then(|newest| newest.checkpoint.line.uploaded_branch.clone());
+    let branch = work.target.as_ref().map(|target| target.branch.clone()).or(uploaded).unwrap_or_default();
+    if let Some(source) = work.terms.source.as_mut().filter(|source| source.branch.is_empty()) {
+        source.branch.clone_from(&branch);
+    }
     let base = history.base().or_else(|| work.terms.first_commit.clone().map(Base::at_start));
     work.base_rule = work.target.as_ref().zip(base).map(|(target, base)| target.rule(base));
     let moves_base = work.is_update() || work.merged.is_some();
-    if let Some(rule) = work.base_rule.clone().filter(|_| moves_base && !is_guarded) {
-        follow_checks(receiver, &mut work.terms, &rule).await?;
+    if let Some(rule) = work.base_rule.clone().filter(|_| moves_base && !is_guarded && !has_unmerged_base) {
+        follow_checks(receiver, &mut work.terms, &rule, &branch).await?;
     }
-    if plan.preview.is_some() || plan.recipe.is_repair() {
-        // A preview runs no checks, and those of a file that needs repair would only fail again.
+    settle_setup(&mut work, history);
+    if plan.preview.is_some() {
+        // A preview runs no checks.
         work.terms.checks = CheckSettings::default();
         work.terms.problem = None;
         work.terms.outdated.clear();
@@ -228,7 +328,7 @@ fn renew(earlier: Option<Terms>, found: Terms) -> Terms {
 }
 
 /// A job: reads the terms from the first of the `trusted` commits that exists, or without any from the tree.
-pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, Error> {
+pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>, fallback: Fallback) -> Result<Terms, Error> {
     let (git, mut content) = (Git(&tree), Vec::new());
     let settings_commit = trusted.iter().find_map(|name| git.commit_of(name));
     if let Some(commit) = &settings_commit {
@@ -238,13 +338,29 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
     } else if let Ok(file) = super::Owner::default().open(&tree.join(NAME), Access::Read) {
         file.take(FILE_BYTES_MAX).read_to_end(&mut content)?;
     }
+    let mut source = SettingsSource::default();
+    if content.trim_ascii().is_empty() {
+        content = fallback.stored.get(NAME).cloned().unwrap_or_default().into();
+        source.origin = if content.is_empty() { Origin::None } else { Origin::Stored };
+        source.stored = fallback.stored;
+    }
     let checks = lint(&content, "checks").and_then(|_| CheckSettings::parse(&content));
     let problem = checks.as_ref().err().map(|why| format!("{why:.300}"));
     let files = ProjectFiles { tree: &tree, commit: settings_commit.as_deref() };
     // A file that is no valid YAML is reported as such, if at all.
     let is_readable = problem.is_none() && Settings::parse(&content).is_ok();
+    let has_record = is_readable && Sources::parse(&content) != Ok(None);
+    let mut outdated = Vec::new();
+    if has_record || (fallback.needs_digest && source.origin != Origin::Committed) {
+        let comparison = files.compare(&content);
+        source.digest = comparison.digest;
+        source.has_uncommitted_sources = files.has_uncommitted(&comparison.sources);
+        outdated.extend(comparison.differences.into_iter().filter(|_| has_record));
+    }
+    source.commit = settings_commit.clone().or_else(|| git.commit_of("HEAD")).unwrap_or_default();
     Ok(Terms {
-        outdated: if is_readable { files.outdated(&content) } else { Vec::new() },
+        outdated,
+        source: Some(source),
         checks: checks.unwrap_or_default(),
         problem,
         first_commit: git.commit_of("HEAD"),
@@ -254,18 +370,23 @@ pub(super) fn read_terms(tree: PathBuf, trusted: Vec<String>) -> Result<Terms, E
     })
 }
 
-/// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree.
-pub(super) fn settings(tree: PathBuf, trusted: Option<String>) -> Result<Settings, Error> {
-    let content;
-    let settings = if let Some(commit) = &trusted {
-        content = Git(&tree).file(commit, NAME)?.unwrap_or_default();
-        Settings::parse(&content)?
+/// A job: reads the section `workspace` from the `trusted` commit, or without one from the tree. If that has no file, `stored` counts.
+pub(super) fn settings(
+    tree: PathBuf,
+    trusted: Option<String>,
+    stored: Option<String>,
+) -> Result<Settings, Error> {
+    let mut content = if let Some(commit) = &trusted {
+        Git(&tree).file(commit, NAME)?.unwrap_or_default()
     } else {
         // This refuses a pipe or a huge file.
-        let settings = Settings::read(&tree)?;
-        content = std::fs::read(tree.join(NAME)).unwrap_or_default();
-        settings
+        Settings::read(&tree)?;
+        std::fs::read(tree.join(NAME)).unwrap_or_default()
     };
+    if content.trim_ascii().is_empty() {
+        content = stored.unwrap_or_default().into();
+    }
+    let settings = Settings::parse(&content)?;
     let settings = ProjectFiles { tree: &tree, commit: trusted.as_deref() }.read_versions(settings);
     let invalid = |why| project::InvalidSettings { path: NAME.into(), why };
     Ok(Settings { warnings: lint(&content, "workspace").map_err(invalid)?, ..settings })

@@ -3,6 +3,7 @@
 mod pushes;
 mod reactions;
 mod report;
+mod stacks;
 mod work_tree;
 
 use std::fmt::Debug;
@@ -166,6 +167,8 @@ async fn threads(scratch: &Scratch, report: &mut Report) -> Result<()> {
     Box::pin(check.texts()).await?;
     Box::pin(check.reviews(&new.branch)).await?;
     Box::pin(check.ci_and_images()).await?;
+    let head = client.branch_head(&new.branch).await?;
+    Box::pin(stacks::check(scratch, &new.branch, &head, report)).await?;
     report.skip("issues, requests for a review, and people's attachments", "these need a second account");
     Ok(())
 }

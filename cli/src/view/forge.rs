@@ -29,8 +29,11 @@ pub(crate) struct PullJson {
     pushed: Option<String>,
     ci: Option<String>,
     review: Option<String>,
+    began_at: Option<String>,
     updated_at: Option<String>,
+    cost_micro_usd: Option<u64>,
     merge_check: Option<MergeCheckJson>,
+    builds_on: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -83,8 +86,11 @@ impl From<&Pull> for PullJson {
             pushed: non_empty(&pull.pushed),
             ci: non_empty(&pull.ci),
             review: non_empty(&pull.review),
+            began_at: pull.began_at_unix_ms.and_then(time::format_rfc3339),
             updated_at: time::format_rfc3339(pull.updated_at_unix_ms),
+            cost_micro_usd: pull.cost_micro_usd,
             merge_check: pull.merge_check.clone().map(Into::into),
+            builds_on: pull.builds_on.clone(),
         }
     }
 }
@@ -270,19 +276,49 @@ pub(super) fn reference(pull: &Pull) -> String {
     format!("{sign}{}", pull.number)
 }
 
-pub(crate) fn print_pulls(output: Output, pulls: &[Pull]) -> Result<()> {
+fn date(unix_ms: Option<i64>) -> String {
+    let time = unix_ms.filter(|ms| *ms > 0).and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.map(|time| time.to_zoned(jiff::tz::TimeZone::system()).date().to_string()).unwrap_or_default()
+}
+
+/// A list with ended pull requests is a history, and has their dates and costs.
+/// Each pull with its level in its stack, below the one that it builds on.
+fn in_stack_order(pulls: &[Pull]) -> Vec<(usize, &Pull)> {
+    let has_parent = |pull: &Pull| pulls.iter().any(|other| pull.builds_on.as_ref() == Some(&other.id));
+    let (above, bottom): (Vec<_>, Vec<_>) =
+        pulls.iter().partition(|pull| pull.builds_on.is_some() && has_parent(pull));
+    let mut open = Vec::from_iter(bottom.into_iter().rev().map(|pull| (0, pull)));
+    let (mut ordered, mut rest) = (Vec::new(), above);
+    while let Some((level, pull)) = open.pop() {
+        ordered.push((level, pull));
+        let children =
+            Vec::from_iter(rest.extract_if(.., |other| other.builds_on.as_ref() == Some(&pull.id)));
+        open.extend(children.into_iter().rev().map(|child| (level + 1, child)));
+    }
+    // People can make a circle by changing bases.
+    ordered.extend(rest.into_iter().map(|pull| (0, pull)));
+    ordered
+}
+
+pub(crate) fn print_pulls(output: Output, pulls: &[Pull], is_history: bool) -> Result<()> {
     super::print_list(output, "PullList", pulls.iter().map(PullJson::from).collect(), || {
-        let mut table = Table::new(&["SESSION", "ISSUE", "PR", "STATE", "CI", "REVIEW", "URL", "ABOUT"])
-            .with_wide_only_columns(&["URL"])
-            .wrap_last_column();
-        for pull in pulls {
+        let mut table = Table::new(&[
+            "SESSION", "ISSUE", "PR", "STATE", "CI", "REVIEW", "BEGAN", "UPDATED", "COST", "URL", "ABOUT",
+        ])
+        .with_wide_only_columns(if is_history { &["URL"] } else { &["BEGAN", "UPDATED", "COST", "URL"] })
+        .optional_columns(if is_history { &["REVIEW", "CI"] } else { &[] })
+        .wrap_last_column();
+        for (level, pull) in in_stack_order(pulls) {
             let issue = if pull.issue > 0 { format!("#{}", pull.issue) } else { String::new() };
             let number = if pull.number > 0 { reference(pull) } else { String::new() };
             let about =
                 Vec::from_iter([&pull.title, &pull.detail].into_iter().filter_map(|text| non_empty(text)))
                     .join(": ");
-            let cells =
-                [&pull.session, &issue, &number, &pull.state, &pull.ci, &pull.review, &pull.url, &about];
+            let [began, updated] = [pull.began_at_unix_ms, Some(pull.updated_at_unix_ms)].map(date);
+            let cost = pull.cost_micro_usd.map(super::report::format_cost).unwrap_or_default();
+            let Pull { session, state, ci, review, url, .. } = pull;
+            let session = "  ".repeat(level) + or_dash(session);
+            let cells = [&session, &issue, &number, state, ci, review, &began, &updated, &cost, url, &about];
             table.add_row(cells.map(|text| or_dash(text).into()).into());
         }
         table

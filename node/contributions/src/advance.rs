@@ -2,9 +2,8 @@
 
 use stratavore_forge::{Update, text};
 use stratavore_model::command::PullMessage;
-use stratavore_model::forge::ContributionState;
+use stratavore_model::forge::{ContributionState, LeftOut};
 
-use crate::arrival::MERGED_WHILE_WORKING;
 use crate::contribution::{Cause, Contribution, Message, ObstacleKind, Relayed, Rest};
 use crate::facts::{Activity, Answer, Facts, Orders, Run, Session, Setting};
 use crate::messages::{self, for_forge, for_model};
@@ -24,6 +23,7 @@ impl Contribution {
         if let Some(session) = &facts.session {
             self.update_from_session(session, setting);
         }
+        self.follow_stack(facts);
         if let Some(answer) = &facts.answer {
             orders.withdraws = true;
             self.take_answer(answer);
@@ -37,6 +37,7 @@ impl Contribution {
             .take_if(|obstacle| obstacle.revision.as_ref().is_some_and(|was| !was.is_same_work(&revision)));
         if let Some(session) = &facts.session {
             self.check_foreign_head(session);
+            self.order_move(session);
         }
         if self.is_stopped() {
             orders.stops = facts.session.as_ref().is_some_and(|session| session.is_woken);
@@ -82,6 +83,7 @@ impl Contribution {
             };
             self.go_on(format!("budget-{}", crate::marker::digest(&session.revision().to_text())), cause);
         }
+        self.notes.threads.clone_from(&session.threads);
         self.relay_question(session, setting);
         self.forget_outdated_plan(session);
         self.follow_checks(session);
@@ -175,6 +177,9 @@ impl Contribution {
         self.notes.rounds = 0;
         self.notes.attempts = 0;
         self.notes.retries += 1;
+        if let Some(stack) = &mut self.notes.stack {
+            stack.start_afresh();
+        }
         self.notes.head.ci.hear_person();
     }
 
@@ -241,6 +246,7 @@ impl Contribution {
     pub(crate) fn needs_examination(&self, session: &Session) -> bool {
         self.is_open()
             && !self.is_stopped()
+            && !self.is_held_by_stack(session)
             && match session.activity {
                 Activity::Waiting(_) | Activity::Working | Activity::Asking => false,
                 Activity::Running | Activity::Failed(_) => self.is_requested(),
@@ -266,6 +272,7 @@ impl Contribution {
                 Some(_) => self.block(ObstacleKind::Silence, messages::NO_SESSION, ""),
             };
         };
+        self.follow_missed_correction(session);
         let has_person = self.has_person_waiting();
         // The reply to a relayed question is a message like any other, which is delivered once. So the turn that waits for it must end.
         orders.stops =
@@ -273,7 +280,8 @@ impl Contribution {
         match &session.activity {
             // What it has done is published before it gets more to do.
             _ if self.needs_examination(session) => return,
-            Activity::Waiting(_) | Activity::Working | Activity::Asking | Activity::Running => return,
+            Activity::Working => return self.deliver_corrections(session, orders),
+            Activity::Waiting(_) | Activity::Asking | Activity::Running => return,
             Activity::Failed(reason) if !self.has_examined(session) && !has_person => {
                 self.notes.spent_budget = session.is_out_of_budget.then_some(session.budget);
                 let reason = self.notes.spent_budget.map_or_else(|| reason.clone(), messages::spent);
@@ -281,13 +289,16 @@ impl Contribution {
             }
             _ => {}
         }
-        if self.notes.needs_run && !session.is_live && !session.is_planning {
+        let is_held = self.is_held_by_stack(session);
+        if self.notes.needs_run && !session.is_live && !session.is_planning && !is_held {
             // Merging may make what waits obsolete, so that stays.
             if !self.begin_resting_commit(session) {
                 orders.run = Some(self.run(Some(session), &[]));
             }
-        } else if self.notes.waiting.is_empty() || (session.is_planning && !has_person) {
-            // It rests, and costs nothing. CI and conflicts do not replace a plan that a person is reading.
+        } else if self.notes.waiting.is_empty()
+            || ((session.is_planning || self.awaits_parent()) && !has_person)
+        {
+            // It rests, and costs nothing. CI and conflicts do not replace a plan that a person is reading, and may be a parent's.
         } else if !has_person && self.notes.rounds >= setting.forge.rules.rounds {
             self.block(ObstacleKind::Head, &messages::gave_up(self), "");
         } else if self.may_deliver(session) {
@@ -351,7 +362,7 @@ impl Contribution {
 
     fn run(&mut self, session: Option<&Session>, messages: &[Message]) -> Run {
         self.notes.needs_run = false;
-        let is_guarded = session.is_none_or(|session| session.is_guarded)
+        let is_guarded = session.is_none_or(|session| session.is_guarded || self.lacks_guard(session))
             || messages.iter().any(|message| message.is_from_forge);
         let asker = messages.iter().find_map(|message| match &message.cause {
             Cause::Person { person, name, .. } => Some((person, name)),
@@ -428,6 +439,9 @@ impl Contribution {
         }
         let held = self.held_by_checks();
         let standing = messages::standing::line(self, setting);
+        // A pull request in a stack has no standing on its target.
+        let standing = if self.is_stacked() { messages::stack::line(self) } else { standing };
+        let hold = session.filter(|it| self.is_held_by_stack(it)).map(|it| messages::stack::hold(self, it));
         let remarks = messages::ci::line(&notes.head.ci, &standing);
         let without_ci =
             messages::standing::after(notes.head.ci.alert.as_deref().unwrap_or("waits for CI"), &standing);
@@ -441,12 +455,14 @@ impl Contribution {
             (_, Some(Activity::Waiting(reason))) => (Working, reason.as_str()),
             (_, Some(Activity::Asking)) => (Working, messages::ASKING),
             (_, Some(Activity::Working)) => (Working, ""),
+            _ if let Some((state, reason)) = &hold => (*state, reason.as_str()),
             _ if is_examining && session.is_some_and(Session::is_checking) => (Working, messages::CHECKS_RUN),
             _ if is_examining || notes.answering.is_some() => (Working, notes.problem.as_str()),
             _ if notes.shown_plan.is_some() => (Resting, messages::PLAN_WAITS),
             _ if self.status.pushed.is_empty() && notes.rest.is_some() => (Resting, messages::ANSWERED),
             _ if self.status.pushed.is_empty() => (Working, messages::NOTHING_YET),
             _ if self.status.number == 0 => (Working, notes.problem.as_str()),
+            _ if !self.has_sound_footing() => (Draft, standing.as_str()),
             _ if notes.head.conflicts => (Draft, "it conflicts with its base"),
             _ if notes.head.ci.has_failed() => (Draft, "CI has failed"),
             _ if notes.head.fails_on_target() => (Draft, standing.as_str()),
@@ -481,15 +497,17 @@ impl Contribution {
             _ => false,
         });
         if is_merged && is_busy && !orders.stops {
-            self.status.detail = MERGED_WHILE_WORKING.into();
+            self.status.detail = LeftOut::Undecided.detail().into();
         }
         if !orders.stops
             && !is_busy
             && !std::mem::replace(&mut self.notes.outbox.has_posted_closing_comment, true)
         {
-            let is_published_again = is_merged && self.note_missed_work(session);
-            let has_leftovers = !is_published_again
-                && session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined));
+            let has_leftovers = match is_merged.then(|| self.note_missed_work(session)).flatten() {
+                Some(LeftOut::Turn | LeftOut::Reply) => false,
+                Some(LeftOut::Files) => true,
+                _ => session.is_some_and(|session| session.revision().has_more_than(&self.notes.examined)),
+            };
             let farewell = for_forge::farewell(self, has_leftovers);
             // Without a pull request, the status comment says it.
             self.say(self.pull_request(), format!("end-{}", self.status.state.as_str()), farewell);

@@ -3,13 +3,11 @@
 use serde::{Deserialize, Serialize};
 use stratavore_forge::{PullRequest, Thread, ThreadId, Time};
 use stratavore_model::SessionRecord;
+use stratavore_model::forge::LeftOut;
 
 use crate::contribution::{Contribution, ObstacleKind};
 use crate::facts::{Activity, Session, Setting};
 use crate::messages;
-
-pub(crate) const MERGED_WHILE_WORKING: &str =
-    "the task was still working, so its newest work gets another pull request";
 
 /// Teams merge these branches again and again, so even their first merge does not end them.
 const LASTING_BRANCHES: [&str; 10] =
@@ -115,24 +113,49 @@ impl Contribution {
         self.notes.delivery = (delivery != Delivery::default()).then_some(delivery);
     }
 
-    /// Call it once, when the session has come to rest after the merge. Returns whether that has left out a finished turn, which is
-    /// then published by itself. A run that the merge has stopped is not, and neither is a chat.
-    pub(crate) fn note_missed_work(&mut self, session: Option<&Session>) -> bool {
-        let examined = self.notes.examined.files.as_ref();
-        let has_missed_turn = session.is_some_and(|session| {
-            let is_edited =
-                examined.zip(session.files.as_ref()).is_some_and(|(old, new)| old.tree != new.tree);
-            session.activity == Activity::Done
-                && !session.is_planning
-                && (is_edited || self.was_pushed_late())
-        });
-        self.status.detail = if has_missed_turn { MERGED_WHILE_WORKING } else { messages::MERGED }.into();
-        if has_missed_turn {
+    /// Call it once, when the session has come to rest after the merge.
+    pub(crate) fn note_missed_work(&mut self, session: Option<&Session>) -> Option<LeftOut> {
+        let left_out = session.and_then(|session| self.left_out(session));
+        self.status.detail = left_out.map_or(messages::MERGED, LeftOut::detail).into();
+        if let Some(crate::stack::Place::On(parent)) = self.notes.stack.as_ref().map(crate::Stack::place)
+            && self.status.base == parent.branch
+            && left_out.is_none()
+        {
+            self.status.detail = format!("{} into {}", messages::MERGED, parent.reference);
+        }
+        if left_out == Some(LeftOut::Turn) {
             self.notes.delivery.get_or_insert_default().has_missed_turn = true;
             let text = "The merge does not include the session's last turn, which is published in a new pull request.";
             self.say(self.pull_request(), "missed".into(), text.into());
         }
-        has_missed_turn
+        left_out
+    }
+
+    /// Whoever merges has decided against an unfinished run of the cluster's, such as a repair for CI, but not against a person's.
+    fn left_out(&self, session: &Session) -> Option<LeftOut> {
+        let is_edited = self.is_edited(session);
+        let is_new = !session.is_last_run_woken && !self.has_examined(session);
+        let is_finished = session.activity == Activity::Done && !session.is_planning;
+        let are_files_known = session.files.is_some() && session.activity != Activity::Unstored;
+
+        if is_finished && (is_edited || self.was_pushed_late()) {
+            Some(LeftOut::Turn)
+        } else if session.is_live && !session.is_last_run_woken {
+            Some(LeftOut::Chat)
+        } else if self.notes.has_unpushed_turn
+            || self.was_pushed_late()
+            || (is_new && (is_edited || !are_files_known))
+        {
+            Some(LeftOut::Files)
+        } else {
+            is_new.then_some(LeftOut::Reply)
+        }
+    }
+
+    /// Whether its files differ from those that were looked at last.
+    pub(crate) fn is_edited(&self, session: &Session) -> bool {
+        let both = self.notes.examined.files.as_ref().zip(session.files.as_ref());
+        both.is_some_and(|(old, new)| old.tree != new.tree)
     }
 
     #[must_use]

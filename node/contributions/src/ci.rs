@@ -286,7 +286,10 @@ pub(crate) fn failed_step(log: &str) -> String {
 impl Contribution {
     /// The branch whose failures are not this one's. Those of somebody's pull request are what it may have been asked to mend.
     pub(crate) fn trunk(&self) -> &str {
-        self.notes.target.as_ref().unwrap_or(&self.status.base)
+        match &self.notes.stack {
+            Some(stack) => stack.target(),
+            None => self.notes.target.as_ref().unwrap_or(&self.status.base),
+        }
     }
 
     /// The failures of which the model is to be told now.

@@ -52,6 +52,9 @@ pub struct Notes {
     pub(crate) target: Option<String>,
     /// Its author, if what they ask for may be pushed to it.
     pub(crate) author: Option<String>,
+    /// Its head, while a request for a review waits for its answer.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) review_of: Option<String>,
     /// Only they have asked for the present run.
     pub(crate) pushes_to_author: bool,
     /// It was asked for on a thread that was closed already.
@@ -61,6 +64,9 @@ pub struct Notes {
     pub(crate) follows: Option<String>,
     /// The text of `status.issue` that a writer has vouched for.
     pub(crate) admitted: Option<Admitted>,
+    /// Those of its session.
+    #[serde(skip_serializing_if = "crate::referred::Threads::is_empty")]
+    pub(crate) threads: crate::referred::Threads,
     pub(crate) requester: String,
     /// The one that the label has named.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -84,6 +90,8 @@ pub struct Notes {
     pub(crate) requests_served: u32,
     /// The session must run to commit or merge, with or without a message.
     pub(crate) needs_run: bool,
+    /// A person's turn has changed files, and they have not reached the branch yet.
+    pub(crate) has_unpushed_turn: bool,
     pub(crate) merges_base: bool,
     /// That run is only for its checks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -116,6 +124,8 @@ pub struct Notes {
     pub(crate) refused_rewrite: Option<String>,
     #[serde(skip_serializing_if = "Upkeep::is_empty")]
     pub(crate) upkeep: Upkeep,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stack: Option<crate::Stack>,
     /// The commits that a writer other than the requester has approved.
     pub(crate) approved_commits: BTreeSet<String>,
     /// Who has requested changes, and is asked again when those are ready.
@@ -225,6 +235,9 @@ pub(crate) struct Report {
     pub(crate) title: Option<String>,
     /// The change settles only a part of its issue.
     pub(crate) is_partial: bool,
+    /// Set if the last push has moved it within a stack.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moved: Option<crate::stack::Moved>,
     /// The last push has undone all changes.
     pub(crate) is_empty: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -298,6 +311,8 @@ pub(crate) enum ObstacleKind {
     Head,
     Approval(BTreeSet<String>),
     PassOn,
+    /// The pull request below it was closed.
+    ClosedParent,
     /// Only new words help.
     Silence,
 }
@@ -316,6 +331,13 @@ impl Obstacle {
 }
 
 impl Contribution {
+    /// Whether its session works on somebody's pull request, and has no branch of its own.
+    #[must_use]
+    pub fn is_on_persons_branch(record: &ContributionRecord) -> bool {
+        let notes = serde_json::from_str::<Notes>(&record.notes).unwrap_or_default();
+        notes.is_about_pull_request && record.status.pushed.is_empty()
+    }
+
     /// # Errors
     /// As [`Notes::from_json`].
     pub fn of_row(row: &ContributionRecord) -> serde_json::Result<Self> {
@@ -400,7 +422,9 @@ impl Contribution {
             pushed_from: self.pushed_from().cloned(),
             follows_base: !has_branch && self.origin().is_some(),
             target: self.notes.target.clone(),
+            reviews: self.notes.review_of.is_some(),
             merged: None,
+            stack: self.notes.stack.as_ref().map(crate::Stack::rules),
         }
     }
 

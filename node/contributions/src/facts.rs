@@ -47,6 +47,19 @@ pub struct Facts {
     pub answer: Option<Answer>,
     /// The project has as many pull requests waiting as it allows. The loops fill this in.
     pub is_at_cap: bool,
+    /// `None` while a node or host of an earlier release could get the work, since those know no stacks.
+    pub lineage: Option<Lineage>,
+    /// Its stack as it is now. The loops fill this in too.
+    pub stack: Option<crate::Stack>,
+}
+
+/// The contributions whose work a session has begun with, by id.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Lineage {
+    /// Those of its nearest predecessors that have one, without any on which another of them builds.
+    pub predecessors: Vec<String>,
+    /// The one that the session itself had before.
+    pub earlier_pull: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -59,10 +72,15 @@ pub struct Session {
     pub turns: u32,
     pub activity: Activity,
     pub is_live: bool,
+    /// Its run would get a message during its turn.
+    pub takes_corrections: bool,
     /// The cluster has started its run, and nobody has asked that to stop.
     pub is_woken: bool,
+    /// The cluster has started its last run, which may have ended.
+    pub is_last_run_woken: bool,
     pub is_sandboxed: bool,
     pub is_guarded: bool,
+    pub threads: crate::referred::Threads,
     pub has_model: bool,
     pub has_preview: bool,
     /// The commands that its launch has added to the project's checks.
@@ -87,6 +105,8 @@ pub struct Session {
     /// The texts of those that a person has dismissed.
     pub dismissed_warnings: Vec<String>,
     pub edited_tests: Vec<String>,
+    /// Why it has begun without the project's setup.
+    pub lacks_setup: Option<String>,
     pub assessment: Option<Box<Assessment>>,
     /// A person has accepted its failed task.
     pub is_accepted: bool,
@@ -254,6 +274,7 @@ impl Session {
         }
         Self {
             check_run: check_run.map(|run| run.runner),
+            is_last_run_woken: record.is_woken(),
             lacks_verdict: record.lacks_verdict(state),
             is_any_budget_spent: spending::is_spent(state, record),
             files: change

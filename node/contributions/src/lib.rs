@@ -8,6 +8,7 @@ mod advance;
 mod arrival;
 mod ci;
 mod contribution;
+mod corrections;
 pub mod default_branch;
 mod events;
 mod facts;
@@ -24,10 +25,12 @@ mod migration;
 mod outbox;
 mod plan;
 mod readiness;
+pub mod referred;
 mod replies;
 mod resting;
 mod results;
 mod revision;
+mod stack;
 mod statuses;
 #[cfg(test)]
 mod tests;
@@ -36,10 +39,12 @@ pub mod warnings;
 
 pub use arrival::{Arrival, Parent};
 pub use contribution::{Contribution, Notes};
+pub use corrections::UNREAD_MESSAGE;
 pub use facts::{
-    Act, Activity, Answer, Budget, Cost, Facts, OpenQuestion, Orders, Permission, Question, Run, Session,
-    Setting, Turn,
+    Act, Activity, Answer, Budget, Cost, Facts, Lineage, OpenQuestion, Orders, Permission, Question, Run,
+    Session, Setting, Turn,
 };
 pub use marker::{Memo, splice, webhook_secret};
 pub use plan::PlanStep;
 pub use revision::Files;
+pub use stack::Stack;

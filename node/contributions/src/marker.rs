@@ -36,6 +36,8 @@ pub struct Memo {
     pub(crate) base: String,
     pub(crate) pushed: String,
     pub(crate) has_ended: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) stack: Option<crate::Stack>,
     /// Of the thread that it stands in.
     pub(crate) heard: Heard,
 }

@@ -43,6 +43,7 @@ impl Contribution {
             (_, messages::HAS_QUESTION | messages::DUPLICATE) => StuckCause::Question,
             (_, messages::NO_CHANGE | messages::UNDONE) => StuckCause::NoChange,
             (ObstacleKind::Approval(_) | ObstacleKind::PassOn, _) => StuckCause::Approval,
+            (ObstacleKind::ClosedParent, _) => StuckCause::Question,
             (ObstacleKind::Refusal, _) => StuckCause::Refused,
             (ObstacleKind::Head, _) if head.ci.has_failed() || head.ci.alert.is_some() => StuckCause::Ci,
             (ObstacleKind::Head, _) if head.conflicts => StuckCause::Conflict,

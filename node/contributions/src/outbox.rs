@@ -237,6 +237,7 @@ impl Contribution {
             pushed_from: if is_status { notes.published_elsewhere.as_ref() } else { self.pushed_from() }
                 .cloned(),
             has_ended: !self.is_open(),
+            stack: notes.stack.as_ref().filter(|_| !is_status).map(crate::Stack::link),
             heard: thread.and_then(|thread| notes.heard.get(&thread)).cloned().unwrap_or_default(),
         };
         format!("{}\n\n{text}\n\n{}", marker(&self.id, key), memo.write(&setting.forge))
@@ -261,12 +262,16 @@ impl Contribution {
         let is_settled = self.status.state == ContributionState::Draft
             && !head.needs_target()
             && !self.is_stopped()
+            && self.has_sound_footing()
             && self.held_by_checks().is_none();
         if let Some(status) = self.withdrawn_pass(setting) {
             return Some(Write::Update(status));
         }
         if self.must_be_draft() {
             return Some(Write::MarkDraft);
+        }
+        if let Some(retarget) = self.due_retarget() {
+            return Some(Write::Update(retarget));
         }
         self.next_text(setting)
             .or_else(comment)
@@ -418,6 +423,7 @@ impl Contribution {
                 match update {
                     Update::Status { name, .. } => drop(outbox.statuses.insert(name.clone(), update.clone())),
                     Update::Rerun { .. } => self.expect_rerun(now_ms),
+                    Update::Retarget { base, .. } => self.status.base.clone_from(base),
                     _ => {}
                 }
             }
@@ -493,6 +499,13 @@ impl Contribution {
             }
             Write::Update(Update::React(_) | Update::Resolve { .. }) | Write::EditComment(_) if is_gone => {
                 return self.wrote(write, &Receipt::default(), setting, now_ms);
+            }
+            Write::Update(Update::Retarget { base, .. }) => {
+                // The stack may have changed meanwhile.
+                let Some(stack) = self.notes.stack.as_mut().filter(|it| it.base() == Some(base)) else {
+                    return;
+                };
+                stack.refuse_base(base);
             }
             // The work can go on without it.
             Write::Update(_) | Write::Upload(..) | Write::EditComment(_) | Write::MarkDraft => {

@@ -179,6 +179,7 @@ impl Contribution {
         let is_refused = self.status.ci == CiSummary::Failed && ci.alert.is_some() && ci.lift.is_none();
         let is_unfit = self.notes.pushed_checks.is_some_and(|checks| !checks.allow_ready())
             || self.notes.head.fails_on_target()
+            || !self.has_sound_footing()
             || self.notes.upkeep.blocks_merge()
             || ((ci.has_failed() || is_refused) && !self.notes.outbox.drafts.miss_ci && !self.is_stopped());
         is_unfit && self.is_open() && self.notes.outbox.is_marked_ready && !self.has_unchecked_head()

@@ -37,6 +37,7 @@ impl Contribution {
             && session.activity == Activity::Done
             && !session.has_unaccepted_failure()
             && !follows_base
+            && !self.lacks_guard(session)
             && self.notes.refused_rewrite.is_none()
     }
 

@@ -81,6 +81,8 @@ impl Contribution {
             follows_base: self.commit_rules(setting).follows_base,
             ownership,
             is_rebased: self.notes.upkeep.is_rebased(),
+            foundation_ref: self.notes.stack.as_ref().map(crate::Stack::foundation_ref),
+            former_bases: self.notes.stack.as_ref().map(|stack| stack.forks().to_vec()).unwrap_or_default(),
             ..Target::default()
         }
     }
@@ -99,6 +101,10 @@ impl Contribution {
         self.notes.sources.insert(push.commit.clone(), push.source.clone());
         self.notes.report.is_empty = push.is_empty;
         self.notes.upkeep.record(push);
+        let moved = self.notes.stack.as_mut().and_then(|stack| stack.record(push));
+        // A repeated push is not compared with itself.
+        self.notes.report.moved =
+            self.notes.report.moved.take().filter(|it| it.commit == push.commit).or(moved);
         self.notes.replaced = push.over.clone().filter(|_| push.is_rewrite);
     }
 
@@ -112,13 +118,15 @@ impl Contribution {
             .last()
             .filter(|message| text::skips_ci(message))
             .map(|_| ("has a commit message that would skip CI".into(), ""));
-        let own = self.origin().map(|id| dialect.reference(id));
+        let own = Vec::from_iter(
+            self.origin().into_iter().chain(self.requested_issues()).map(|id| dialect.reference(id)),
+        );
         let files =
             ci_files.iter().map(|(path, blob)| (format!("changes the CI definition {path}"), blob.as_str()));
         let closed = messages
             .iter()
             .flat_map(|message| dialect.closed_issues(message))
-            .filter(|issue| Some(issue) != own.as_ref());
+            .filter(|issue| !own.contains(issue));
         let all: BTreeSet<_> = files
             .chain(skips)
             .chain(foreign.iter().map(|commits| (format!("has {commits}"), "")))
@@ -165,6 +173,8 @@ impl Contribution {
         let was_requested = requests != self.notes.requests_served;
         let attempts = std::mem::take(&mut self.notes.attempts) + 1;
         self.note_progress(&outcome, attempts);
+        self.notes.has_unpushed_turn = !matches!(outcome, Outcome::Published(_) | Outcome::Empty)
+            && (self.notes.has_unpushed_turn || (!session.is_last_run_woken && self.is_edited(session)));
         match outcome {
             Outcome::Committed => return,
             Outcome::NotToAuthor(why) => {
@@ -280,7 +290,8 @@ impl Contribution {
 
     /// `files` conflict between the head and the base.
     pub(crate) fn compared(&mut self, commit: &str, files: &[String]) {
-        if commit != self.notes.head.commit || !self.is_open() {
+        // In a stack, the move finds the conflicts.
+        if commit != self.notes.head.commit || !self.is_open() || self.is_stacked() {
             return;
         }
         self.tell_of_merge_commits();

@@ -30,8 +30,8 @@ pub use merging::Merging;
 pub use signing::SigningKey;
 pub use stratavore_outbound::AddressRule;
 pub use thread::{
-    Attachment, Audience, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest, ReviewState,
-    Side, Thread, ThreadId, ThreadKind, User,
+    Attachment, Audience, Blocker, Event, EventKind, LineComment, Place, Post, PostKind, PullRequest,
+    ReviewState, Side, Thread, ThreadId, ThreadKind, User,
 };
 
 /// Seconds since 1970 on the forge's clock.
@@ -163,6 +163,11 @@ pub enum Update {
         number: u64,
         comment: u64,
     },
+    /// Makes it a pull request into this branch.
+    Retarget {
+        number: u64,
+        base: String,
+    },
     /// See [`CiJob::run`].
     Rerun {
         run: u64,
@@ -217,6 +222,10 @@ pub trait Forge: Send + Sync {
     fn thread(&self, id: ThreadId) -> Call<'_, Thread>;
     /// The open pull requests of this repository that say that they close the issue.
     fn closing_pull_requests(&self, issue: u64) -> Call<'_, Vec<u64>>;
+    /// The open issues that block this one. Empty where the forge or the repository has no dependencies.
+    fn blockers(&self, _issue: u64) -> Call<'_, Vec<Blocker>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
     /// The files that are shown below a text, and need not be linked in it.
     fn attachments(&self, post: Post) -> Call<'_, Vec<Attachment>>;
     /// The usual form of a link, if it leads to an attachment on the forge's own servers.

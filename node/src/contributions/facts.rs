@@ -98,6 +98,9 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
                 }),
             is_sandboxed: session.spec.isolation.is_sandboxed(),
             is_guarded: session.spec.is_guarded(),
+            takes_corrections: mailbox::takes_messages(state, session)
+                && crate::sessions::mail::host_delivers_corrections(state, session),
+            threads: crate::forges::threads_of(&session.spec),
             has_model: session.spec.has_coding_agent(),
             has_preview: session.has_preview(),
             can_be_committed_at_rest: can_be_committed_at_rest(state, session),
@@ -105,6 +108,7 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
             warnings: texts(session.open_warnings(state)),
             dismissed_warnings: texts(session.dismissed_warnings()),
             edited_tests: session.edited_tests().into(),
+            lacks_setup: session.task.lacks_setup.as_ref().map(|why| Secrets::of(state, session).hide(why)),
             assessment: session.assessment().cloned().map(Box::new),
 
             is_planning: session.is_planning(),
@@ -119,7 +123,10 @@ pub(super) fn of(state: &State, project: &ProjectName, contribution: &Contributi
         }
         .with_checks_of(session, state)
     });
-    Facts { session, answer, is_at_cap: false }
+    let is_open = contribution.status.state.is_open();
+    let lineage =
+        is_open.then(|| super::lineage::of(state, session_of(state, project, contribution))).flatten();
+    Facts { session, answer, lineage, ..Facts::default() }
 }
 
 /// Only a run of the session asks a reviewer, and takes over the checks of a branch into which its earlier work was merged.
@@ -243,6 +250,6 @@ fn failure(state: &State, session: &SessionRecord) -> Option<String> {
             missing_key(state, session).unwrap_or_default()
         )),
         _ => (mailbox::waiting_count(state, session.id) > 0 && session.summary.closed)
-            .then(|| "the session has ended before it has read its last message".into()),
+            .then(|| stratavore_contributions::UNREAD_MESSAGE.into()),
     }
 }

@@ -4,6 +4,7 @@ mod arrivals;
 mod cluster;
 mod facts;
 mod launch;
+mod lineage;
 mod merge_checks;
 mod secrets;
 

@@ -66,12 +66,15 @@ pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pul
     {
         detail = format!("waits for the forge: {}", forge.problem);
     }
+    let outcome = state.outcome(&pull.id);
     v1::Pull {
         id: pull.id.clone(),
         project: pull.project.to_string(),
         session: pull.session(state).map(|session| session.name.to_string()).unwrap_or_default(),
         state: phase.as_str().into(),
         updated_at_unix_ms: super::id::millis_to_proto(pull.updated_at),
+        began_at_unix_ms: outcome.map(|outcome| super::id::millis_to_proto(outcome.began_at)),
+        cost_micro_usd: outcome.map(|outcome| outcome.measures.micro_usd),
         detail,
         title,
         issue,
@@ -83,6 +86,7 @@ pub(crate) fn pull_to_proto(pull: &ContributionRecord, state: &State) -> v1::Pul
         pushed,
         ci: ci.as_str().into(),
         review: review.as_str().into(),
+        builds_on: stratavore_contributions::Stack::parent_of(pull),
         merge_check: Standing::of_row(pull).map(standing_to_proto),
     }
 }

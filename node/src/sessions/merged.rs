@@ -20,6 +20,8 @@ pub(crate) fn merged_pull(state: &State, session: &SessionRecord) -> Option<Merg
     let base = match state.contribution_of(session) {
         // Published commits stay, and work that was asked for on the forge keeps to the tip of its base anyway.
         Some(pull) if !pull.status.pushed.is_empty() || pull.status.issue > 0 => return None,
+        // A stack moves the work by its own rule.
+        Some(pull) if Contribution::of_row(pull).is_ok_and(|pull| pull.is_stacked()) => return None,
         Some(pull) => pull.status.base.as_str(),
         None => match session.source_branch() {
             Some(branch) if !branch.is_empty() => branch,
@@ -59,8 +61,9 @@ fn merged_into(pull: &ContributionRecord, base: &str) -> Option<(u64, Vec<String
 
 /// What publishes the work that the merge of `pull` has not delivered, unless its session has had a pull request since.
 pub(crate) fn republication(state: &State, pull: &Contribution) -> Option<PublishSession> {
-    let parent = match pull.arrival() {
-        Arrival::Stranded(parent) => Some(parent),
+    let target = match pull.arrival() {
+        _ if let Some(target) = pull.orphaned_target() => Some(target),
+        Arrival::Stranded(parent) => Some(&parent.base),
         Arrival::Arrived | Arrival::Carried(_) if pull.has_missed_turn() => None,
         _ => return None,
     };
@@ -73,7 +76,7 @@ pub(crate) fn republication(state: &State, pull: &Contribution) -> Option<Publis
     let stated = session.summary.change.as_ref();
     let description =
         stated.filter(|change| !change.description_is_cut).and_then(|it| it.description.clone());
-    let wording = if parent.is_some() {
+    let wording = if target.is_some() {
         Wording {
             title: Some(pull.status.title.clone()),
             description: pull.wording.description.clone().or(description),
@@ -85,7 +88,7 @@ pub(crate) fn republication(state: &State, pull: &Contribution) -> Option<Publis
     };
     Some(PublishSession {
         wording: Some(wording),
-        target: parent.map(|parent| parent.base.clone()),
+        target: target.cloned(),
         ..PublishSession::new(session.id)
     })
 }

@@ -7,6 +7,9 @@ pub const STATEMENT_FILE: &str = ".stratavore-result.json";
 /// Where a guarded session finds the thread, its attachments and the logs of CI.
 pub const FORGE_DIR: &str = "/run/stratavore/forge";
 
+/// Begins the line of a message with which the leader passes on `@bot remember`. The rule follows, if the comment spells it out.
+pub const RULE_MARK: &str = "[Stratavore] This asks you to record a lasting rule:";
+
 /// Begins the reason for a run that has ended without its commit. Another run would not help.
 pub const NOT_COMMITTED: &str = "the work cannot be committed";
 
@@ -34,6 +37,8 @@ pub struct Statement {
     pub comments: Vec<LineRemark>,
     /// Paths within the session.
     pub screenshots: Vec<String>,
+    /// What a person has asked it to remember. The entry point adds these to the repository's instruction file.
+    pub rules: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,6 +72,7 @@ impl Statement {
         self.rerun_ci = later.rerun_ci.or(self.rerun_ci);
         self.replies.retain(|old| later.replies.iter().all(|new| new.thread != old.thread));
         self.replies.extend(later.replies);
+        self.rules.extend(later.rules);
         if !later.comments.is_empty() {
             self.comments = later.comments;
         }
@@ -95,6 +101,31 @@ pub struct TurnReport {
     pub notes: Vec<String>,
     /// Files have changed in a turn that is no change, and are not to be published yet.
     pub is_held_back: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reviewed: Option<ReviewedCommit>,
+}
+
+/// The project's checks on somebody's pull request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReviewedCommit {
+    pub commit: String,
+    /// Empty if the project has no checks.
+    pub results: Vec<ReviewedCheck>,
+    /// Why the checks have not run.
+    pub problem: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ReviewedCheck {
+    pub name: String,
+    /// `None` if it has passed.
+    pub failure: Option<String>,
+    /// Whether it fails without the pull request too. `None` if that is not known.
+    pub fails_on_base: Option<bool>,
+    /// What its test report says.
+    pub tests: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -138,9 +169,33 @@ pub struct CommitRules {
     pub follows_base: bool,
     /// If the base is somebody's pull request, the branch into which that goes.
     pub target: Option<String>,
+    /// This run is asked to review that pull request.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reviews: bool,
     /// Set until the session's next pull request has a branch. A session without a pull request gets only this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merged: Option<MergedPull>,
+    /// Set from when its work builds on another pull request until it has moved on top of their common target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stack: Option<StackRules>,
+}
+
+/// How a session in a stack tells its own change from what is below it, and where that change belongs (rule G12).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StackRules {
+    /// The session's ref for its *foundation*, the commit below its own change.
+    pub foundation_ref: String,
+    /// Until that ref exists, this is the foundation if HEAD contains it.
+    pub first_foundation: Option<String>,
+    /// Otherwise it is found in the commits of the sessions with these names that were handed to it.
+    pub sessions: Vec<String>,
+    /// The branch on top of which the change belongs. `None` while it must stay where it is.
+    pub onto: Option<String>,
+    /// That branch is a pull request's, so no checks are taken from it.
+    pub is_unmerged: bool,
+    /// Only a guarded run may take its files.
+    pub needs_guard: bool,
 }
 
 /// The session's newest merged pull request, on which all of its later work builds.

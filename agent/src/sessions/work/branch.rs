@@ -147,6 +147,8 @@ impl Branch<'_> {
         let git = self.git;
         self.acknowledge_push()?;
         notes.extend(self.undo_forbidden_rewrite(subject)?);
+        // A stack moves the change by its own rule.
+        let base_tip = &base_tip.clone().filter(|_| rules.stack.is_none() || rules.follows_base);
         // A base that is followed may be rewritten like the session's own branch, so it is treated as that.
         for (name, tip, is_base) in [(branch, branch_tip, false), (base, base_tip, !rules.follows_base)] {
             // A merge would bring the replaced commits back.

@@ -33,6 +33,8 @@ impl Steward<'_> {
         self.follow_merged_pull(true)?;
         let branch = Branch { is_beside_program: true, ..self.any_branch() };
         branch.merge(&|| self.commit_message(), &mut Vec::new())?;
+        self.follow_stack(true)?;
+        let branch = Branch { is_beside_program: true, ..self.any_branch() };
         let conflicts = branch.conflicts()?;
         if conflicts.is_empty() {
             branch.conclude(&self.commit_message())?;

@@ -23,7 +23,10 @@ mod live_commit;
 mod merged;
 mod plan;
 pub(super) mod planning;
+mod pushes;
 mod rebase;
+mod remember;
+mod review;
 mod rewrite;
 mod round;
 mod rounds;
@@ -31,7 +34,10 @@ mod run_checks;
 mod servers;
 mod services;
 pub(super) mod setup_edits;
+mod setup_task;
+mod setup_trial;
 mod snapshot;
+mod stack;
 mod statement;
 pub(super) mod strays;
 mod test_history;
@@ -57,6 +63,7 @@ use stratavore_test_report::TestHistory;
 pub(super) use self::assessment::{REQUEST_FILE, RESPONSE_FILE, Request, Response};
 use self::branch::Branch;
 pub(super) use self::build::Build;
+pub(super) use self::draft::note_installed;
 pub use self::draft::try_main;
 pub(super) use self::git::Git;
 use self::git::names;
@@ -69,6 +76,8 @@ pub(super) use self::live_commit::CommitOrder;
 pub use self::live_commit::commit_main;
 pub use self::plan::{Action, Assessing, CheckRun, MergeOrder, Publishing, Purpose, Reviewer, Work};
 pub(super) use self::services::Compose;
+pub use self::setup_task::SetupPlan;
+pub(super) use self::setup_task::{NO_BUDGET_FILE, Reply, STEP_FILE, SUBMISSION_FILE, Submission};
 pub use self::statement::REPORT_FILE;
 pub use self::test_history::TEST_HISTORY_FILE;
 use super::core::check_runs;
@@ -99,6 +108,8 @@ pub struct Steward<'a> {
     secrets: Vec<String>,
     /// Why the last merge has failed.
     merge_problem: Option<io::Error>,
+    /// Why this run has given up a person's push.
+    refused_push: Option<String>,
     /// What the model has still to repair before its work can be committed.
     refusal: Option<String>,
     /// The files as this round's guards have read them, until the program or a check can change them. A commit reads them again.
@@ -122,12 +133,15 @@ pub struct Steward<'a> {
     /// They are started again before each round of checks.
     pub(super) services: Vec<Compose<'a>>,
     databases: Option<servers::Databases<'a>>,
+    /// Once it is set, the findings of this round are incomplete, and nothing may be concluded from them.
+    obsolete: checks::Obsolete,
     /// What the model is told with the next failure.
     notes: Vec<String>,
     hooks: Hooks,
     report: TurnReport,
     /// Why the last statement cannot be used.
     statement_problem: Option<String>,
+    rule_requests: remember::Requests,
     /// The commit that was made for an assessment, until the model goes on.
     early_commit: Option<String>,
     /// The changed files in the current round of checks.
@@ -147,6 +161,7 @@ impl<'a> Steward<'a> {
             guard,
             secrets: secret_values(start),
             merge_problem: None,
+            refused_push: None,
             refusal: None,
             examined: None,
             base_runs: BTreeMap::new(),
@@ -160,6 +175,7 @@ impl<'a> Steward<'a> {
             left_running: BTreeSet::new(),
             rewritten: Vec::new(),
             setup_failure: Vec::new(),
+            obsolete: checks::Obsolete::default(),
             notes: Vec::new(),
             services: Vec::new(),
             databases: None,
@@ -180,6 +196,7 @@ impl<'a> Steward<'a> {
                 ..TurnReport::default()
             },
             statement_problem: None,
+            rule_requests: remember::Requests::default(),
             early_commit: None,
             changed: None,
             test_history: work.test_history.clone(),
@@ -217,9 +234,11 @@ impl<'a> Steward<'a> {
         let merges = self.work.publishing.is_some()
             || self.work.is_update()
             || self.work.merged.is_some()
-            || self.is_updating();
+            || self.is_updating()
+            || self.has_waiting_push();
         if self.work.owns_tree {
             base_trial::recover(Git(&self.start.tree))?;
+            self.mark_handed()?;
         }
         if self.guard.is_some() || merges {
             branch::recover(Git(&self.start.tree))?;
@@ -249,7 +268,9 @@ impl<'a> Steward<'a> {
         match self.branch() {
             Some(branch) => branch.merge(&|| self.commit_message(), notes),
             None => self.advance_update().map(|note| notes.extend(note)),
-        }
+        }?;
+        notes.extend(self.follow_stack(false)?);
+        self.merge_pushes(notes)
     }
 
     fn merge_and_mask(&mut self) -> io::Result<Vec<String>> {
@@ -274,18 +295,18 @@ impl<'a> Steward<'a> {
         Ok(notes)
     }
 
-    /// Reports the failed setup, and runs neither the program nor the checks. Returns the exit code.
-    pub(super) fn give_up(self) -> u8 {
-        self.save(&Verdict::default());
-        CHECKS_FAILED
-    }
-
     /// Runs the program, and then whatever follows it. `start` has the notices. Returns the exit code.
     pub fn run(mut self, mut start: Start) -> io::Result<u8> {
         start.program_mark.clone_from(&self.program_mark);
         if self.work.is_planning {
             return self.run_planning(&start);
+        } else if self.work.setup.is_some() {
+            return self.run_setup(start);
         }
+        if self.work.owns_tree {
+            self.rule_requests = remember::Requests::of(&start);
+        }
+        self.check_before_review(&mut start)?;
         // Even without checks, the model may have to repair what keeps its work from being delivered.
         let delivers = start.mode == Mode::Task && start.kind != Kind::Command && self.has_guards();
         if self.work.follows(self.start) || delivers {
@@ -299,6 +320,7 @@ impl<'a> Steward<'a> {
         }
         // The task has no checks, or a person has gone on with it in a chat and has ended that.
         self.take_statement();
+        self.record_rules();
         let (findings, _) = self.examine(0)?;
         Ok(self.end(verdict::judge(&findings, 0, 0).0, &findings))
     }
@@ -358,7 +380,7 @@ impl<'a> Steward<'a> {
         self.unchecked.clear();
         self.gaps = Gaps::default();
         if self.is_updating() {
-            self.merge_problem = self.advance_update().err();
+            self.merge_problem = self.advance_update().and_then(|_| self.merge_pushes(&mut Vec::new())).err();
         }
         let conflicts = self.conflicts();
         if !conflicts.is_empty() {
@@ -415,7 +437,7 @@ impl<'a> Steward<'a> {
         if let Some(problem) = uncommitted.or(unmerged) {
             (code, verdict.problem) = (NOT_COMMITTED, redact(&self.secrets, problem));
         }
-        if let Some(why) = self.work.model_refusal.as_ref().filter(|_| code != 0 && self.work.is_update()) {
+        if let Some(why) = self.work.model_refusal.as_ref().filter(|_| code != 0 && self.work.only_merges()) {
             verdict.problem += &format!("; the agent was not asked to fix that, because {why}");
         }
         if code != 0 {

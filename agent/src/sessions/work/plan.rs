@@ -15,8 +15,10 @@ use stratavore_proto::v1::{self, change_action};
 use stratavore_settings::project::{Check, NAME, checks_to_run};
 use stratavore_test_report::{Policy, TestHistory};
 
+use super::SetupPlan;
 use crate::sessions::core::check_runs::{Origin, RunOrder, Scope};
 use crate::sessions::core::own_edit::FirstWorkspace;
+use crate::sessions::core::project_setup::proof::Extent;
 use crate::sessions::core::verdict::DEFAULT_ROUNDS;
 
 /// The part of a run's plan that concerns checks and publishing.
@@ -33,6 +35,8 @@ pub struct Work {
     pub task_if_checked: bool,
     /// The tree is not the project's own directory.
     pub owns_tree: bool,
+    /// It has started from the files of other tasks.
+    pub has_predecessors: bool,
     /// Those of the launch, like `rounds`.
     pub checks: Vec<String>,
     pub rounds: Option<u32>,
@@ -47,6 +51,8 @@ pub struct Work {
     /// The title that the model has stated for work that has never been published.
     pub title: Option<String>,
     pub action: Option<Action>,
+    /// The upload with the commits that the launch pushes. With a message, the run has no `action`.
+    pub pushed_pack: Option<String>,
     pub check_run: Option<CheckRun>,
     /// See [`v1::RunnerStart::model_refusal`].
     pub model_refusal: Option<String>,
@@ -69,6 +75,12 @@ pub struct Work {
     pub order: RunOrder,
     /// For [`Purpose::Checks`], after the checks.
     pub tried_preview: Option<PreviewSettings>,
+    /// For [`Purpose::Checks`], if the trial is the proof of a setup task.
+    pub proof: Option<Extent>,
+    /// Set if the run sets the project up.
+    pub setup: Option<Box<SetupPlan>>,
+    /// The project's stored setup as it is now. [`Terms::source`] has the one that the session uses.
+    pub stored_setup: stratavore_journal::setup::Files,
     /// Set if an edit of the project's file counts for the checks, and is proved.
     pub first_workspace: Option<Box<FirstWorkspace>>,
 }
@@ -107,12 +119,14 @@ pub enum Action {
     Check,
     Fetch { url: String, branch: Option<String> },
     Upload { branch: String, commit: String, pack: String },
+    Push,
 }
 
 impl From<change_action::Action> for Action {
     fn from(message: change_action::Action) -> Self {
         match message {
             change_action::Action::Check(_) => Self::Check,
+            change_action::Action::Push(_) => Self::Push,
             change_action::Action::Fetch(v1::FetchedBranch { url, branch }) => Self::Fetch { url, branch },
             change_action::Action::Upload(v1::UploadedBranch { branch, commit, pack }) => {
                 Self::Upload { branch, commit, pack }
@@ -142,6 +156,25 @@ pub struct Publishing {
     pub rules: CommitRules,
     /// What the session has not been given of its forge, and why.
     pub omissions: Vec<String>,
+}
+
+impl Publishing {
+    /// In a stack, the base may have changed since the launch, and each run moves the change onto it.
+    pub(in crate::sessions) fn take_rules(&mut self, mut rules: CommitRules, is_guarded: bool) {
+        if let Some(stack) = &mut rules.stack {
+            stack.onto.take_if(|_| stack.needs_guard && !is_guarded);
+            self.merges_base = stack.onto.is_some();
+            if let Some(onto) = &stack.onto {
+                self.base.clone_from(onto);
+            }
+        }
+        self.rules = rules;
+    }
+
+    /// Whether its base is the branch of a pull request below it.
+    pub(in crate::sessions) fn has_unmerged_base(&self) -> bool {
+        self.rules.stack.as_ref().is_some_and(|stack| stack.is_unmerged)
+    }
 }
 
 impl From<v1::Publishing> for Publishing {
@@ -174,8 +207,17 @@ impl Work {
             }),
         });
         let asked = spec.action.as_ref().and_then(|asked| asked.action.clone());
+        let pushed_pack = match &asked {
+            Some(change_action::Action::Push(push)) => Some(push.pack.clone()),
+            _ => None,
+        };
+        let asked = asked.filter(|_| spec.message.is_empty());
         let v1::Checks { commands, rounds } = spec.checks.clone().unwrap_or_default();
+        let is_plain = asked.is_none() && check_run.is_none() && spec.publishing.is_none() && !spec.plan;
+        let order = spec.setup.clone().filter(|_| is_plain);
         Self {
+            setup: order.map(|order| Box::new(SetupPlan { order: (*order).into(), ..SetupPlan::default() })),
+            stored_setup: crate::sessions::stored_setup::files_of(request.stored_setup.as_ref()),
             is_planning: spec.plan,
             is_task: start.mode == Mode::Task
                 || spec.plan
@@ -194,6 +236,7 @@ impl Work {
             publishing: spec.publishing.clone().map(Into::into),
             is_fresh: spec.is_fresh,
             action: if check_run.is_some() { Some(Action::Check) } else { asked.map(Into::into) },
+            pushed_pack,
             check_run,
             model_refusal: request.model_refusal.clone(),
             ..Self::default()
@@ -201,7 +244,12 @@ impl Work {
     }
 
     pub(in crate::sessions) fn is_update(&self) -> bool {
-        self.action.as_ref().is_some_and(|action| *action != Action::Check)
+        matches!(self.action, Some(Action::Fetch { .. } | Action::Upload { .. }))
+    }
+
+    /// Whether the run is there to merge an update or a push, and has no request for the model.
+    pub(in crate::sessions) fn only_merges(&self) -> bool {
+        self.is_update() || self.action == Some(Action::Push)
     }
 
     pub(in crate::sessions) fn merge_order(&self) -> Option<&MergeOrder> {
@@ -249,7 +297,7 @@ impl Work {
         Run {
             checks: self.has_check_commands().then(digest),
             is_task: self.is_task,
-            is_update: self.is_update(),
+            is_update: self.only_merges(),
             runs_command: start.kind == Kind::Command && !start.is_woken,
             foreign_tip: self
                 .publishing
@@ -374,7 +422,7 @@ impl Work {
     pub(in crate::sessions) fn follows(&self, start: &Start) -> bool {
         match start.kind {
             _ if self.is_planning => false,
-            _ if self.action.is_some() => true,
+            _ if self.action.is_some() || self.setup.is_some() => true,
             Kind::Command => self.publishing.is_some() || (self.has_checks() && !start.command.is_empty()),
             // Without a driver the program would replace this process, and nobody would see what it leaves running.
             kind => {

@@ -53,7 +53,7 @@ impl Branch<'_> {
         git.run("update-ref", &[COMMITTED, &tip]).map(|_| true)
     }
 
-    fn read_commit(&self, id: &str) -> io::Result<Commit> {
+    pub(super) fn read_commit(&self, id: &str) -> io::Result<Commit> {
         Ok(Commit::parse(&output_of(self.git.command("cat-file commit").arg(id), b"")?))
     }
 
@@ -74,7 +74,7 @@ impl Branch<'_> {
     }
 
     /// The new tip after the commit `id` is put on `tip`. `None` if it is somebody else's, and conflicts.
-    fn apply(&self, id: &str, tip: &str) -> io::Result<Option<String>> {
+    pub(super) fn apply(&self, id: &str, tip: &str) -> io::Result<Option<String>> {
         let git = self.git;
         let mut commit = self.read_commit(id)?;
         let Some(parent) = commit.parents().pop() else { return Ok(None) };
@@ -98,7 +98,7 @@ impl Branch<'_> {
             if !commit.is_of_session() {
                 return Ok(None);
             }
-            tree = self.with_resolved(&tree, conflicts)?;
+            tree = self.with_files_of("HEAD", &tree, conflicts)?;
         }
         if tree == files && commit.is_of_session() {
             return Ok(Some(tip.into()));
@@ -107,8 +107,13 @@ impl Branch<'_> {
         text_of(&mut git.command("hash-object -w -t commit --stdin"), &commit.to_bytes()).map(Some)
     }
 
-    /// `tree` with the files of HEAD at the paths that conflict.
-    fn with_resolved(&self, tree: &str, conflicts: &[PathBuf]) -> io::Result<String> {
+    /// `tree` with the files of `commit` at the paths that conflict.
+    pub(super) fn with_files_of(
+        &self,
+        commit: &str,
+        tree: &str,
+        conflicts: &[PathBuf],
+    ) -> io::Result<String> {
         let index = self.git.0.join(SPARE_INDEX);
         let in_index = |words: &str| {
             let mut command = self.git.command(words);
@@ -120,8 +125,8 @@ impl Branch<'_> {
         output_of(in_index("read-tree").arg(tree), b"")?;
         // Without paths, this would be another kind of reset.
         if !conflicts.is_empty() {
-            let mut reset = in_index("reset -q --no-refresh --pathspec-from-file=- --pathspec-file-nul HEAD");
-            output_of(&mut reset, &join(conflicts))?;
+            let mut reset = in_index("reset -q --no-refresh --pathspec-from-file=- --pathspec-file-nul");
+            output_of(reset.arg(commit), &join(conflicts))?;
         }
         let resolved = text_of(&mut in_index("write-tree"), b"");
         std::fs::remove_file(&index).ok();
@@ -129,7 +134,7 @@ impl Branch<'_> {
     }
 
     /// Adds a commit with what only the merges had, such as a call that was adapted to the new base.
-    fn add_rest(&self, tip: String, merge: &str) -> io::Result<String> {
+    pub(super) fn add_rest(&self, tip: String, merge: &str) -> io::Result<String> {
         let git = self.git;
         if git.run("rev-parse", &[&format!("{tip}^{{tree}}")])? == git.run("rev-parse HEAD^{tree}", &[])? {
             return Ok(tip);

@@ -170,11 +170,29 @@ impl Repository {
                     pull.reviewers.retain(|other| *other != user(login));
                     pull.reviewers.push(user(login));
                 }
+                for login in items(&call.body["reviewers"]).iter().map(text) {
+                    let event = json!({"event": "review_requested", "requested_reviewer": user(login), "review_requester": call.user()});
+                    issue.record(call, event);
+                }
                 return Ok((201, json!(self.pull_in_list(&self.issues[&number]))));
             }
             "pulls/update" => {
                 if !is_author {
                     as_writer?;
+                }
+                if let Some(base) = call.body["base"].as_str() {
+                    require(
+                        issue.fields["state"] == "open",
+                        422,
+                        "Cannot change the base branch of a closed pull request.",
+                    )?;
+                    require(
+                        self.heads.contains_key(base),
+                        422,
+                        &format!("Proposed base branch '{base}' was not found"),
+                    )?;
+                    pull.base = base.into();
+                    issue.touch();
                 }
                 issue.edit(call);
                 return self.whole_pull(200, number);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use stratavore_checkpoint::{Examination, Merge, Push, Target, TargetSurvey};
 use stratavore_contributions::loops::{
-    Cluster, Failure, GitLoop, MergeLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
+    ArrivalLoop, Cluster, Failure, GitLoop, MergeLoop, PollLoop, Project, Result, SessionLoop, WriteLoop,
 };
 use stratavore_contributions::merge_checks::{Order, Outcome, Progress};
 use stratavore_contributions::{
@@ -13,10 +13,12 @@ use stratavore_contributions::{
 };
 use stratavore_journal::publishing::{Image, Statement, ThreadReply, TurnReport};
 use stratavore_model::command::RecordPoll;
+use stratavore_model::forge::ContributionState;
 use stratavore_model::session::checks::CheckStatus;
 use stratavore_model::{Millis, RunnerId};
 use uuid::Uuid;
 
+use super::stacks::Mutant;
 use super::workflows::Habit;
 use super::world::{Conversation, State, World};
 use crate::executor::OUTSIDE;
@@ -85,6 +87,7 @@ impl World {
             activity: Activity::Working,
             is_live: true,
             is_woken: true,
+            is_last_run_woken: true,
             is_guarded: true,
             ..facts.clone()
         };
@@ -163,8 +166,19 @@ impl Leader {
                 if self.has_merge_checks() {
                     spawn!(MergeLoop);
                 }
+                if self.world.has_stacks() {
+                    self.world.executor.spawn(self.term, self.clone().follow_arrivals());
+                }
             }
             self.world.wait(project.setting.forge.rules.poll_ms / 1000).await;
+        }
+    }
+
+    async fn follow_arrivals(self) {
+        let mut worker = ArrivalLoop::default();
+        loop {
+            self.world.wait_up_to(PAUSE_MS).await;
+            Box::pin(worker.round(&self.project(), |_| None)).await;
         }
     }
 
@@ -212,16 +226,22 @@ impl Cluster for Leader {
     }
 
     fn contribution(&self, id: &str) -> Option<Arc<Contribution>> {
-        self.world.state().cluster.contributions.get(id).cloned()
+        let mut row = self.world.state().cluster.contributions.get(id).cloned()?;
+        if row.status.state == ContributionState::Stuck && self.world.has_mutant(Mutant::NoReadiness) {
+            Arc::make_mut(&mut row).status.state = ContributionState::Ready;
+        }
+        Some(row)
     }
 
     fn facts(&self, contribution: &Contribution) -> Facts {
+        let lineage = self.world.lineage(contribution);
         let state = self.world.state();
         let answer = state.cluster.inbox.get(&contribution.id).and_then(|(_, answer)| answer.clone());
         Facts {
             session: index_of(contribution).map(|at| state.conversations[at].facts.clone()),
             answer,
-            is_at_cap: false,
+            lineage,
+            ..Facts::default()
         }
     }
 
@@ -235,8 +255,12 @@ impl Cluster for Leader {
             .expect("notes that can be read");
         let mut contribution =
             Contribution { revision: contribution.revision + 1, notes, ..contribution.clone() };
-        if let Some(run) = orders.run.take() {
-            self.world.start(&mut contribution, run, &orders);
+        match orders.run.take() {
+            Some(run) if self.world.has_stacks() => {
+                self.world.start_in_stack(&contribution, &run, &orders, &self.project().setting)
+            }
+            Some(run) => self.world.start(&mut contribution, run, &orders),
+            None => {}
         }
         if let Some(order) = orders.merge_check.take() {
             self.world.start_merge_check(order);
@@ -255,6 +279,9 @@ impl Cluster for Leader {
 
     async fn record(&self, poll: RecordPoll) -> Result<()> {
         self.replicate().await?;
+        if poll.carried_pull.is_some() {
+            return Ok(());
+        }
         let forge = &mut self.world.state().cluster.forge;
         if forge.problem.is_empty() {
             forge.failing_since = Millis(self.now_ms());
@@ -270,6 +297,10 @@ impl Cluster for Leader {
 
     async fn commit_tree(&self, contribution: &Contribution, _: bool) -> Result<Option<String>> {
         self.git().await?;
+        if self.world.has_stacks() {
+            let newest = self.contribution(&contribution.id).ok_or(Failure::Outdated)?;
+            return Ok(self.world.commit_in_stack(&newest, &self.project().setting));
+        }
         let merge = format!("c{}", self.world.next_id());
         let [own, mut theirs] = self.commits(contribution);
         theirs.retain(|commit| !own.contains(commit));
@@ -285,8 +316,11 @@ impl Cluster for Leader {
         self.git().await.map(|()| None)
     }
 
-    async fn examine(&self, contribution: &Contribution, _: Target) -> Result<Examination> {
+    async fn examine(&self, contribution: &Contribution, target: Target) -> Result<Examination> {
         self.git().await?;
+        if self.world.has_stacks() {
+            return Ok(self.world.examine_in_stack(contribution, &target));
+        }
         let [own, remote] = self.commits(contribution);
         Ok(match own.last().cloned() {
             None => Examination::Empty,
@@ -302,13 +336,13 @@ impl Cluster for Leader {
         })
     }
 
-    async fn push(
-        &self,
-        contribution: &Contribution,
-        _: Target,
-        Push { commit, over, .. }: Push,
-    ) -> Result<()> {
+    async fn push(&self, contribution: &Contribution, _: Target, push: Push) -> Result<()> {
         self.git().await?;
+        if self.world.has_stacks() {
+            self.world.push_in_stack(contribution, push)?;
+            return self.git().await;
+        }
+        let Push { commit, over, .. } = push;
         let [own, remote] = self.commits(contribution);
         if remote.last() != over.as_ref() || own.last() != Some(&commit) {
             return Err(Failure::Transient("the branch has moved".into()));

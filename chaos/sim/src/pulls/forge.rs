@@ -109,7 +109,12 @@ impl Forge for World {
         self.call(|world| world.state().branches.keys().cloned().collect())
     }
 
-    fn branch_head<'a>(&'a self, _: &'a str) -> Call<'a, String> {
+    fn branch_head<'a>(&'a self, branch: &'a str) -> Call<'a, String> {
+        if self.has_stacks() {
+            let name = branch.to_owned();
+            let head = self.call(move |world| world.state().branches.get(&name)?.last().cloned());
+            return Box::pin(async { head.await?.ok_or_else(|| Error::Gone("no such branch".into())) });
+        }
         self.call(|world| {
             world.state().branches.get("main").map_or_else(|| "base".into(), |commits| commits.concat())
         })
@@ -235,6 +240,16 @@ impl Forge for World {
             _ => Trigger::Other,
         };
         self.write(trigger, move |world| {
+            if let Update::Retarget { number, base } = &update
+                && !world.has_mutant(super::stacks::Mutant::NoRetarget)
+            {
+                world.change(*number, |thread| {
+                    let is_open = thread.is_open();
+                    if let Some(pull) = thread.pull_request.as_mut().filter(|_| is_open) {
+                        pull.base.clone_from(base);
+                    }
+                });
+            }
             let mut state = world.state();
             if let (Update::Rerun { run }, Some(actions)) = (&update, &mut state.actions) {
                 actions.rerun(*run, world.now_ms());

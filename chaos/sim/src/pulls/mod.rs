@@ -1,4 +1,4 @@
-//! `stratavore-sim pulls`: issues become merged pull requests, in virtual time (rules G1 to G7, G10 and G11).
+//! `stratavore-sim pulls`: issues become merged pull requests, in virtual time (rules G1 to G7, and G10 to G12).
 //!
 //! The decisions and the lanes are the product's. Simulated are the forge, git, the sessions, apply and the people. The tests in
 //! `chaos/tests/programs/forge` ask the same of the real ones.
@@ -8,6 +8,7 @@ mod code;
 mod forge;
 mod people;
 pub mod reactions;
+pub mod stacks;
 pub mod together;
 mod workflows;
 mod world;
@@ -40,7 +41,7 @@ pub fn play(seed: u64) -> Result<BTreeMap<&'static str, u64>, String> {
 pub fn run(&Arguments { seeds: (from, to) }: &Arguments) -> bool {
     let mut total = BTreeMap::<_, u64>::new();
     for seed in from..to {
-        for scenario in [play, together::play, reactions::play] {
+        for scenario in [play, together::play, reactions::play, stacks::play] {
             let Ok(tally) = scenario(seed).inspect_err(|complaint| println!("seed {seed}: {complaint}"))
             else {
                 return false;
@@ -58,6 +59,7 @@ pub fn run(&Arguments { seeds: (from, to) }: &Arguments) -> bool {
     println!(
         "held        bot and CI come to rest, and nothing is ready before its blocking jobs have passed"
     );
+    println!("held        each pull request of a stack shows its own edits, and main gets each once");
     total.iter().for_each(|(kind, count)| println!("  {kind:<24}{count:>9}"));
     true
 }

@@ -64,6 +64,8 @@ pub struct State {
     pub(super) code: Option<Code>,
     /// Set in the scenarios whose CI reacts to events. It takes the place of `ci`.
     pub(super) actions: Option<Actions>,
+    /// Set in the scenario of stacks.
+    pub(super) stacks: Option<super::stacks::Repository>,
 
     pub(super) tally: BTreeMap<&'static str, u64>,
     pub(super) complaints: Vec<String>,
@@ -133,6 +135,7 @@ impl World {
             last_id: 0,
             code: None,
             actions: None,
+            stacks: None,
             conversations,
             threads,
             branches,

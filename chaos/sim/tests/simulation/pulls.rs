@@ -3,6 +3,7 @@
 use stratavore_contributions::Answer;
 use stratavore_forge::{CiState, EventKind};
 use stratavore_model::forge::ContributionState;
+use stratavore_sim::pulls::stacks::{self, Mutant};
 use stratavore_sim::pulls::together::{self, Backlog, Runs, count_runs};
 use stratavore_sim::pulls::{World, play, reactions};
 
@@ -261,4 +262,25 @@ fn g11_many_combinations_of_workflows_come_to_rest() {
         "rounds used up",
     ];
     assert_rest(21..301, &kinds);
+}
+
+#[test]
+fn g12_each_pull_request_of_a_stack_shows_its_own_edits_and_main_gets_each_once() {
+    let play = |seed| stacks::play(seed).unwrap_or_else(|complaint| panic!("seed {seed}: {complaint}"));
+    let all = Vec::from_iter((1..9).map(play));
+    for kind in ["failing parent", "deleted branch", "closed parent", "conflict in a stack", "signed stack"] {
+        assert!(all.iter().any(|tally| tally.get(kind) > Some(&0)), "no {kind}");
+    }
+}
+
+#[test]
+fn g12_the_simulation_fails_without_the_replay_the_retargeting_or_the_rule_for_readiness() {
+    for (mutant, words) in [
+        (Mutant::NoReplay, &["only its own edits false", "false conflict", "was held back"][..]),
+        (Mutant::NoRetarget, &["only its own edits false", "a branch that has ended", "not every task"]),
+        (Mutant::NoReadiness, &["is ready above"]),
+    ] {
+        let mut complaints = (1..9).filter_map(|seed| stacks::play_with(seed, Some(mutant)).err());
+        assert!(complaints.any(|found| words.iter().any(|words| found.contains(words))), "{mutant:?}");
+    }
 }

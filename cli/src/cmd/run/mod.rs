@@ -18,6 +18,7 @@ use stratavore_proto::CheckStatus;
 use stratavore_proto::v1::{Checks, CostLimit, ListAttemptsRequest, Session, StartTaskRequest};
 
 use self::changes::Changes;
+pub(super) use self::continuation::ends_by_itself;
 use self::prompt::Prompt;
 use super::launch::uncommitted::OnUncommitted;
 use super::launch::workflow::{Attempts, parse_attempts};
@@ -60,6 +61,9 @@ pub(crate) struct RunArgs {
     /// Publish the work as a pull request.
     #[arg(long)]
     pr: bool,
+    /// Start from this task's work; with --pr, stack on its pull request.
+    #[arg(long, value_name = "TASK", value_delimiter = ',', conflicts_with_all = ["session", "branch"], add = complete::sessions())]
+    after: Vec<String>,
     /// The branch that the work is for; by default the one that you are on.
     #[arg(long, value_name = "BRANCH", conflicts_with = "session", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     branch: Option<String>,
@@ -75,6 +79,10 @@ pub(crate) struct RunArgs {
     /// With --continue: begin a fresh conversation on the same files.
     #[arg(long, requires = "session", conflicts_with = "approve")]
     fresh: bool,
+    /// With --continue: end the running tool call instead of waiting for it.
+    #[arg(long, requires = "session")]
+    #[arg(conflicts_with_all = ["approve", "fresh", "plan", "model", "max_cost", "max_runtime"])]
+    interrupt: bool,
     /// With --continue: approve the plan with this id and start the work.
     #[arg(long, value_name = "PLAN", requires = "session", conflicts_with_all = ["task", "images", "max_runtime"])]
     approve: Option<String>,
@@ -217,7 +225,7 @@ fn setting_of(session: &Session, attempts: usize) -> String {
         }
         Some(limit) => format!("a cost limit of {}", view::report::format_cost(limit)),
         // Its host may not have read the file yet.
-        None if spec.session.as_ref().is_some_and(|own| own.origin.is_none()) => {
+        None if spec.session.as_ref().is_some_and(|own| own.origin.is_none() || own.uses_setup) => {
             "no cost limit unless its .stratavore.yaml has one".into()
         }
         None => "no cost limit".into(),
@@ -243,6 +251,8 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         (None, Some(repository)) => repository.project(app).await?,
         (named, _) => named.clone().unwrap_or_default(),
     };
+    // It starts from the files of those tasks, and the repository only names the project.
+    let repository = repository.filter(|_| args.after.is_empty());
     let on_uncommitted = OnUncommitted::from_option(args.include_uncommitted);
     let files =
         if repository.is_some() { Files::CurrentRepository(on_uncommitted) } else { Files::NotFromHere };
@@ -267,7 +277,12 @@ async fn start(app: &App, args: &RunArgs, prompt: Prompt) -> Result<Vec<Followed
         }
     }
     let all = Vec::from_iter(tasks.into_iter().map(Followed::new));
-    if lacks_checks && all.iter().all(|one| session::session_launch_settings(&one.session).checks.is_none()) {
+    // The node says what becomes of a task that relies on its project's setup.
+    let is_untested = |one: &Followed| {
+        let settings = session::session_launch_settings(&one.session);
+        settings.checks.is_none() && !settings.uses_setup
+    };
+    if lacks_checks && all.iter().all(is_untested) {
         view::print_message(
             "warning: this repository has no checks, so the work will not be tested; run `stratavore init` to detect the setup and checks",
         );
@@ -284,6 +299,7 @@ fn to_request(args: &RunArgs, project: String) -> StartTaskRequest {
         profile: args.profile.clone().unwrap_or_default(),
         checks: (!args.checks.is_empty()).then(|| Checks { commands: args.checks.clone(), rounds: None }),
         pull_request: args.pr,
+        after: args.after.clone(),
         include_uncommitted: args.include_uncommitted,
         include_commits: args.include_commits,
         branch: args.branch.clone().unwrap_or_default(),

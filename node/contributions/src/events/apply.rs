@@ -6,7 +6,7 @@ use stratavore_forge::{Audience, Event, EventKind, Post, PullRequest, ReviewStat
 use stratavore_model::forge::{ContributionState, ReviewSummary};
 use stratavore_model::spending::Unit;
 
-use super::command::{Command, asks_for_plan};
+use super::command::{self, Command, asks_for_plan};
 use super::{EventReader, id_of, trust};
 use crate::contribution::{Admitted, Cause, Contribution, Message, ObstacleKind, Rest};
 use crate::facts::{Act, Budget};
@@ -130,8 +130,11 @@ impl EventReader<'_> {
         contribution.saw_commit(&request.head);
         contribution.saw_head(&request.head, now_ms);
         if request.is_merged {
-            contribution.status.state = ContributionState::Merged;
-            contribution.status.detail = messages::MERGED.into();
+            // Afterwards the detail says what the merge has left out.
+            if contribution.status.state != ContributionState::Merged {
+                contribution.status.state = ContributionState::Merged;
+                contribution.status.detail = messages::MERGED.into();
+            }
             contribution.saw_merge(&request.head, thread.closed_at.unwrap_or_default(), self.setting);
             contribution.notes.obstacle = None;
         } else if !thread.is_open() {
@@ -287,11 +290,14 @@ impl EventReader<'_> {
         if let Some(command) = self.command(event) {
             return self.obey(contribution, event, command, (id, cause));
         }
-        let said = self.for_model(event);
+        let said = self.request_for_model(event);
         if said.is_none() && assignment.is_none() {
             return Ok(());
         }
         self.check(contribution, event)?;
+        if let Some(theirs) = thread.pull_request.as_ref().filter(|_| self.wants_review(event)) {
+            contribution.notes.review_of = Some(theirs.head.clone());
+        }
         if self.wants_plan(event) {
             contribution.notes.plan_step = Some(PlanStep::Propose);
         }
@@ -351,6 +357,25 @@ impl EventReader<'_> {
         } else {
             Ok(())
         }
+    }
+
+    /// What a request says, with the rules that it asks to be remembered.
+    fn request_for_model(&self, event: &Event) -> Option<String> {
+        if matches!(event.kind, EventKind::ReviewRequested(_)) {
+            return Some(for_model::review_request(&event.by.login));
+        }
+        let posts = event.posts().filter(|_| !event.by.is_bot);
+        let rules = posts.flat_map(|(_, text)| command::rules(text, &self.setting.forge.login.name));
+        let parts = self.for_model(event).into_iter().chain(rules.map(|rule| for_model::rule(&rule)));
+        Some(paragraphs(parts)).filter(|text| !text.is_empty())
+    }
+
+    fn wants_review(&self, event: &Event) -> bool {
+        let login = &self.setting.forge.login.name;
+        !self.is_own
+            && self.thread.is_open()
+            && (matches!(event.kind, EventKind::ReviewRequested(_))
+                || event.posts().any(|(_, text)| command::asks_for_review(text, login)))
     }
 
     fn wants_plan(&self, event: &Event) -> bool {
@@ -458,6 +483,7 @@ impl Contribution {
         if !memo.pushed.is_empty() {
             notes.sources.extend(memo.pushed_from.clone().map(|source| (memo.pushed.clone(), source)));
             if status.pushed.is_empty() {
+                notes.stack.clone_from(&memo.stack);
                 status.branch.clone_from(&memo.branch);
                 status.pushed.clone_from(&memo.pushed);
             }

@@ -6,6 +6,7 @@ use stratavore_model::command::RecordPoll;
 use super::{Cluster, Project, Result, Retries};
 use crate::arrival::{Arrival, TargetBranch};
 use crate::contribution::Contribution;
+use crate::stack::Closure;
 
 /// How long before a task the merges of its target are looked for.
 const LOOKBACK_SECONDS: Time = 30 * 24 * 3600;
@@ -24,6 +25,12 @@ impl ArrivalLoop {
     ) {
         let cluster = project.cluster;
         for contribution in cluster.contributions() {
+            if contribution.has_unexplained_closure()
+                && self.retries.is_due(&contribution.id, cluster.now_ms())
+            {
+                let result = Box::pin(explain_closure(project, &contribution)).await;
+                self.retries.note(&contribution.id, result.is_ok(), cluster.now_ms());
+            }
             if let Arrival::Unknown(merged_at) = *contribution.arrival()
                 && self.retries.is_due(&contribution.id, cluster.now_ms())
             {
@@ -32,6 +39,27 @@ impl ArrivalLoop {
             }
         }
     }
+}
+
+/// A forge may close a stacked pull request when the branch of its merged parent is deleted.
+async fn explain_closure(project: &Project<'_, impl Cluster>, contribution: &Contribution) -> Result<()> {
+    let forge = project.forge;
+    let parent = contribution.notes.stack.as_ref().and_then(|stack| stack.last_parent);
+    let closure = match (forge.branch_head(&contribution.status.base).await, parent) {
+        (Err(Error::Gone(_)), Some(number)) => {
+            let own = forge.thread(ThreadId::pull_request(contribution.status.number)).await?;
+            let parent = forge.thread(ThreadId::pull_request(number)).await?;
+            match parent.pull_request {
+                Some(merged) if merged.is_merged && parent.closed_at <= own.closed_at => {
+                    Closure::WithBase(merged.base)
+                }
+                _ => Closure::ByPerson,
+            }
+        }
+        (Ok(_) | Err(Error::Gone(_)), _) => Closure::ByPerson,
+        (Err(error), _) => return Err(error.into()),
+    };
+    project.update(&contribution.id, |row| row.explain_closure(closure.clone())).await
 }
 
 async fn settle(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use stratavore_checkpoint::{Examination, Push, Target, WorkflowRefusal};
+use stratavore_forge::Error;
 
 use super::{Cluster, Failure, Project, Result, Retries};
 use crate::contribution::Contribution;
@@ -50,7 +51,7 @@ impl GitLoop {
             (self.compared_at_ms, self.pokes) = (cluster.now_ms(), forge.pokes);
             let mut by_base = BTreeMap::<String, Vec<Arc<Contribution>>>::new();
             for contribution in cluster.contributions() {
-                match contribution.is_open() && contribution.status.number > 0 {
+                match contribution.is_open() && contribution.status.number > 0 && !contribution.is_stacked() {
                     true => by_base.entry(contribution.status.base.clone()).or_default().push(contribution),
                     false => _ = self.compared.remove(&contribution.id),
                 }
@@ -111,6 +112,12 @@ async fn publish(
     if contribution.status.number == 0 && project.follow_default_branch().await? {
         return Ok(());
     }
+    // The poll is about to find the parent merged or closed.
+    if contribution.notes.stack.as_ref().is_some_and(crate::Stack::has_parent)
+        && let Err(Error::Gone(_)) = project.forge.branch_head(&contribution.status.base).await
+    {
+        return Err(Failure::Transient(crate::messages::stack::BASE_IS_GONE.into()));
+    }
     let mut turn = Turn::default();
     let outcome = match Box::pin(attempt(project, contribution, &mut session, &mut turn)).await {
         Err(Failure::Refused(reason)) => Outcome::Refused(reason),
@@ -118,7 +125,10 @@ async fn publish(
     };
     project
         .update(&contribution.id, |row| {
-            row.examined((&session, contribution.requests), outcome.clone(), &turn, project.cluster.now_ms())
+            row.examined((&session, contribution.requests), outcome.clone(), &turn, project.cluster.now_ms());
+            if let Outcome::Published(commit) = &outcome {
+                row.follow_push(contribution, &session, commit);
+            }
         })
         .await
 }
@@ -229,7 +239,9 @@ async fn learn_update_method(
     contribution: &Contribution,
     target: &Target,
 ) -> Result<UpdateMethod> {
-    let method = UpdateMethod::read(project.forge, &target.base, &target.branch).await?;
+    // The rules of the branch below do not decide how a stack is merged in the end.
+    let base = contribution.notes.stack.as_ref().map_or(target.base.as_str(), crate::Stack::target);
+    let method = UpdateMethod::read(project.forge, base, &target.branch).await?;
     project.update(&contribution.id, |row| row.notes.upkeep.method = Some(method)).await?;
     Ok(method)
 }

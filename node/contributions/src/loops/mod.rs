@@ -142,10 +142,10 @@ impl<C: Cluster> Project<'_, C> {
     }
 
     fn facts(&self, contribution: &Contribution) -> Facts {
-        Facts {
-            is_at_cap: contribution.is_at_cap(&self.setting, || self.cluster.contributions()),
-            ..self.cluster.facts(contribution)
-        }
+        let mut facts = self.cluster.facts(contribution);
+        facts.is_at_cap = contribution.is_at_cap(&self.setting, || self.cluster.contributions());
+        facts.stack = crate::stack::survey(contribution, &facts, self.cluster, &self.setting);
+        facts
     }
 
     /// Changes the newest row, and commits that together with what follows from it (rule G1).

@@ -248,7 +248,7 @@ impl Plan {
 impl Contribution {
     #[must_use]
     pub fn standing(&self) -> Option<&Standing> {
-        self.notes.head.standing.as_deref().filter(|_| self.is_open())
+        self.notes.head.standing.as_deref().filter(|_| self.is_open() && !self.is_stacked())
     }
 
     /// Whether it is compared with its target. Somebody's own branch is theirs to keep green.
@@ -257,11 +257,12 @@ impl Contribution {
             && self.status.number > 0
             && !self.notes.head.commit.is_empty()
             && !self.notes.is_about_pull_request
+            && !self.is_stacked()
     }
 
     /// Wakes the session if the pull request fails by itself. A clash wakes nobody, since the partner may never be merged.
     pub(crate) fn take_standing(&mut self, commit: &str, standing: &Standing) {
-        if commit != self.notes.head.commit || !self.is_open() {
+        if commit != self.notes.head.commit || !self.is_open() || self.is_stacked() {
             return;
         }
         let head = &mut self.notes.head;

@@ -195,8 +195,13 @@ pub(crate) fn description(contribution: &Contribution, setting: &Setting) -> Opt
         origin if notes.report.is_partial => format!("Part of {origin}."),
         origin => format!("Closes {origin}."),
     });
-    (!notes.report.story.is_empty())
-        .then(|| paragraphs([notes.report.story.clone(), issue.unwrap_or_default()]))
+    (!notes.report.story.is_empty()).then(|| {
+        paragraphs([
+            notes.report.story.clone(),
+            issue.unwrap_or_default(),
+            contribution.referring_lines(setting.dialect()),
+        ])
+    })
 }
 
 /// What the cluster adds to the description. An edit can start CI, so nothing here follows the clock or a running job (rule G11).
@@ -233,6 +238,7 @@ pub(crate) fn footer(contribution: &Contribution, setting: &Setting) -> String {
     );
     paragraphs(notes.report.images.iter().cloned().chain([
         "---".into(),
+        super::stack::section(contribution),
         super::preview::line(contribution, setting).unwrap_or_default(),
         super::assessment::warnings(&contribution.open_warnings()),
         super::assessment::advice(contribution),
@@ -297,7 +303,13 @@ pub(crate) fn checks(session: &Session) -> String {
             .chain(unchecked)
             .chain(waived),
     );
-    let checks = if lines.is_empty() {
+    let checks = if let Some(why) = session.lacks_setup.as_ref().filter(|_| lines.is_empty()) {
+        format!(
+            "**This change is untested**, because the project has no working setup: {}. \
+             To try again, run `stratavore init`, or use the project's page in the web UI.",
+            code(why)
+        )
+    } else if lines.is_empty() {
         "No checks were run.".into()
     } else {
         format!("**Checks**\n\n{}", lines.join("\n"))
@@ -442,6 +454,7 @@ pub(crate) fn stuck(contribution: &Contribution, obstacle: &Obstacle, setting: &
                 mention(setting, " approve")
             )
         }
+        ObstacleKind::ClosedParent => super::stack::HOW_TO_GO_ON.into(),
         ObstacleKind::PassOn => {
             quote.clear();
             "The question is in `stratavore inbox`.".into()

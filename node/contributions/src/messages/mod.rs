@@ -5,6 +5,8 @@ pub(crate) mod ci;
 pub(crate) mod for_forge;
 pub(crate) mod for_model;
 mod preview;
+pub(crate) mod review;
+pub(crate) mod stack;
 pub(crate) mod standing;
 pub(crate) mod upkeep;
 
@@ -192,6 +194,7 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
             &format!("no review could be requested from {reviewer}")
         }
         Write::Update(Update::Resolve { .. }) => "a review thread could not be resolved",
+        Write::Update(Update::Retarget { base, .. }) => &format!("its base could not be changed to {base}"),
         Write::Update(Update::Rerun { .. }) => "the jobs could not be run again",
         Write::Update(Update::Status { name, .. }) => &format!("the status {name} could not be set"),
         Write::EditDescription { .. } => "the description could not be updated",
@@ -201,11 +204,12 @@ pub(crate) fn write_refused(write: &Write, reason: &str) -> String {
 }
 
 pub(crate) fn question(contribution: &Contribution, obstacle: &Obstacle) -> Question {
-    let choice = match obstacle.kind {
-        ObstacleKind::Approval(_) => Some(PUBLISH),
-        ObstacleKind::PassOn => Some("pass it on"),
-        ObstacleKind::Silence => None,
-        _ => Some("try again"),
+    let choices: &[&str] = match obstacle.kind {
+        ObstacleKind::Approval(_) => &[PUBLISH],
+        ObstacleKind::PassOn => &["pass it on"],
+        ObstacleKind::ClosedParent => &[stack::INCLUDE, stack::DROP],
+        ObstacleKind::Silence => &[],
+        _ => &["try again"],
     };
     let url = if contribution.status.url.is_empty() {
         &contribution.status.issue_url
@@ -220,7 +224,7 @@ pub(crate) fn question(contribution: &Contribution, obstacle: &Obstacle) -> Ques
     ];
     Question {
         text: Vec::from_iter(parts.into_iter().filter(|part: &&str| !part.is_empty())).join("\n"),
-        choices: choice.into_iter().chain([LEAVE]).map(String::from).collect(),
+        choices: choices.iter().copied().chain([LEAVE]).map(String::from).collect(),
     }
 }
 

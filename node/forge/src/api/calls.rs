@@ -4,11 +4,11 @@ use reqwest::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Api, Identity, List};
+use super::{Api, Identity, List, if_allowed};
 use crate::app::Purpose;
 use crate::http::escaped_ref;
-use crate::wire::{Change, Id, Job, Label, PullRequest, Repository, Status, User};
-use crate::{Changes, CiJob, Error, Kind, Result, Time, Update};
+use crate::wire::{Change, Id, Issue, Job, Label, PullRequest, Repository, State, Status, User};
+use crate::{Blocker, Changes, CiJob, Error, Kind, Result, Time, Update};
 
 /// For a query.
 pub(crate) fn since(time: Time) -> String {
@@ -80,6 +80,17 @@ impl Api {
         Ok(self.ensure_label(name, "Starts a coding agent").await?.is_none())
     }
 
+    /// `path` lists the issues that block another.
+    pub(crate) async fn blockers(&self, path: String) -> Result<Vec<Blocker>> {
+        let all = if_allowed(self.list::<Issue>(&path).await)?.unwrap_or_default();
+        let own = format!("/{}", self.repository().to_lowercase());
+        let blocker = |issue: Issue| match issue.html_url.to_lowercase().rsplitn(3, '/').nth(2) {
+            Some(repository) if repository.ends_with(&own) => Blocker::Thread(issue.change.id()),
+            _ => Blocker::InOtherRepository,
+        };
+        Ok(all.into_iter().filter(|issue| matches!(issue.state, State::Open)).map(blocker).collect())
+    }
+
     pub(crate) async fn comment(&self, number: u64, body: &str) -> Result<u64> {
         Ok(self.post(&format!("/issues/{number}/comments"), json!({"body": body})).await?.parse::<Id>()?.id)
     }
@@ -113,6 +124,9 @@ impl Api {
                     |(_, team)| json!({"team_reviewers": [team]}),
                 );
                 (format!("/pulls/{number}/requested_reviewers"), body)
+            }
+            Update::Retarget { number, base } => {
+                return self.edit_pull_request(*number, json!({"base": base})).await;
             }
             Update::Status { commit, name, state, summary } => (
                 format!("/statuses/{}", escaped_ref(commit)?),

@@ -178,6 +178,9 @@ pub(super) async fn update(api: &Api, update: &Update) -> Result<()> {
             let path = discussion_with(api, *number, *comment).await?;
             api.write(Method::PUT, &path, json!({"resolved": true})).await.map(drop)
         }
+        Update::Retarget { number, base } => {
+            edit(api, *number, json!({"target_branch": base})).await.map(drop)
+        }
         Update::Rerun { run } => api.post(&format!("/pipelines/{run}/retry"), json!({})).await.map(drop),
         Update::Status { commit, name, state, summary } => {
             Box::pin(ci::set_status(api, commit, name, *state, summary)).await

@@ -9,6 +9,7 @@ use stratavore_proto::v1::{BudgetKey, OverviewRow};
 use uuid::Uuid;
 
 use super::table::Entry;
+use crate::api::prompts;
 use crate::convert::status::{self, Subject};
 use crate::convert::{forge, id, result};
 
@@ -79,6 +80,7 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         summary.last_sentence.as_str(),
     ];
     let command = command_line(&record.spec);
+    let is_cloned = record.spec.session.as_ref().is_some_and(|spec| spec.repository.is_some());
     let row = OverviewRow {
         id: record.id.to_string(),
         session: true,
@@ -112,7 +114,12 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
         cost_micro_usd: cost(record, state),
         is_cost_estimated: spending::pricing(state, record.id) == Pricing::Extrapolated,
         is_archived: record.task.is_archived,
+        target: record.target(state).map(truncate),
+        base: record.base().filter(|_| is_cloned).map(String::from),
         attempt_group: record.attempt().map(|attempt| attempt.task.to_string()).unwrap_or_default(),
+        stacked_on: pull
+            .and_then(stratavore_contributions::Stack::parent_of)
+            .and_then(|id| Some(state.contribution(&id)?.sessions.last()?.to_string())),
         builds_on: record.handed().map(|handed| handed.session.to_string()).collect(),
         parent: record.spec.ancestors().first().map(Uuid::to_string).unwrap_or_default(),
         reason: truncate(&record.task_result(state).and_then(|result| result.reason).unwrap_or_default()),
@@ -120,7 +127,12 @@ fn session_entry(record: &SessionRecord, state: &State) -> Entry {
     };
     // `summary.title` comes from the conversation, which people with only the viewer role are not allowed to read. Those people
     // see the command as the title instead.
-    Entry { project: record.project.clone(), row, title_for_viewers: Some(command) }
+    let title = if record.spec.has_coding_agent() {
+        prompts::without_prompt(&record.spec.command).join(" ")
+    } else {
+        command
+    };
+    Entry { project: record.project.clone(), row, title_for_viewers: Some(truncate(&title)) }
 }
 
 /// A row that has only the fields of its status.

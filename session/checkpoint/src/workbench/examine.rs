@@ -9,7 +9,7 @@ use super::{ForeignCommits, Workbench, contains, has_commit, lfs, merge_base, re
 use crate::commit::SEEN_REF;
 use crate::delivery::{ABSENT, Work, differences};
 use crate::error::Result;
-use crate::git::lossy_string;
+use crate::git::{is_object_id, lossy_string};
 use crate::state::RepositoryState;
 use crate::store::Store;
 use crate::{Checkpoint, Remote};
@@ -36,6 +36,10 @@ pub struct Target {
     pub follows_base: bool,
     /// The ref that the session has once its work is on top of its merged pull request.
     pub required_ref: Option<String>,
+    /// In a stack, the session's ref for the commit below its own change. Both HEAD and the base must contain that.
+    pub foundation_ref: Option<String>,
+    /// Commits that the base has had, and that the branch was on top of. A push may take them off the branch.
+    pub former_bases: Vec<String>,
     /// The commits that the session was given, if somebody must agree to publish those that the base lacks.
     pub given: Vec<String>,
     pub signer: Option<Arc<dyn Signer>>,
@@ -70,6 +74,10 @@ pub struct Push {
     pub over: Option<String>,
     /// `commit` does not contain `over`.
     pub is_rewrite: bool,
+    /// The newest commit of the base that `commit` contains.
+    pub fork: String,
+    /// In a stack, an id of the lines that `commit` changes. Their positions and surroundings do not count.
+    pub patch_id: Option<String>,
     /// The branch then changes nothing in its base.
     pub is_empty: bool,
     /// The path and blob id of each CI definition that the push changes. The id of a deleted one is empty.
@@ -150,6 +158,14 @@ impl Workbench {
         }
         if is_unfinished(state) || delivery.has_uncommitted() {
             return Ok(Examination::Uncommitted);
+        }
+        if let Some(name) = &target.foundation_ref {
+            // Otherwise the pull request would show work of the one below, which may be outdated or held back.
+            let foundation = state.refs.iter().find(|(other, _)| other.0 == name.as_bytes());
+            let Some((_, id)) = foundation else { return Ok(Examination::Behind) };
+            if !contains(&store, head, id)? || !contains(&store, base, id)? {
+                return Ok(Examination::Behind);
+            }
         }
         if head == target.pushed {
             return Ok(Examination::UpToDate { commit: head.into() });
@@ -242,6 +258,8 @@ impl Comparison<'_> {
         Ok(Examination::Ready(Push {
             source: source.into(),
             over: over.map(Into::into),
+            fork: fork.into(),
+            patch_id: target.foundation_ref.as_ref().map(|_| patch_id(store, fork, &head)).transpose()?,
             is_empty: differences(store, &[fork, &head])?.is_empty(),
             is_rewrite: !over.map_or(Ok(true), |over| contains(store, &head, over))?,
             ci_diff: if ci_files.is_empty() { String::new() } else { ci_diff.run_to_string()? },
@@ -314,7 +332,8 @@ pub(super) fn judge_replacement(
     let Ownership::Cluster { commits, .. } = &target.ownership else {
         return Ok(Err("it is a person's branch"));
     };
-    let dropped = store.git("rev-list").args([over, "--not", head]).args(base).args(["--"]);
+    let former = store.existing_ids(target.former_bases.iter().filter(|id| is_object_id(id)), None)?;
+    let dropped = store.git("rev-list").args([over, "--not", head]).args(base).args(&former).args(["--"]);
     let mut foreign = Vec::from_iter(dropped.run_to_string()?.lines().map(String::from));
     foreign.retain(|id| !commits.contains(id));
     Ok(if target.is_rebased && !foreign.is_empty() {
@@ -328,6 +347,12 @@ pub(super) fn judge_replacement(
     } else {
         Err("it has commits that are not on record as the cluster's own")
     })
+}
+
+fn patch_id(store: &Store, fork: &str, head: &str) -> Result<String> {
+    let patch = store.git("diff-tree -p -U0 --full-index").args([fork, head, "--"]).run()?;
+    let output = lossy_string(&store.git("patch-id --stable").run_with_input(&patch)?);
+    Ok(output.split(' ').next().unwrap_or_default().into())
 }
 
 fn is_unfinished(state: &RepositoryState) -> bool {

@@ -1,0 +1,97 @@
+//! How a pull request's place in a stack is put into words (rule G12).
+
+use stratavore_model::forge::ContributionState;
+
+use super::for_forge::sentence;
+use super::paragraphs;
+use crate::contribution::Contribution;
+use crate::facts::Session;
+use crate::stack::{Health, Place};
+
+pub(crate) const INCLUDE: &str = "include its changes";
+pub(crate) const DROP: &str = "drop its changes";
+pub(crate) const MOVES: &str = "it is moving to its new base";
+pub(crate) const BASE_IS_GONE: &str = "the branch that it builds on was deleted";
+pub(crate) const ORPHANED: &str = "The forge closed this when the branch below it was merged and deleted. The work is published again in a new pull request.";
+pub(crate) const HOW_TO_GO_ON: &str =
+    "Reopen that, or choose in `stratavore inbox` whether this one includes or drops its changes.";
+
+pub(crate) fn closed(parent: &str) -> String {
+    format!("it builds on {parent}, which was closed without a merge")
+}
+
+pub(crate) fn unknown(id: &str) -> String {
+    format!("it waits to see what has become of the pull request below it ({id})")
+}
+
+pub(crate) fn several(parent: &str) -> String {
+    format!("it builds on several pull requests, and is published once all are merged; {parent} is not")
+}
+
+pub(crate) fn unpublished(parent: &str, is_working: bool) -> String {
+    let why = if is_working { "is still working" } else { "has unpublished work" };
+    format!("it builds on {parent}, which {why}")
+}
+
+pub(crate) fn too_high(levels: usize) -> String {
+    format!("a stack has at most {levels} pull requests, so it waits until one below it is merged")
+}
+
+pub(crate) fn not_moved(base: &str) -> String {
+    format!("its change could not be moved on top of {base} in three attempts; its logs say why")
+}
+
+/// The state and the reason of work that the stack keeps from being published.
+pub(crate) fn hold(contribution: &Contribution, session: &Session) -> (ContributionState, String) {
+    use ContributionState::{Draft, Resting, Working};
+    let waiting = if contribution.status.number > 0 { Draft } else { Resting };
+    match contribution.notes.stack.as_ref().map(crate::stack::Stack::place) {
+        Some(Place::Waiting { reason, is_brief }) => {
+            (if *is_brief { Working } else { waiting }, reason.clone())
+        }
+        Some(Place::Closed(parent)) => (waiting, closed(&parent.reference)),
+        Some(Place::On(parent)) if session.is_live && contribution.lacks_guard(session) => {
+            let (parent, name) = (&parent.reference, &session.name);
+            let why = format!(
+                "{parent} has read text from the forge, so this follows it only without personal secrets"
+            );
+            (waiting, format!("{why}; stop the session with `stratavore kill {name}`"))
+        }
+        _ => (Working, MOVES.into()),
+    }
+}
+
+/// For the detail of its state. Empty outside a stack.
+pub(crate) fn line(contribution: &Contribution) -> String {
+    let Some(stack) = &contribution.notes.stack else { return String::new() };
+    let Place::On(parent) = stack.place() else { return MOVES.into() };
+    let remark = match parent.health {
+        Health::Ready if stack.has_head_of(parent) => "",
+        Health::Ready => ", and lacks its newest commit",
+        Health::Draft => ", which is not ready",
+        Health::Changing => ", which is changing",
+        Health::Failing => ", which fails",
+        Health::Stuck => ", which needs a person",
+    };
+    format!("builds on {}{remark}", parent.reference)
+}
+
+/// For the description. An edit can start CI, so the parent's state is left out (rule G11).
+pub(crate) fn section(contribution: &Contribution) -> String {
+    let notes = &contribution.notes;
+    let order = match notes.stack.as_ref().filter(|_| contribution.is_open()).map(crate::stack::Stack::place)
+    {
+        Some(Place::On(parent)) => format!("**Builds on {}; merge that first.**", parent.reference),
+        Some(Place::Closed(parent)) => sentence(&closed(&parent.reference)),
+        _ => String::new(),
+    };
+    let moved = notes.report.moved.as_ref().filter(|moved| moved.commit == notes.head.commit).map(|moved| {
+        let how = if moved.is_diff_same {
+            "Its own diff is the same as before"
+        } else {
+            "**Its own diff has changed**"
+        };
+        format!("The last push moved this onto a newer base. {how}.")
+    });
+    paragraphs([order, moved.unwrap_or_default()])
+}
