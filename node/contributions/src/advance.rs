@@ -190,6 +190,12 @@ impl Contribution {
 
     /// Returns whether there is anything to try again.
     pub(crate) fn retry(&mut self, id: String, cause: Cause) -> bool {
+        if self.is_blocked() && !self.is_stopped() {
+            self.notes.blockers = crate::stack::Blockers::default();
+            self.status.base = self.trunk().into();
+            self.notes.stack = None;
+            return true;
+        }
         let is_idle = self.notes.waiting.is_empty();
         match self.notes.obstacle.as_ref().map(|obstacle| &obstacle.kind) {
             Some(ObstacleKind::Approval(_) | ObstacleKind::PassOn) => {
@@ -262,8 +268,11 @@ impl Contribution {
                 None if self.notes.waiting.is_empty() => {
                     self.end(ContributionState::Closed, messages::LOST_BEFORE_START)
                 }
-                None if facts.is_at_cap => {}
-                None => self.deliver(None, orders),
+                None if facts.is_at_cap || facts.blockade.is_some() => {}
+                None => {
+                    self.notes.blockers = crate::stack::Blockers::default();
+                    self.deliver(None, orders);
+                }
                 Some(_) if self.thread().is_none() => {
                     self.end(ContributionState::Closed, messages::NO_SESSION)
                 }
@@ -450,6 +459,7 @@ impl Contribution {
             (Some(_), _) if self.is_about_to_open(setting) => (Working, notes.problem.as_str()),
             (Some(obstacle), _) if !is_examining => (Stuck, obstacle.reason.as_str()),
             _ if orders.run.is_some() || !orders.messages.is_empty() => (Working, ""),
+            (_, None) if let Some(reason) = &facts.blockade => (Resting, reason.as_str()),
             (_, None) if facts.is_at_cap => (Working, messages::AT_CAP),
             (_, None) => (Stuck, messages::NO_SESSION),
             (_, Some(Activity::Waiting(reason))) => (Working, reason.as_str()),

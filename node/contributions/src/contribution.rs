@@ -126,6 +126,8 @@ pub struct Notes {
     pub(crate) upkeep: Upkeep,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) stack: Option<crate::Stack>,
+    #[serde(skip_serializing_if = "crate::stack::Blockers::is_empty")]
+    pub(crate) blockers: crate::stack::Blockers,
     /// The commits that a writer other than the requester has approved.
     pub(crate) approved_commits: BTreeSet<String>,
     /// Who has requested changes, and is asked again when those are ready.

@@ -51,6 +51,8 @@ pub struct Facts {
     pub lineage: Option<Lineage>,
     /// Its stack as it is now. The loops fill this in too.
     pub stack: Option<crate::Stack>,
+    /// Why it must not begin yet, which the loops find too.
+    pub blockade: Option<String>,
 }
 
 /// The contributions whose work a session has begun with, by id.

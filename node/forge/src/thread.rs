@@ -51,6 +51,13 @@ impl TryFrom<String> for ThreadId {
 }
 
 /// One text in a thread.
+/// What an issue waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Blocker {
+    Thread(ThreadId),
+    InOtherRepository,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Post {
     pub thread: ThreadId,
@@ -180,6 +187,9 @@ pub enum EventKind {
     Unlabelled(String),
     Assigned(String),
     Unassigned(String),
+    /// From the user with this login, like the next.
+    ReviewRequested(String),
+    ReviewRequestRemoved(String),
     /// A merge queue has let the pull request go.
     Dequeued,
     Comment(String),

@@ -80,7 +80,8 @@ fn start_request(
     Ok(StartTaskRequest {
         project: forge.project.to_string(),
         name: if is_free { name } else { String::new() },
-        branch: contribution.status.base.clone(),
+        // The branch of a parent ends, and the session's later work must not go there.
+        branch: contribution.stack_target().unwrap_or(&contribution.status.base).into(),
         profile: contribution.notes.profile.clone(),
         plan: run.plan.is_some(),
         pull_request: true,

@@ -72,7 +72,7 @@ impl Issue {
         }
     }
 
-    fn record(&mut self, call: &Call<'_>, event: Value) {
+    pub(super) fn record(&mut self, call: &Call<'_>, event: Value) {
         self.events
             .push(merged(event, json!({"id": new_id(), "actor": call.user(), "created_at": date(now())})));
         self.touch();
@@ -231,6 +231,7 @@ impl Repository {
         let body = match call.operation.id() {
             "issues/get" => issue.json(&url),
             "issues/list-events" => json!(issue.events),
+            "issues/list-dependencies-blocked-by" => json!([]),
             "issues/list-events-for-timeline" => self.timeline(number),
             "issues/add-assignees" => {
                 // Whoever cannot be assigned is ignored.

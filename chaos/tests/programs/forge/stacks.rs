@@ -118,3 +118,41 @@ fn g12_a_child_keeps_a_persons_commit_through_a_rewrite_a_conflict_and_a_closed_
     await_own_change(&farm, "api", "main", &["src/note", "src/shared"]);
     assert!(farm.repo.log(&format!("{}..{colleagues}", api.branch)).is_empty());
 }
+
+#[test]
+fn g12_a_blocked_issue_builds_on_its_blocker_and_a_comment_stacks_an_open_pull_request() {
+    let farm = checked_farm();
+    let repo = &farm.repo;
+    let [decision, schema, api] =
+        ["Decide", "Add the schema", "Add the API"].map(|title| repo.open_issue("writer", title, "Please."));
+    let (owner, name) =
+        repo.name().split_once('/').map(|(owner, name)| (owner.to_owned(), name.to_owned())).unwrap();
+    let blocker = serde_json::json!({"owner": owner, "repo": name, "index": schema});
+    repo.api("writer", "POST", &format!("/issues/{api}/dependencies"), blocker);
+    farm.stub.teach("Add the schema", "run: echo schema >src/schema");
+    farm.stub.teach("Add the API", "run: cp src/schema src/api");
+    repo.label("writer", api, "stratavore");
+    farm.await_comment(api, &format!("is blocked by #{schema}"));
+    repo.comment("writer", schema, &format!("@bot after #{decision}"));
+    farm.await_comment(api, &format!("on top of the pull request for #{schema}"));
+    repo.comment("writer", schema, &format!("@bot after #{api}"));
+    farm.await_comment(schema, "comes after it");
+    assert!(farm.session_names().is_empty());
+
+    repo.close("writer", decision);
+    let [schema, api] = [schema, api].map(|issue| format!("web-issue-{issue}"));
+    let first = farm.await_ready(&schema);
+    let second = await_own_change(&farm, &api, &first.branch, &["src/api"]);
+    assert_eq!(repo.file(&second.branch, "src/api").unwrap(), "schema\n");
+
+    repo.commit("writer", "main", "Move on", &[("src/shared", "second\n")]);
+    let (_, page) = farm.assign("Add the page", "run: echo page >src/page");
+    let third = farm.await_ready(&page);
+    let requests = farm.stub.requests().len();
+    repo.comment("writer", third.number, &format!("@bot after #{}", first.number));
+    await_own_change(&farm, &page, &first.branch, &["src/page"]);
+    repo.squash("writer", first.number);
+    await_own_change(&farm, &api, "main", &["src/api"]);
+    await_own_change(&farm, &page, "main", &["src/page"]);
+    assert_eq!(farm.stub.requests().len(), requests);
+}

@@ -14,6 +14,7 @@ use crate::marker::{Memo, digest};
 use crate::messages::{self, for_forge, for_model, paragraphs};
 use crate::plan::{self, PlanStep};
 use crate::revision::Revision;
+use crate::stack::After;
 
 const REMARKS_BYTES_MAX: usize = 24 << 10;
 
@@ -60,6 +61,9 @@ impl EventReader<'_> {
             && (was_open || !self.is_own || contribution.status.state == ContributionState::Merged)
         {
             return;
+        }
+        if let Some(listed) = self.found.blockers.clone().filter(|_| contribution.session.is_none()) {
+            contribution.notes.blockers.take_list(listed);
         }
         self.take_profile(contribution);
         self.take_events(contribution);
@@ -290,6 +294,12 @@ impl EventReader<'_> {
         if let Some(command) = self.command(event) {
             return self.obey(contribution, event, command, (id, cause));
         }
+        if let Some((named, is_all)) = self.named_after(event) {
+            self.come_after(contribution, named)?;
+            if is_all && assignment.is_none() {
+                return Ok(());
+            }
+        }
         let said = self.request_for_model(event);
         if said.is_none() && assignment.is_none() {
             return Ok(());
@@ -342,6 +352,16 @@ impl EventReader<'_> {
         let expects_change = event.posts().next().is_none() && thread.pull_request.is_none();
         let text = paragraphs(parts.into_iter().flatten());
         contribution.queue(Message { id, cause, text, is_from_forge: true, expects_change });
+        Ok(())
+    }
+
+    fn come_after(&self, contribution: &mut Contribution, named: ThreadId) -> Result<(), Refusal> {
+        match self.found.after.get(&named) {
+            None | Some(After::Nothing) => {}
+            Some(After::Refused(why)) => return Err(why.into()),
+            Some(After::Wait(id)) => _ = contribution.notes.blockers.named.insert(*id),
+            Some(After::BuildOn(parent)) => contribution.build_on(parent),
+        }
         Ok(())
     }
 

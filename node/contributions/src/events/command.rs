@@ -1,6 +1,6 @@
 //! Reads the few comments that are meant for the cluster, and not for the model.
 
-use stratavore_forge::text;
+use stratavore_forge::{ThreadId, text};
 use stratavore_model::spending::Unit;
 use stratavore_settings::amount::parse_scaled;
 
@@ -86,16 +86,50 @@ pub(crate) fn base(comment: &str, login: &str) -> Option<String> {
     }
 }
 
-/// Whether `plan` is the first word after a mention. The whole comment still goes to the model.
+/// For each line in which `verb` is the first word after a mention, what follows it in that paragraph.
+fn after_verb(comment: &str, login: &str, verb: &str) -> Vec<String> {
+    let visible = String::from_iter(text::visible(comment).split("```").step_by(2));
+    let mut found = Vec::new();
+    for paragraph in visible.split("\n\n") {
+        let lines = Vec::from_iter(paragraph.lines().filter(|line| !line.starts_with('>')));
+        for (at, line) in lines.iter().enumerate().filter(|(_, line)| text::mentions(line, login)) {
+            let is = |word: &str, wanted| {
+                word.trim_matches([',', ':', '.', '!', '*', '`', '/']).eq_ignore_ascii_case(wanted)
+            };
+            let mut words = line.split_whitespace().skip_while(|word| !text::mentions(word, login)).skip(1);
+            if words.find(|word| !is(word, "please")).is_some_and(|word| is(word, verb)) {
+                let further = lines[at + 1..].iter().copied().take_while(|line| !text::mentions(line, login));
+                found.push(Vec::from_iter(words.chain(further)).join(" "));
+            }
+        }
+    }
+    found
+}
+
+/// The whole comment still goes to the model, as for the next two.
 pub(crate) fn asks_for_plan(comment: &str, login: &str) -> bool {
-    text::visible(comment).lines().filter(|line| !line.starts_with('>') && text::mentions(line, login)).any(
-        |line| {
-            line.split_whitespace()
-                .skip_while(|word| !text::mentions(word, login))
-                .skip(1)
-                .map(|word| word.trim_matches([',', ':', '.', '!', '*', '`', '/']))
-                .find(|word| !word.eq_ignore_ascii_case("please"))
-                .is_some_and(|word| word.eq_ignore_ascii_case("plan"))
-        },
-    )
+    !after_verb(comment, login, "plan").is_empty()
+}
+
+pub(crate) fn asks_for_review(comment: &str, login: &str) -> bool {
+    !after_verb(comment, login, "review").is_empty()
+}
+
+/// What follows each `remember`, unless that is a question.
+pub(crate) fn rules(comment: &str, login: &str) -> Vec<String> {
+    let mut rules = after_verb(comment, login, "remember");
+    rules.retain(|rule| !rule.ends_with('?'));
+    rules
+}
+
+/// The thread that a comment's first line `after #N` names, and whether the comment says no more.
+pub(crate) fn after(comment: &str, login: &str) -> Option<(ThreadId, bool)> {
+    let lines = own_lines(comment, login);
+    let [word, reference] = lines.first()?.as_slice() else { return None };
+    let reference = reference.trim_end_matches(['.', ',', ':']);
+    let id = match reference.strip_prefix('!') {
+        Some(number) => ThreadId::pull_request(number.parse().ok()?),
+        None => ThreadId::issue(reference.strip_prefix('#')?.parse().ok()?),
+    };
+    word.eq_ignore_ascii_case("after").then_some((id, lines.len() == 1))
 }

@@ -32,6 +32,10 @@ pub(crate) struct Lookups {
     pub(crate) is_base_missing: bool,
     /// The open pull requests that close the issue.
     pub(crate) duplicates: Vec<u64>,
+    /// The open dependencies of an issue whose work has not begun.
+    pub(crate) blockers: Option<std::collections::BTreeSet<stratavore_forge::Blocker>>,
+    /// For each thread that a request wants to come after.
+    pub(crate) after: BTreeMap<stratavore_forge::ThreadId, crate::stack::After>,
     /// Of somebody's pull request.
     pub(crate) failing_jobs: Vec<CiJob>,
     /// By the comment's id, why the cluster has refused one of [`EventReader::acts`].
@@ -154,8 +158,26 @@ impl<'a> EventReader<'a> {
                         && !text::is_addressed(body)
                 }
                 EventKind::Review { state, body, .. } => self.is_review_for_bot(event, *state, body),
-                EventKind::Opened(_) | EventKind::Dequeued | EventKind::InternalNote(_) => false,
+                EventKind::ReviewRequested(login) => {
+                    !self.is_own && self.trust.is_self(login) && self.is_review_still_requested(event)
+                }
+                EventKind::Opened(_)
+                | EventKind::Dequeued
+                | EventKind::InternalNote(_)
+                | EventKind::ReviewRequestRemoved(_) => false,
             }
+    }
+
+    /// Whether nobody has removed or repeated the request since.
+    fn is_review_still_requested(&self, request: &Event) -> bool {
+        let is_about_bot = |event: &&Event| match &event.kind {
+            EventKind::ReviewRequested(login) | EventKind::ReviewRequestRemoved(login) => {
+                self.trust.is_self(login)
+            }
+            _ => false,
+        };
+        !self.trust.is_self(&request.by.login)
+            && self.thread.events.iter().rfind(is_about_bot) == Some(request)
     }
 
     fn is_assigned(&self) -> bool {
@@ -336,6 +358,13 @@ impl<'a> EventReader<'a> {
             .posts()
             .find(|(_, text)| self.mentions_bot(text))
             .and_then(|(_, text)| command::base(text, &self.setting.forge.login.name))
+    }
+
+    /// See [`command::after`].
+    pub(crate) fn named_after(&self, event: &Event) -> Option<(stratavore_forge::ThreadId, bool)> {
+        let (_, text) = event.posts().find(|(_, text)| self.mentions_bot(text))?;
+        let (id, is_all) = command::after(text, &self.setting.forge.login.name)?;
+        Some((id, is_all && event.posts().count() == 1))
     }
 
     /// That of a new contribution.

@@ -4,6 +4,7 @@
 //! A loop's own fields only save work: any round can be dropped at any point, and a new leader begins with none.
 
 mod arrival;
+mod blockers;
 mod ci;
 mod git;
 mod merge;
@@ -145,6 +146,12 @@ impl<C: Cluster> Project<'_, C> {
         let mut facts = self.cluster.facts(contribution);
         facts.is_at_cap = contribution.is_at_cap(&self.setting, || self.cluster.contributions());
         facts.stack = crate::stack::survey(contribution, &facts, self.cluster, &self.setting);
+        if contribution.session.is_none() {
+            let of_stack =
+                facts.stack.as_ref().and_then(|stack| messages::stack::before_start(stack.place()));
+            facts.blockade =
+                contribution.ready_blocker(&facts, self.cluster, &self.setting).err().or(of_stack);
+        }
         facts
     }
 

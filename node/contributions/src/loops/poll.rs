@@ -7,7 +7,7 @@ use stratavore_forge::{Error, StatusState, Thread, ThreadId, Time};
 use stratavore_model::command::RecordPoll;
 
 use super::ci::test;
-use super::{Cluster, Failure, Project, Result};
+use super::{Cluster, Failure, Project, Result, blockers};
 use crate::ci::{CiReading, Class};
 use crate::contribution::Contribution;
 use crate::events::{EventReader, trust};
@@ -31,6 +31,8 @@ pub struct PollLoop {
     /// By contribution, the time of its head and when CI was asked about that.
     tested: BTreeMap<String, (u64, u64)>,
     quiet_at_ms: u64,
+    /// The blocked issue that was read again last, and when.
+    blocked: (u64, u64),
     has_failed: bool,
     has_caught_up: bool,
 }
@@ -46,7 +48,9 @@ impl PollLoop {
         let forge = &project.setting.forge;
         let mut cursor = forge.cursor.cast_signed();
         let result = match self.read_changes(project, &mut cursor).await {
-            Ok(threads) => threads.and(self.watch_ci(project).await),
+            Ok(threads) => {
+                threads.and(self.watch_ci(project).await).and(Box::pin(self.watch_blocked(project)).await)
+            }
             Err(failure) => Err(failure),
         };
         let is_login = matches!(result, Err(Failure::Forge(Error::Login(_) | Error::Gone(_))));
@@ -128,6 +132,7 @@ impl PollLoop {
             if let Some(id) = reader.contribution_id() {
                 reader.trust.ask_about(project.forge, trust::speakers(&thread)).await?;
                 Box::pin(look_up(project, &thread, &mut reader)).await?;
+                Box::pin(blockers::look_up(project, &thread, &mut reader)).await?;
                 // Whoever comments may have started CI again.
                 self.tested.insert(id.clone(), (0, 0));
                 project
@@ -142,12 +147,27 @@ impl PollLoop {
             }
             *rights = reader.trust.rights;
         }
+        Box::pin(blockers::release(&project, &thread)).await?;
         for row in project.cluster.contributions() {
             if row.may_be_carried_by(&thread) {
                 project.update(&row.id, Contribution::doubt_arrival).await?;
             }
         }
         Ok(())
+    }
+
+    /// A dependency can be removed, or closed in another repository, without a change of the issue. So those are read in turn.
+    async fn watch_blocked(&mut self, project: &Project<'_, impl Cluster>) -> Result<()> {
+        let ((last, at_ms), now_ms) = (self.blocked, project.cluster.now_ms());
+        if now_ms.abs_diff(at_ms) < QUIET_MS {
+            return Ok(());
+        }
+        let rows = project.cluster.contributions();
+        let blocked = rows.iter().filter(|row| row.is_blocked()).filter_map(|row| row.origin());
+        let next = blocked.min_by_key(|id| (id.number <= last, id.number));
+        self.blocked = (next.map_or(0, |id| id.number), now_ms);
+        let Some(id) = next else { return Ok(()) };
+        Box::pin(self.read_thread(project, id, &mut BTreeMap::new())).await
     }
 
     fn is_watched(&self, contribution: &Contribution, now_ms: u64) -> bool {

@@ -2,10 +2,10 @@
 
 use stratavore_model::forge::ContributionState;
 
-use super::for_forge::sentence;
+use super::for_forge::{mention, sentence};
 use super::paragraphs;
 use crate::contribution::Contribution;
-use crate::facts::Session;
+use crate::facts::{Session, Setting};
 use crate::stack::{Health, Place};
 
 pub(crate) const INCLUDE: &str = "include its changes";
@@ -13,6 +13,12 @@ pub(crate) const DROP: &str = "drop its changes";
 pub(crate) const MOVES: &str = "it is moving to its new base";
 pub(crate) const BASE_IS_GONE: &str = "the branch that it builds on was deleted";
 pub(crate) const ORPHANED: &str = "The forge closed this when the branch below it was merged and deleted. The work is published again in a new pull request.";
+pub(crate) const NOT_THE_BOTS: &str =
+    "nothing was done, because only issues and the bot's own pull requests can come after others";
+pub(crate) const STACKED_ALREADY: &str =
+    "nothing was done, because this builds on another pull request already";
+pub(crate) const NO_STACKS: &str =
+    "nothing was done, because stacks need a finalized cluster without hosts of an earlier release";
 pub(crate) const HOW_TO_GO_ON: &str =
     "Reopen that, or choose in `stratavore inbox` whether this one includes or drops its changes.";
 
@@ -39,6 +45,45 @@ pub(crate) fn too_high(levels: usize) -> String {
 
 pub(crate) fn not_moved(base: &str) -> String {
     format!("its change could not be moved on top of {base} in three attempts; its logs say why")
+}
+
+pub(crate) fn awaits_pull_request(blocker: &str, setting: &Setting) -> String {
+    format!(
+        "this begins on top of the pull request for {blocker}, once that is ready; {} begins without it",
+        mention(setting, " retry")
+    )
+}
+
+pub(crate) fn awaits_closing(blockers: &str, setting: &Setting) -> String {
+    format!(
+        "this is blocked by {blockers}, and begins once nothing open blocks it; {} begins now",
+        mention(setting, " retry")
+    )
+}
+
+pub(crate) fn circle(named: &str) -> String {
+    format!("nothing was done, because {named} is this work, or comes after it")
+}
+
+pub(crate) fn no_parent(named: &str) -> String {
+    format!("nothing was done, because this work has begun, and the bot has no open pull request for {named}")
+}
+
+pub(crate) fn other_target(named: &str) -> String {
+    format!("nothing was done, because {named} goes into another branch")
+}
+
+pub(crate) fn missing(named: &str) -> String {
+    format!("nothing was done, because the repository has no {named}")
+}
+
+/// Why work that has no session yet must not begin in its stack.
+pub(crate) fn before_start(place: &Place) -> Option<String> {
+    match place {
+        Place::Waiting { reason, .. } => Some(reason.clone()),
+        Place::Closed(parent) => Some(closed(&parent.reference)),
+        Place::Target | Place::On(_) => None,
+    }
 }
 
 /// The state and the reason of work that the stack keeps from being published.

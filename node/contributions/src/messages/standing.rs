@@ -3,7 +3,7 @@
 
 use stratavore_forge::{StatusState, ThreadId};
 
-use super::for_forge::sentence;
+use super::for_forge::{mention, sentence};
 use super::{REASON_BYTES_MAX, capitalised, cut};
 use crate::contribution::Contribution;
 use crate::facts::Setting;
@@ -131,9 +131,16 @@ pub(crate) fn section(contribution: &Contribution, setting: &Setting) -> String 
         Some(rest) => format!("- {}", sentence(&format!("the target itself{rest}"))),
         None => format!("- {}", sentence(part)),
     };
+    let clashes = contribution.standing().into_iter().flat_map(|standing| &standing.clashes);
+    let mut failures = clashes.filter(|clash| matches!(clash.cause, ClashCause::Failure { .. }));
+    let advice = failures.find_map(|clash| clash.partners.first()).map(|partner| {
+        let other = setting.dialect().reference(ThreadId::pull_request(partner.number));
+        format!("\n\nTo adapt this to {other} now, comment {}.", mention(setting, &format!(" after {other}")))
+    });
     format!(
-        "**Once merged** (by the project's checks, without CI)\n\n{}",
-        Vec::from_iter(parts.iter().map(item)).join("\n")
+        "**Once merged** (by the project's checks, without CI)\n\n{}{}",
+        Vec::from_iter(parts.iter().map(item)).join("\n"),
+        advice.unwrap_or_default()
     )
 }
 

@@ -1,6 +1,7 @@
 //! Keeps a pull request that builds on another one correct (rule G12): decides its base, when its change moves, and whether it may be
 //! ready. [`place`] finds what is below it, and the session's host moves the change.
 
+mod blockers;
 mod place;
 
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use stratavore_forge::Update;
 use stratavore_journal::publishing::StackRules;
 use stratavore_model::forge::{ContributionRecord, ContributionState};
 
+pub(crate) use self::blockers::{After, Blockers};
 pub(crate) use self::place::survey;
 use crate::contribution::{Cause, Contribution, Notes, ObstacleKind};
 use crate::facts::{Activity, Facts, Session};
@@ -223,6 +225,11 @@ impl Contribution {
         self.notes.stack.is_some()
     }
 
+    #[must_use]
+    pub fn stack_target(&self) -> Option<&str> {
+        self.notes.stack.as_ref().map(Stack::target)
+    }
+
     /// The branch for the pull request that replaces this one, if the forge has closed it with its base.
     #[must_use]
     pub fn orphaned_target(&self) -> Option<&String> {
@@ -256,9 +263,9 @@ impl Contribution {
         })
     }
 
-    /// Whether a failure of its CI may be that of the pull request below, or be mended by a move.
+    /// Whether only failures of CI wait for the model, which may be the parent's, or be mended by a move.
     pub(crate) fn awaits_parent(&self) -> bool {
-        !self.status.pushed.is_empty() && !self.has_sound_footing()
+        !self.has_sound_footing() && self.notes.waiting.iter().all(|message| message.cause == Cause::Ci)
     }
 
     pub(crate) fn due_retarget(&self) -> Option<Update> {
@@ -266,6 +273,11 @@ impl Contribution {
         let base = stack.base().filter(|base| **base != self.status.base)?;
         (stack.refused_base.as_ref() != Some(base))
             .then(|| Update::Retarget { number: self.status.number, base: base.clone() })
+    }
+
+    fn forget_former_base(&mut self) {
+        (self.notes.head.standing, self.notes.head.conflicts) = (None, false);
+        self.notes.waiting.retain(|message| message.cause != Cause::Conflict);
     }
 
     /// Call it before the answer to its question is taken.
@@ -286,9 +298,7 @@ impl Contribution {
             }
         }
         if !self.is_stacked() {
-            // These were about its former base.
-            (self.notes.head.standing, self.notes.head.conflicts) = (None, false);
-            self.notes.waiting.retain(|message| message.cause != Cause::Conflict);
+            self.forget_former_base();
         }
         if !matches!(stack.place, Place::Closed(_)) {
             self.notes.obstacle.take_if(|obstacle| obstacle.kind == ObstacleKind::ClosedParent);

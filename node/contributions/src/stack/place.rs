@@ -77,6 +77,9 @@ pub(crate) fn survey(
 fn begin(row: &Contribution, facts: &Facts, cluster: &impl Cluster, setting: &Setting) -> Option<Stack> {
     let lineage = facts.lineage.as_ref()?;
     let base = &row.status.base;
+    if let Ok(Some(parent)) = row.ready_blocker(facts, cluster, setting) {
+        return Some(row.stack_on(&parent));
+    }
     if row.status.pushed.is_empty() {
         match lineage.earlier_pull.as_ref().and_then(|id| cluster.contribution(id)) {
             Some(earlier) if let Some(stack) = continue_from(row, &earlier) => return Some(stack),

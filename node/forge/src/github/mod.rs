@@ -292,6 +292,10 @@ impl Forge for GitHub {
         Box::pin(timeline::may_be_edited_after(&self.api, id.number, time))
     }
 
+    fn blockers(&self, issue: u64) -> Call<'_, Vec<crate::Blocker>> {
+        Box::pin(self.api.blockers(format!("/issues/{issue}/dependencies/blocked_by")))
+    }
+
     fn closing_pull_requests(&self, issue: u64) -> Call<'_, Vec<u64>> {
         Box::pin(timeline::closing_pull_requests(&self.api, issue))
     }
