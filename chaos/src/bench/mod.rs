@@ -5,6 +5,7 @@ use std::borrow::Cow;
 pub mod batched;
 pub mod burst;
 pub mod control_rss;
+pub mod corrections;
 pub mod crowd;
 pub mod delivery;
 pub mod docker;
@@ -12,6 +13,7 @@ pub mod durable;
 pub mod events;
 pub mod evidence;
 pub mod failover;
+pub mod first_result;
 pub mod fleet;
 pub mod forge;
 pub mod handover;
@@ -36,6 +38,7 @@ pub mod servers;
 pub mod sessions;
 pub mod sides;
 pub mod slow_suite;
+pub mod stacks;
 pub mod start;
 pub mod status;
 pub mod steps;
@@ -106,7 +109,7 @@ pub struct Benchmark {
 }
 
 /// Every benchmark, cheapest and least noisy first; three-node benchmarks come after single-node ones.
-pub const ALL: [Benchmark; 57] = [
+pub const ALL: [Benchmark; 59] = [
     Benchmark { name: "scheduler", run: |_| scheduler::decisions() },
     Benchmark { name: "idle", run: |_| memory::idle() },
     Benchmark { name: "status", run: |_| status::wall() },
@@ -122,11 +125,13 @@ pub const ALL: [Benchmark; 57] = [
     Benchmark { name: "search", run: |_| sessions::search() },
     Benchmark { name: "sessions", run: |_| sessions::conversation() },
     Benchmark { name: "inbox", run: |_| inbox::answers() },
+    Benchmark { name: "corrections", run: |_| corrections::delay() },
     Benchmark { name: "proxy", run: |_| proxy::overhead() },
     Benchmark { name: "sandbox", run: sandbox::start },
     Benchmark { name: "evidence", run: evidence::run },
     Benchmark { name: "delivery", run: |_| delivery::run() },
     Benchmark { name: "slow-suite", run: |_| slow_suite::run() },
+    Benchmark { name: "first-result", run: |_| first_result::run() },
     Benchmark { name: "test-report", run: |_| test_report::run() },
     Benchmark { name: "container", run: sandbox::container },
     Benchmark { name: "docker", run: docker::start },
@@ -138,8 +143,10 @@ pub const ALL: [Benchmark; 57] = [
     Benchmark { name: "environment", run: |_| start::environment() },
     Benchmark { name: "label", run: |_| forge::label() },
     Benchmark { name: "merge-checks", run: |_| merge_checks::run() },
+    Benchmark { name: "stacks", run: |_| stacks::run() },
     Benchmark { name: "quiet-pulls", run: forge::quiet },
     Benchmark { name: "page", run: |_| page::in_a_browser() },
+    Benchmark { name: "page-tasks", run: |_| page::many_tasks() },
     Benchmark { name: "previews", run: previews::run },
     Benchmark { name: "checkpoints", run: |_| sessions::checkpoints() },
     Benchmark { name: "first-checkpoint", run: |_| sessions::first_checkpoint() },
