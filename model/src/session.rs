@@ -135,6 +135,8 @@ pub struct SessionSpec {
     pub publishing: Option<Box<crate::forge::Publishing>>,
     /// A session is *guarded* once it has been given text from a forge, and so are its forks (rule G5).
     pub guarded: bool,
+    /// The issues and pull requests that its requests have referred to, as JSON that apply never reads.
+    pub threads: String,
     /// Set if the session only runs another session's web application. A client cannot set it.
     pub preview: Option<Box<preview::PreviewSpec>>,
     /// The name of the [profile](crate::profile) that it was launched with.
@@ -155,6 +157,10 @@ pub struct SessionSpec {
     pub plan: Option<plan::Plan>,
     pub hold: Hold,
     pub sandbox: SandboxKind,
+    /// Set if this run sets the project up. Only a node sets it, and later runs do not inherit it.
+    pub setup: Option<Box<crate::setup::SetupOrder>>,
+    /// Its first files have no `.stratavore.yaml`, so it begins once the project's setup has ended.
+    pub uses_setup: bool,
     pub old_needs: crate::migration::OldNeeds,
     pub run: run::RunOrders,
 }
@@ -281,6 +287,8 @@ pub struct Summary {
     /// Unlike `checks` and `report`, it outlasts the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change: Option<Box<change::Change>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub setup_origin: Option<Box<crate::setup::SetupOrigin>>,
 }
 
 impl Summary {
@@ -299,6 +307,9 @@ impl Summary {
             .chain([&mut copy.detail])
             .for_each(|text| report::shorten_reason(text, state));
         copy.report.iter_mut().for_each(|report| report.truncate());
+        if let Some(origin) = &mut copy.setup_origin {
+            origin.truncate();
+        }
         copy.start.iter_mut().for_each(|start| start.truncate());
         copy.checks.iter_mut().for_each(|checks| checks.truncate());
         let Self { activity, own_id, title, model, last_sentence, checkpoint, left_out, .. } = &mut copy;

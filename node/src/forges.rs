@@ -8,6 +8,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use stratavore_checkpoint::{PinnedServer, Remote};
 use stratavore_contributions::Setting;
+use stratavore_contributions::referred::Threads;
 use stratavore_forge::{Address, Error, Forge, Kind, Login, Result, parse_repository_url};
 use stratavore_model::forge::{ForgeLogin, ForgeRecord};
 use stratavore_model::{ProjectName, State};
@@ -74,6 +75,10 @@ pub(crate) fn setting(state: &State, project: &ProjectName) -> Option<Setting> {
         web_url: None,
         preview_links: None,
     })
+}
+
+pub(crate) fn threads_of(spec: &stratavore_model::RunnerSpec) -> Threads {
+    spec.session.as_ref().map(|session| Threads::of_spec(&session.threads)).unwrap_or_default()
 }
 
 impl Forges {

@@ -211,6 +211,15 @@ impl Repo {
         self.api(user, method, &format!("/issues/{issue}{rest}"), json!({"assignees": [assignee]}));
     }
 
+    pub fn request_review(&self, user: &str, pull: u64, reviewer: &str) {
+        self.api(
+            user,
+            "POST",
+            &format!("/pulls/{pull}/requested_reviewers"),
+            json!({"reviewers": [reviewer]}),
+        );
+    }
+
     pub fn assignees(&self, issue: u64) -> Vec<String> {
         logins(&self.get(&format!("/issues/{issue}"))["assignees"])
     }

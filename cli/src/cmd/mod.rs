@@ -45,6 +45,7 @@ mod profiles;
 mod projects;
 mod providers;
 mod pull;
+mod push;
 mod quotas;
 mod relocate;
 mod renew;
@@ -91,9 +92,9 @@ use crate::errors::{Exit, Failure, Result};
 #[derive(Debug, Clone, Subcommand)]
 #[command(defer = true)]
 pub(crate) enum Command {
-    /// Detect this repository's setup and checks, and verify them in a sandbox.
+    /// Set a repository up for tasks, and write its .stratavore.yaml.
     #[command(
-        after_help = "Examples:\n  stratavore init\n  stratavore init --dry-run   # only print the proposal"
+        after_help = "Examples:\n  stratavore init\n  stratavore init --dry-run   # only print the first draft\n  stratavore init https://git.example.com/owner/web.git"
     )]
     Init(init::InitArgs),
     /// Give a coding agent a task in this repository, and follow it to the result.
@@ -190,7 +191,7 @@ pub(crate) enum Command {
     Unpause(pause::PauseArgs),
     /// Wait until a runner ends or reaches a state.
     #[command(after_help = "Examples:\n  \
-        stratavore wait web-1 --propagate-exit\n  \
+        stratavore wait web-1 web-2 --propagate-exit\n  \
         stratavore wait web-1 --for running --timeout 1m")]
     Wait(wait::WaitArgs),
     /// List and inspect coding-agent sessions, with their changes and results.
@@ -221,6 +222,9 @@ pub(crate) enum Command {
     /// Fetch a session's changes into this repository as a branch.
     #[command(after_help = "Example:\n  stratavore pull web-1 --branch fix-tests")]
     Pull(pull::PullArgs),
+    /// Hand your commits on a pulled branch back to the task, which merges and checks them.
+    #[command(after_help = "Example:\n  stratavore push web-1")]
+    Push(push::PushArgs),
     /// Recover files from resting sessions, from disconnected hosts, or from before a rewind.
     #[command(after_help = "Example:\n  stratavore salvage")]
     Salvage(salvage::SalvageArgs),
@@ -418,6 +422,7 @@ async fn dispatch(app: &App, command: Command) -> Result<ExitCode> {
         Command::Move(args) => Box::pin(relocate::run(app, args)).await,
         Command::Rewind(args) => Box::pin(rewind::run(app, args)).await,
         Command::Pull(args) => Box::pin(pull::run(app, args)).await,
+        Command::Push(args) => Box::pin(push::run(app, args)).await,
         Command::Salvage(args) => Box::pin(salvage::run(app, args)).await,
         Command::Exec(args) => Box::pin(exec::run(app, args)).await,
         Command::Preview(args) => Box::pin(preview::run(app, args)).await,

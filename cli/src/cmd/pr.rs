@@ -42,9 +42,12 @@ pub(crate) struct PrArgs {
     /// Limit the list to this project.
     #[arg(long, conflicts_with = "session", add = complete::projects())]
     project: Option<String>,
-    /// Include merged and closed pull requests.
+    /// Include merged and closed pull requests, and show dates and costs.
     #[arg(short, long, conflicts_with = "session")]
     all: bool,
+    /// Like --all, but only those that have changed since this time, such as 7d (ago).
+    #[arg(long, value_name = "TIME", conflicts_with = "session", value_parser = crate::args::value::parse_point_in_time)]
+    since: Option<i64>,
 }
 
 pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
@@ -53,18 +56,22 @@ pub(crate) async fn run(app: &App, args: PrArgs) -> Result<ExitCode> {
     }
     let mut request = ListPullsRequest {
         project: args.project.unwrap_or_default(),
-        all: args.all,
+        all: args.all || args.since.is_some(),
         page_token: String::new(),
     };
     let mut pulls = Vec::new();
     loop {
         let call = async |channel| client::forges(channel).list_pulls(request.clone()).await;
         let page = Box::pin(app.client()?.read("list the pull requests", call)).await?;
-        pulls.extend(page.pulls);
+        pulls.extend(
+            page.pulls
+                .into_iter()
+                .filter(|pull| args.since.is_none_or(|since| pull.updated_at_unix_ms >= since)),
+        );
         request.page_token = page.next_page_token;
         if request.page_token.is_empty() {
             pulls.sort_by_key(|pull| (pull.project.clone(), pull.number == 0, pull.number, pull.issue));
-            view::forge::print_pulls(app.output(), &pulls)?;
+            view::forge::print_pulls(app.output(), &pulls, request.all)?;
             return OK;
         }
     }

@@ -1,4 +1,4 @@
-//! `stratavore wait`, which waits until a runner ends or reaches a given state.
+//! `stratavore wait`, which waits until runners end or reach a given state.
 
 use std::convert::Infallible;
 use std::process::ExitCode;
@@ -29,13 +29,13 @@ const CHOICE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct WaitArgs {
-    /// Name, id or unique id prefix, or the name of a task with several attempts.
-    #[arg(value_name = "RUNNER", add = complete::runners())]
-    pub(crate) runner: String,
+    /// Name, id or unique id prefix, or the name of a task with several attempts. With several, wait for all of them.
+    #[arg(value_name = "RUNNER", required = true, add = complete::runners())]
+    pub(crate) runners: Vec<String>,
     /// Wait for this state. By default, wait until the runner ends.
     #[arg(long = "for", value_name = "STATE", value_enum, ignore_case = true)]
     pub(crate) state: Option<State>,
-    /// Exit with the runner's exit code, or with 128 + N if signal N killed it. For a task, it is 0 only after a success, and 13 if that needs review.
+    /// Exit with the runner's exit code, or with 128 + N if signal N killed it. For a task, it is 0 only after a success, and 13 if that needs review. Of several, the first failure counts.
     #[arg(long)]
     pub(crate) propagate_exit: bool,
 }
@@ -49,18 +49,56 @@ enum WaitOutcome {
     Never,
 }
 
-/// Waits for the runner. There is no time limit unless `--timeout` is given.
+/// Waits for the runners. There is no time limit unless `--timeout` is given.
 ///
 /// # Errors
 /// Fails with exit code 8 on timeout, and with exit code 5 when the state can no longer be reached.
 pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
+    // A mistyped name is reported before any waiting.
+    let mut awaited = Vec::<(Runner, Option<String>)>::new();
+    for name in &args.runners {
+        let named = describe::fetch_runner(app, name).await.map(|answer| answer.runner.unwrap_or_default());
+        let task = Box::pin(newer_attempts(app, name, &named)).await?;
+        let runner = if task.is_some() { Runner { name: name.clone(), ..Runner::default() } } else { named? };
+        if awaited.iter().all(|(known, _)| (&known.id, &known.name) != (&runner.id, &runner.name)) {
+            awaited.push((runner, task));
+        }
+    }
+    let waits = awaited.into_iter().map(|(runner, task)| Box::pin(wait_for(app, &args, runner, task)));
+    let (mut runners, mut failures) = (Vec::new(), Vec::new());
+    for result in futures::future::join_all(waits).await {
+        match result {
+            Ok(runner) => runners.push(runner),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    if !runners.is_empty() {
+        let verbose = false;
+        view::runner::print(app.output(), &runners, verbose)?;
+    }
+    for runner in &runners {
+        Box::pin(announce_result(app, runner)).await;
+    }
+    if let Some(last) = failures.pop() {
+        for failure in &failures {
+            failure.print();
+        }
+        return Err(last);
+    }
+    if args.propagate_exit { Ok(combined_exit_code(&runners)) } else { OK }
+}
+
+/// A failure outweighs a success that needs review.
+fn combined_exit_code(runners: &[Runner]) -> ExitCode {
+    let needs_review = ExitCode::from(super::run::exit_code_of_success("needs_review"));
+    let codes = runners.iter().map(propagated_exit_code).filter(|code| *code != ExitCode::SUCCESS);
+    codes.min_by_key(|code| *code == needs_review).unwrap_or(ExitCode::SUCCESS)
+}
+
+/// `task` is from [`newer_attempts`].
+async fn wait_for(app: &App, args: &WaitArgs, mut runner: Runner, task: Option<String>) -> Result<Runner> {
     let wanted = args.state;
     let max_wait = app.globals.timeout;
-    let named =
-        describe::fetch_runner(app, &args.runner).await.map(|answer| answer.runner.unwrap_or_default());
-    let task = Box::pin(newer_attempts(app, &args.runner, &named)).await?;
-    let mut runner =
-        if task.is_some() { Runner { name: args.runner.clone(), ..Runner::default() } } else { named? };
     let waited = Box::pin(async {
         if let Some(attempt) = task {
             runner = await_choice(app, attempt).await?;
@@ -90,10 +128,7 @@ pub(crate) async fn run(app: &App, args: WaitArgs) -> Result<ExitCode> {
     if wait_outcome(&runner, wanted) != WaitOutcome::Reached {
         return Err(unreachable_state_failure(&runner, wanted));
     }
-    let verbose = false;
-    view::runner::print(app.output(), std::slice::from_ref(&runner), verbose)?;
-    Box::pin(announce_result(app, &runner)).await;
-    if args.propagate_exit { Ok(propagated_exit_code(&runner)) } else { OK }
+    Ok(runner)
 }
 
 /// The id of an attempt, if `name` means a task with several of them and not the runner that was found.
@@ -303,6 +338,22 @@ mod tests {
             let ended =
                 Runner { outcome: outcome.into(), proof: proof.into(), ..runner(RunnerState::Terminated) };
             assert_eq!(propagated_exit_code(&ended), ExitCode::from(code), "{outcome} {proof}");
+        }
+    }
+
+    #[test]
+    fn of_several_tasks_the_first_failure_decides() {
+        let task = |(outcome, proof): (&str, &str)| Runner {
+            outcome: outcome.into(),
+            proof: proof.into(),
+            ..runner(RunnerState::Terminated)
+        };
+        let [good, doubtful, bad] =
+            [("succeeded", "checked"), ("succeeded", "needs_review"), ("checks_failed", "")];
+        for (tasks, code) in
+            [([good, good], 0), ([good, doubtful], 13), ([doubtful, bad], 10), ([bad, good], 10)]
+        {
+            assert_eq!(combined_exit_code(&tasks.map(task)), ExitCode::from(code), "{tasks:?}");
         }
     }
 

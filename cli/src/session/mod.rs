@@ -80,7 +80,12 @@ pub(crate) async fn list(app: &App, mut request: ListSessionsRequest) -> Result<
     loop {
         let call = async |channel| client::sessions(channel).list_sessions(request.clone()).await;
         let page = app.client()?.read("list the sessions", call).await?;
-        all.extend(page.sessions);
+        // A node of release 0.6.0 ignores these filters, and `sessions delete` selects with them.
+        all.extend(page.sessions.into_iter().filter(|session| {
+            (request.stages.is_empty() || request.stages.contains(&session.stage))
+                && request.active_since_unix_ms.is_none_or(|since| session.active_at_unix_ms >= since)
+                && request.active_before_unix_ms.is_none_or(|before| session.active_at_unix_ms < before)
+        }));
         if page.next_page_token.is_empty() {
             all.sort_by_key(|session| std::cmp::Reverse(session.active_at_unix_ms));
             return Ok((all, page.more_found));

@@ -101,7 +101,7 @@ pub(crate) fn reason_text(session: &Session) -> String {
 }
 
 /// Such as `needs_you (budget)`.
-pub(super) fn stage_text(session: &Session) -> String {
+pub(crate) fn stage_text(session: &Session) -> String {
     match reason_kind(session) {
         "" => session.stage.clone(),
         kind => format!("{} ({kind})", session.stage),

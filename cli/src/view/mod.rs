@@ -31,6 +31,8 @@ pub(crate) mod result;
 pub(crate) mod runner;
 pub(crate) mod schedule;
 pub(crate) mod session;
+pub(crate) mod session_cost;
+pub(crate) mod setup;
 pub(crate) mod spending;
 mod start;
 pub(crate) mod store;

@@ -53,6 +53,8 @@ pub(crate) struct SessionJson {
     last_sentence: Option<String>,
     files_changed: u32,
     tokens: TokensJson,
+    /// Apart from subscriptions.
+    cost_micro_usd: Option<u64>,
     waiting_messages: u32,
     missing: Option<String>,
     checkpoint: Option<CheckpointJson>,
@@ -153,6 +155,7 @@ impl From<&Session> for SessionJson {
                 output: report.output_tokens,
                 cache: report.cache_tokens,
             },
+            cost_micro_usd: super::session_cost::known(session),
             waiting_messages: session.waiting_messages,
             missing: non_empty(&report.missing),
             checkpoint,
@@ -234,9 +237,11 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
             "NAME", "ID", "STATE", "HOST", "ACTIVE", "TURNS", "FILES", "TOKENS", "PROJECT", "AGENT", "MODEL",
             "BY",
         ];
+        let has_cost = sessions.iter().any(|session| session.cost_micro_usd.is_some_and(|cost| cost > 0));
+        headers.extend(has_cost.then_some("COST"));
         headers.extend(has_work.then_some("WORK").into_iter().chain(["LAST"]));
         let mut table = Table::new(&headers)
-            .optional_columns(if has_work { &["ID", "TURNS", "TOKENS", "FILES"] } else { &[] })
+            .optional_columns(if has_work || has_cost { &["ID", "TURNS", "TOKENS", "FILES"] } else { &[] })
             .with_wide_only_columns(&["PROJECT", "AGENT", "MODEL", "BY"]);
         for session in sessions {
             let report = latest_report(session);
@@ -256,6 +261,7 @@ pub(crate) fn print(output: Output, sessions: &[Session]) -> Result<()> {
                 non_empty(&report.model).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from),
                 session.created_by.as_str().into(),
             ];
+            row.extend(has_cost.then(|| super::session_cost::cell(session).into()));
             row.extend(has_work.then(|| {
                 non_empty(&work::brief(session)).map_or_else(|| Cell::styled(QUIET, "-"), Cell::from)
             }));

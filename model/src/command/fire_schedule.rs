@@ -117,7 +117,8 @@ impl FireSchedule {
                 tasks.tasks.iter_mut().map(|task| &mut task.spec).filter(|spec| spec.publishing().is_some());
             for next in published.chain([&mut launch.spec]).flat_map(|spec| &mut spec.session) {
                 next.publishing.get_or_insert_default().pull.clone_from(&open.id);
-                next.guarded = open.session(tx.state()).is_some_and(|last| last.spec.is_guarded());
+                next.guarded = !next.threads.is_empty()
+                    || open.session(tx.state()).is_some_and(|last| last.spec.is_guarded());
             }
         }
         // The creator might have lost the permission to launch since creating the schedule.

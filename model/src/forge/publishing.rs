@@ -119,6 +119,7 @@ pub(crate) fn complete(state: &State, spec: &mut RunnerSpec, project: &ProjectNa
             session.publishing.get_or_insert_default().pull.clone_from(&pull.id);
         }
     }
+    session.guarded |= !session.threads.is_empty();
     session.checks.iter().try_for_each(|checks| checks.check())?;
     if session.guarded && !spec.isolation.is_sandboxed() {
         let message = "the session has read text from a forge, so it runs only in a sandbox or container";
@@ -187,7 +188,10 @@ pub(crate) fn attach_later(tx: &mut Tx<'_>, mut session: SessionRecord, pull: St
 /// others come back from their memos, which know more than a spec does.
 pub(crate) fn restore(tx: &mut Tx<'_>, session: &SessionRecord) {
     let Some(publishing) = session.spec.publishing() else { return };
-    let is_on_forge = publishing.woken || session.spec.is_guarded() || !publishing.pushed.is_empty();
+    // A session that a person has launched for an issue is guarded too, and has left nothing on the forge.
+    let has_threads = session.spec.session.as_ref().is_some_and(|spec| !spec.threads.is_empty());
+    let is_on_forge =
+        publishing.woken || (session.spec.is_guarded() && !has_threads) || !publishing.pushed.is_empty();
     let state = tx.state();
     if is_on_forge
         || state.contribution(&publishing.pull).is_some()

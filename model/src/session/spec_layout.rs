@@ -31,6 +31,7 @@ impl Serialize for SessionSpec {
             checks,
             publishing,
             guarded,
+            threads,
             preview,
             profile,
             instructions,
@@ -43,6 +44,8 @@ impl Serialize for SessionSpec {
             plan,
             hold,
             sandbox,
+            setup,
+            uses_setup,
             old_needs,
             run:
                 RunOrders {
@@ -73,6 +76,7 @@ impl Serialize for SessionSpec {
         if_set(&mut out, "checks", checks)?;
         if_set(&mut out, "publishing", publishing)?;
         if_set(&mut out, "guarded", guarded)?;
+        if_set(&mut out, "threads", threads)?;
         if_set(&mut out, "preview", preview)?;
         if_set(&mut out, "profile", profile)?;
         if_set(&mut out, "instructions", instructions)?;
@@ -95,6 +99,8 @@ impl Serialize for SessionSpec {
         if_set(&mut out, "agent_is_optional", &(*coding_agent == AgentNeed::Optional))?;
         if_set(&mut out, "check_run", check_run)?;
         if_set(&mut out, "has_personal_sandbox", &(*sandbox == SandboxKind::Personal))?;
+        if_set(&mut out, "setup", setup)?;
+        if_set(&mut out, "uses_setup", uses_setup)?;
         out.end()
     }
 }

@@ -43,6 +43,9 @@ pub struct TaskRecord {
     /// A person has said that it needs no more attention.
     #[serde(skip_serializing_if = "is_zero")]
     pub is_archived: bool,
+    /// Why it has begun without the setup that it relies on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lacks_setup: Option<String>,
     /// The newest last.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub check_runs: Vec<CheckRun>,
@@ -157,7 +160,10 @@ fn prompt_in(spec: &RunnerSpec) -> Option<&str> {
 fn request_in(spec: &RunnerSpec) -> Option<&str> {
     let session = spec.session.as_deref()?;
     let is_first_message = !session.resumes && !session.run.message.is_empty();
-    prompt_in(spec).or_else(|| is_first_message.then_some(session.run.message.as_str()))
+    // The node has put the text of the threads after the person's words.
+    let split = session.run.message.split_once("\n\n[Stratavore] ").filter(|_| !session.threads.is_empty());
+    let message = split.map_or(session.run.message.as_str(), |(own, _)| own);
+    prompt_in(spec).or_else(|| is_first_message.then_some(message))
 }
 
 impl Kind {

@@ -14,6 +14,7 @@ use crate::contribution::Contribution;
 use crate::events::trust::{Author, Trust, speakers, text_digest};
 use crate::facts::Setting;
 use crate::messages::{file_name, for_model, job_name, paragraphs};
+use crate::referred::Referred;
 
 const LOG_BYTES_MAX: usize = 64 << 20;
 const ATTACHMENT_BYTES_MAX: usize = 25 << 20;
@@ -37,6 +38,7 @@ struct Collector<'a, S> {
     dialect: Dialect,
     trust: Trust<'a>,
     all: &'a [Arc<Contribution>],
+    referred: &'a [Referred],
     sink: &'a mut S,
     /// The lines of `README.md`.
     index: Vec<String>,
@@ -78,6 +80,7 @@ pub async fn collect(
         dialect,
         trust: Trust::new(&setting.forge),
         all,
+        referred: &contribution.notes.threads.0,
         sink,
         index: Vec::new(),
         bytes: 0,
@@ -86,10 +89,16 @@ pub async fn collect(
         references: Vec::new(),
     };
     let mut read = BTreeSet::new();
-    for id in contribution.origin().into_iter().chain(contribution.pull_request()) {
-        read.insert(dialect.key(id));
+    let own = Vec::from_iter(contribution.origin().into_iter().chain(contribution.pull_request()));
+    let referred = Vec::from_iter(collector.referred.iter().map(|thread| thread.id));
+    for &id in own.iter().chain(&referred) {
+        if !read.insert(dialect.key(id)) {
+            continue;
+        }
         let Some(thread) = collector.read(id).await? else { continue };
-        if thread.audience == Audience::Confidential {
+        if thread.audience == Audience::Confidential
+            || (thread.audience != Audience::Usual && !own.contains(&id))
+        {
             collector.omit_confidential(id).await?;
             continue;
         }
@@ -171,7 +180,8 @@ impl<S: Sink> Collector<'_, S> {
             .all
             .iter()
             .filter(|row| row.origin() == Some(thread.id))
-            .filter_map(|row| row.notes.admitted.as_ref());
+            .filter_map(|row| row.notes.admitted.as_ref())
+            .chain(self.referred.iter().filter(|one| one.id == thread.id).map(|one| &one.admitted));
         admissions.filter(|admitted| admitted.digest == text_digest(thread)).map(|admitted| admitted.at).max()
     }
 

@@ -302,6 +302,7 @@ impl Contribution {
     /// Returns whether the title or description has changed.
     fn describe(&mut self, session: &Session, turn: &Turn, is_new: bool) -> bool {
         let statement = &turn.report.statement;
+        let issues = Vec::from_iter(self.requested_issues().map(|id| id.number).chain([self.status.issue]));
         let report = &mut self.notes.report;
         let before = (report.title.clone(), report.story.clone());
         if let Some(title) = self
@@ -322,7 +323,10 @@ impl Contribution {
         report.checks = paragraphs(unstated.into_iter().chain([for_forge::checks(session)]));
         match description {
             Some(description) => {
-                report.story = for_forge::prose(&text::without_closing_line(description, self.status.issue))
+                let rest = issues
+                    .iter()
+                    .fold(description.clone(), |rest, issue| text::without_closing_line(&rest, *issue));
+                report.story = for_forge::prose(&rest)
             }
             None if was_chosen => report.story.clear(),
             // After a restore, only the forge has the earlier answers.
@@ -379,7 +383,14 @@ impl Contribution {
     fn reply(&mut self, message: Option<&Message>, turn: &Turn, answer: &str, outcome: String) {
         let thread = message.map_or_else(|| self.thread(), |message| self.thread_of(message));
         self.queue_images(thread, &turn.report.images);
-        let own = paragraphs([outcome, self.new_notes(thread, turn)]);
+        // A request that still waits gets a review of its own.
+        let is_for_origin = message.is_some() && thread == self.origin();
+        let is_last = !self.has_person_waiting();
+        let requested = self.notes.review_of.clone().filter(|_| is_for_origin);
+        self.notes.review_of.take_if(|_| message.is_some() && is_last);
+        let checked = turn.report.reviewed.as_ref().filter(|_| is_for_origin);
+        let checks = (checked.is_some() || requested.is_some()).then(|| messages::review::checks(checked));
+        let own = paragraphs([outcome, checks.unwrap_or_default(), self.new_notes(thread, turn)]);
         let Some(message) = message else {
             let key = format!("note-{}", digest(&format!("{} {own}", self.status.pushed)));
             return if thread.is_some() {
@@ -413,6 +424,9 @@ impl Contribution {
             .comments
             .iter()
             .find_map(|remark| remark.commit.clone())
+            // Only a review answers the forge's request for one.
+            .or_else(|| requested.map(|head| checked.map_or(head, |checked| checked.commit.clone())))
+            .filter(|commit| !commit.is_empty())
             .filter(|_| thread == reviewed && thread == self.origin());
         let mut comments = Vec::new();
         for remark in &statement.comments {

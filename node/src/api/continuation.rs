@@ -53,6 +53,10 @@ impl PartIds {
     }
 }
 
+pub(super) fn message_request_id(request: &ContinueTaskRequest, session: Uuid) -> Uuid {
+    PartIds::of(request, session).message
+}
+
 /// What the request needs next.
 #[derive(Debug)]
 enum Step {
@@ -168,6 +172,12 @@ impl Api {
         caller: &Authorized<Operate>,
         request: &ContinueTaskRequest,
     ) -> Result<ContinueTaskResponse, ApiError> {
+        if let Some(response) = Box::pin(self.interrupt(caller, request)).await? {
+            return Ok(response);
+        }
+        if let Some(response) = Box::pin(self.push_to_running(caller, request)).await? {
+            return Ok(response);
+        }
         let found = self.raft.read(|state| {
             let record = resolve_task(state, caller, &request.task).ok()?;
             caller.is_allowed(state, Some(&record.project)).then_some(record.id)
@@ -219,7 +229,12 @@ impl Api {
         let task = self.raft.read(|state| {
             state.session(id).map(|record| persons::session_for(caller.actor(), record, state))
         });
-        Ok(ContinueTaskResponse { task, ..Default::default() })
+        let mut notes = self.threads_not_given(id, &request.message);
+        notes
+            .extend(self.raft.read(|state| {
+                super::corrections::delivery_note(state, state.session(id)?, &request.message)
+            }));
+        Ok(ContinueTaskResponse { task, notes, ..Default::default() })
     }
 
     /// Whether a request that was refused with `code` would now take another way.

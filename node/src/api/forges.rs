@@ -39,7 +39,7 @@ pub(super) fn alarm(forge: &ForgeRecord) -> Option<String> {
 }
 
 pub(super) fn launch_note(spec: &stratavore_model::RunnerSpec) -> Option<String> {
-    let guarded = "the session has read text from a forge, so it runs without your secrets, MCP servers and allow rules";
+    let guarded = "the session has read text from a forge, so it runs with committed settings only, and without your secrets, MCP servers and allow rules";
     let publishing =
         spec.publishing().map(|_| "its work goes into a pull request, which `stratavore pr` shows");
     spec.is_guarded().then_some(guarded).or(publishing).map(String::from)

@@ -345,7 +345,8 @@ impl Api {
         // queued child, neither would ever finish.
         request.no_queue = true;
         let request_id = std::mem::take(&mut request.request_id);
-        self.prepare_launch(&caller.launcher, &mut request).await?;
+        self.prepare_launch_by(super::threads::Writer::Runner, &caller.launcher, &mut request, &[]).await?;
+        Box::pin(self.refuse_uncommitted_of_launch(&caller.launcher, &request)).await?;
         let mut launch = command::parse_launch(request)?;
         launch.spec.parent = Some(Box::new(Parent::for_children_of(&caller.runner)?));
         self.propose_and_respond(&caller.launcher, &request_id, Ok(Command::Launch(launch)), launch_response)

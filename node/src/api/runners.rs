@@ -23,6 +23,7 @@ use stratavore_proto::v1::{
 };
 
 use crate::api::caller::{Authorized, Maintain, Manage, Operate, Read};
+use crate::api::threads::Writer;
 use crate::api::{Api, ResponseStream, watch};
 use crate::convert::{command, event, explain, id, runner};
 use crate::error::ApiError;
@@ -105,6 +106,7 @@ impl Api {
         let mut response =
             self.propose_and_respond(&caller, &request_id, command::launch(request), launch_response).await?;
         response.notes.splice(..0, warnings);
+        response.notes.extend(self.setup_note(&response.runners));
         Ok(response)
     }
 
@@ -123,6 +125,16 @@ impl Api {
     /// [`Self::prepare_launch`] as if the projects of `creates` existed.
     pub(super) async fn prepare_launch_among(
         &self,
+        caller: &Authorized<Operate>,
+        request: &mut LaunchRunnersRequest,
+        creates: &[v1::CreateProjectRequest],
+    ) -> Result<Vec<String>, ApiError> {
+        Box::pin(self.prepare_launch_by(Writer::Person, caller, request, creates)).await
+    }
+
+    pub(super) async fn prepare_launch_by(
+        &self,
+        writer: Writer,
         caller: &Authorized<Operate>,
         request: &mut LaunchRunnersRequest,
         creates: &[v1::CreateProjectRequest],
@@ -165,6 +177,7 @@ impl Api {
             Box::pin(self.follow_default_branch(&request.project)).await;
         }
         self.choose_isolation(request)?;
+        notes.extend(Box::pin(self.add_threads(caller, writer, request)).await?);
         if let Some((spec, project)) = request.spec.as_ref().zip(request.project.parse().ok()) {
             notes
                 .extend(self.raft.read(|state| {
@@ -177,6 +190,7 @@ impl Api {
         // Fetch the project's `.stratavore.yaml` from a host, and add it to the request. A successor gets its predecessor's.
         if !has_predecessors {
             notes.extend(Box::pin(self.read_project_file(caller, request)).await?);
+            Box::pin(self.choose_setup(caller, request)).await;
         }
         Ok(notes)
     }

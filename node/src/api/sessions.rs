@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use stratavore_journal::{Remote, names, remote};
 use stratavore_model::command::{DeleteSession, MoveSession};
+use stratavore_model::session::status::Stage;
 use stratavore_model::session::{SessionState, not_found, resolve};
 use stratavore_model::{Actor, Code, Command, Rejected, SessionRecord, State};
 use stratavore_proto::v1::store_request::Verb;
@@ -50,10 +51,29 @@ fn is_final_report_imminent(row: &SessionRecord, state: &State) -> bool {
         && Duration::from_millis(crate::convert::id::now().since(row.active_at)) < FINAL_REPORT_TIMEOUT
 }
 
-/// Whether the session is in the project and in one of the states that the request asks for.
+fn is_in_period(request: &ListSessionsRequest, active_at: i64) -> bool {
+    request.active_since_unix_ms.is_none_or(|since| active_at >= since)
+        && request.active_before_unix_ms.is_none_or(|before| active_at < before)
+}
+
+fn check_stages(request: &ListSessionsRequest) -> Result<(), Rejected> {
+    let all =
+        [Stage::NeedsYou, Stage::Working, Stage::Review, Stage::PullRequest, Stage::Done].map(Stage::as_str);
+    match request.stages.iter().find(|stage| !all.contains(&stage.as_str())) {
+        Some(invalid) => {
+            let advice = format!("use one of {}", all.join(", "));
+            Err(Rejected::bad_argument("stages", format!("{invalid:.60} is not a stage"), advice))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Whether the session passes the request's filters, apart from those on its text.
 pub(super) fn is_selected(request: &ListSessionsRequest, session: &Session) -> bool {
     (request.project.is_empty() || request.project == session.project)
         && (request.states.is_empty() || request.states.contains(&session.state))
+        && (request.stages.is_empty() || request.stages.contains(&session.stage))
+        && is_in_period(request, session.active_at_unix_ms)
 }
 
 fn matching_rows(
@@ -66,6 +86,9 @@ fn matching_rows(
         (request.project.is_empty() || request.project == row.project.as_str())
             && (request.states.is_empty()
                 || request.states.iter().any(|wanted| wanted == row.shown_state(state).as_str()))
+            && is_in_period(request, crate::convert::id::millis_to_proto(row.active_at))
+            && (request.stages.is_empty()
+                || request.stages.iter().any(|wanted| wanted == row.status(state).stage.as_str()))
             && !row.spec.is_helper()
             && caller.is_allowed(state, Some(&row.project))
     };
@@ -105,6 +128,7 @@ impl Api {
             )
             .into());
         }
+        check_stages(&request)?;
         self.check_project_permission(&caller, &request.project)?;
         if asks_for_similar(&request) {
             return Box::pin(self.list_similar_sessions(caller, request)).await;

@@ -64,8 +64,11 @@ pub(super) fn session_of(
 /// Whether `runner` is a first run that `request` could have launched, whatever its defaults were.
 fn was_started_by(runner: &v1::Runner, request: &v1::StartTaskRequest) -> bool {
     let Some(spec) = &runner.spec else { return false };
-    let has_prompt =
-        |session: &v1::SessionSpec| [&session.prompt, &session.message].contains(&&request.prompt);
+    // The text of the threads that it names follows a chat's first message.
+    let has_prompt = |session: &v1::SessionSpec| {
+        [&session.prompt, &session.message].contains(&&request.prompt)
+            || (!session.threads.is_empty() && session.message.starts_with(&request.prompt))
+    };
     runner.project == request.project
         && (spec.command.contains(&request.prompt) || spec.session.as_ref().is_some_and(has_prompt))
 }

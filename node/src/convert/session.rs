@@ -32,14 +32,16 @@ macro_rules! summary {
             let report = message.report.map(result::report_from_proto).map(Box::new);
             let outage = message.outage.map(outage_from_proto).map(Box::new);
             let change = message.change.map(|reported| Box::new(change::from_proto(*reported)));
-            Summary { has_side_data: message.apart, change, outage, start, checks, report, $($field: message.$field),* }
+            let setup_origin = message.setup_origin.map(|origin| super::setup::origin_from_proto(*origin).into());
+            Summary { has_side_data: message.apart, setup_origin, change, outage, start, checks, report, $($field: message.$field),* }
         }
 
         fn summary_to_proto(summary: Summary) -> v1::SessionSummary {
             let start = summary.start.map(|start| start_to_proto(*start));
             let checks = summary.checks.map(|report| forge::report_to_proto(*report));
             let outage = summary.outage.map(|outage| outage_to_proto(*outage));
-            v1::SessionSummary { apart: summary.has_side_data, outage, start, checks, report: None, change: None, $($field: summary.$field),* }
+            let setup_origin = summary.setup_origin.map(|origin| super::setup::origin_to_proto(*origin).into());
+            v1::SessionSummary { apart: summary.has_side_data, setup_origin, outage, start, checks, report: None, change: None, $($field: summary.$field),* }
         }
     };
 }
@@ -106,8 +108,12 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         start.notes.extend(owning_runner.and_then(|_| super::cost_limit::late_warning(record, state)));
     }
     let task_status = record.status(state);
+    // A part of the cost would look like all of it, so there is none for a session whose first meters may be gone.
+    let has_meters = state.session(record.id).is_some()
+        && state.now().since(record.created_at) < stratavore_model::spending::METER_RETENTION_MS;
+    let has_cost = owning_runner.is_some() || has_meters;
     let pricing =
-        owning_runner.map(|_| stratavore_model::spending::pricing(state, record.id)).unwrap_or_default();
+        if has_cost { stratavore_model::spending::pricing(state, record.id) } else { Pricing::Listed };
     v1::Session {
         id: record.id.to_string(),
         name: record.name.to_string(),
@@ -130,8 +136,7 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         withheld: record.summary.describe_withheld().unwrap_or_default(),
         left_behind: record.left_behind.clone(),
         wait: status::wait_text(record, state),
-        cost_micro_usd: owning_runner
-            .map(|_| stratavore_model::spending::cost_limit::spent(state, record.id)),
+        cost_micro_usd: has_cost.then(|| stratavore_model::spending::cost_limit::spent(state, record.id)),
         is_unpriced: pricing != Pricing::Listed,
         is_extrapolated: pricing == Pricing::Extrapolated,
         cost_limit_micro_usd: owning_runner.and_then(|_| super::cost_limit::enforced(record, state)),
@@ -155,6 +160,10 @@ pub(crate) fn to_proto(record: &SessionRecord, state: &State) -> v1::Session {
         preview: record.has_preview().then(v1::SessionPreview::default),
         after: record.predecessors().iter().map(|predecessor| predecessor.name.clone()).collect(),
         waits_for: record.waits_for(state),
+        awaited_setup: state
+            .running_setup(&record.project)
+            .filter(|_| record.awaits_setup(state))
+            .map(|setup| setup.id.to_string()),
         attempt_of: record.attempt().map(|attempt| attempt.name.clone()).unwrap_or_default(),
         chosen: record.is_chosen(),
         is_archived: record.task.is_archived,
@@ -206,6 +215,7 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
             .map(|Checks { commands, rounds }| v1::Checks { commands, rounds }),
         publishing: spec.publishing.as_deref().map(forge::publishing_to_proto),
         guarded: spec.guarded,
+        threads: spec.threads.clone(),
         preview: spec.preview.as_deref().cloned().map(preview_to_proto),
         profile: spec.profile.clone(),
         instructions: spec.instructions.clone(),
@@ -229,6 +239,8 @@ pub(crate) fn spec_to_proto(spec: &SessionSpec) -> v1::SessionSpec {
         is_fresh: spec.run.conversation == Conversation::Fresh,
         has_default_hold: spec.hold == Hold::Default,
         has_personal_sandbox: spec.sandbox == SandboxKind::Personal,
+        setup: spec.setup.as_deref().map(|order| super::setup::order_to_proto(order).into()),
+        uses_setup: spec.uses_setup,
     }
 }
 
@@ -272,6 +284,7 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         // A client can only ask for a new pull. Apply knows that of a resumed session.
         publishing: spec.publishing.filter(|asked| asked.pull.is_empty()).map(|_| Box::default()),
         guarded: spec.guarded,
+        threads: spec.threads,
         preview: None,
         profile: spec.profile,
         instructions: spec.instructions,
@@ -287,6 +300,8 @@ pub(crate) fn spec_from_proto(spec: v1::SessionSpec) -> Result<Box<SessionSpec>,
         plan: spec.plan.then_some(Plan::Unapproved),
         hold: if spec.has_default_hold { Hold::Default } else { Hold::Named },
         sandbox: if spec.has_personal_sandbox { SandboxKind::Personal } else { SandboxKind::Sealed },
+        setup: spec.setup.map(|order| super::setup::order_from_proto(*order).into()),
+        uses_setup: spec.uses_setup,
         old_needs: OldNeeds {
             test_reports: spec.needs_test_reports,
             check_port: spec.needs_check_port,

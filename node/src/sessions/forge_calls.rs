@@ -98,10 +98,20 @@ impl Sessions {
         stream: &mut quinn::SendStream,
     ) -> Result<(), ApiError> {
         self.raft.linearize().await?;
-        let (setting, contribution) = self.contribution_of(run)?;
-        if !self.current_run(run)?.0.spec.is_guarded() {
+        let (session, _) = self.current_run(run)?;
+        if !session.spec.is_guarded() {
             return Err(ApiError::Denied("only a guarded session reads text from a forge".into()));
         }
+        let threads = crate::forges::threads_of(&session.spec);
+        let (setting, mut contribution) = if session.spec.publishing().is_some() {
+            self.contribution_of(run)?
+        } else {
+            match self.raft.read(|state| crate::forges::setting(state, &session.project)) {
+                Some(setting) if !threads.is_empty() => (setting, Box::default()),
+                _ => return Ok(()),
+            }
+        };
+        contribution.refer_to(threads);
         let _place = COLLECTIONS.acquire().await;
         let rows =
             self.raft.read(|state| Vec::from_iter(state.contributions_of(&setting.forge.project).cloned()));

@@ -270,6 +270,7 @@ fn build_begin_record(session: &SessionRecord, resume_point: ResumePoint, launch
         image: spec.image.clone(),
         unattended: spec.unattended,
         guarded: session_spec.guarded,
+        threads: session_spec.threads,
         planning: session.is_planning(),
         profile: session_spec.profile,
         instructions: session_spec.instructions,

@@ -166,6 +166,14 @@ impl Sessions {
             definition = Some(Box::new(RunDefinition { budgets, end, ..RunDefinition::default() }));
         }
         let Tail { change, checkpoint, has_last_checkpoint, .. } = *tail;
+        if journal_end.epoch == 0 {
+            self.raft.read(|state| {
+                if let Some(project) = state.project(&row.project) {
+                    let spec = Arc::make_mut(&mut row.spec);
+                    stratavore_model::repository::place_imported(spec, project, checkpoint.is_some());
+                }
+            });
+        }
         // An uploaded journal could claim any result.
         let is_trusted = journal_end.epoch > 0;
         let newest_tree = checkpoint.as_ref().map(|record| &record.checkpoint.tree);
@@ -235,6 +243,7 @@ pub(super) fn build_row(
         needs,
         chat,
         guarded: begin_record.guarded,
+        threads: begin_record.threads,
         plan: begin_record.planning.then_some(Plan::Unapproved),
         profile: begin_record.profile,
         instructions: begin_record.instructions,

@@ -129,6 +129,7 @@ impl TurnLog {
         report.notes.retain(|note| !later.notes.contains(note));
         report.notes.extend(later.notes);
         report.is_held_back = later.is_held_back;
+        report.reviewed = later.reviewed.or_else(|| report.reviewed.take());
         if serde_json::to_vec(&report.statement).is_ok_and(|json| json.len() > STATEMENT_BYTES_MAX) {
             report.statement = Statement::default();
             report.notes.push("the agent's replies and comments are too long to be published".into());

@@ -104,9 +104,9 @@ scalar!(model::constraints::Condition as String: ToString::to_string, |text: Str
     text.parse().map_err(|_| RecordError::Invalid("condition"))
 });
 message!(model::SessionSpec as SessionSpec {
-    target, includes_commits,
+    target, includes_commits, setup, uses_setup,
     preview, id, resumes, agent, chat, workspace, needs, home, origin, repository, inputs, environments,
-    checks, publishing, guarded, profile, instructions, has_predecessors, mode, prompt, task_if_checked,
+    checks, publishing, guarded, threads, profile, instructions, has_predecessors, mode, prompt, task_if_checked,
     cost_limit, cost_limit_source: yields_to_cost_limit_of_file, plan, hold: has_default_hold,
     sandbox: has_personal_sandbox,
     old_needs: OldNeeds { test_reports: needs_test_reports, check_port: needs_check_port, services: needs_services },
@@ -146,7 +146,7 @@ message!(model::session::Summary as SessionSummary {
     activity, detail, withheld, until_ms, own_id, title, model, turns, last_sentence, input_tokens, output_tokens,
     cache_tokens, files_changed, checkpoint, checkpoint_turn, checkpoint_bytes, checkpoint_at_ms,
     left_out, tree, port, problem, has_side_data: apart, closed, attached, task, takes_messages, missing, start, checks, report,
-    outage, steps, change
+    outage, steps, setup_origin, change
 });
 numbered!(
     model::session::mailbox::MessageKind as MessageKind,

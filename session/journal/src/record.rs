@@ -85,6 +85,7 @@ pub enum Record {
     Change(Box<crate::change::Event>),
     /// The edits of a run that planned, which were undone at its end.
     Discarded(Vec<String>),
+    Setup(Box<crate::setup::SetupProgress>),
 }
 
 /// What a session has from the tasks that it comes after.
@@ -146,6 +147,9 @@ pub struct Terms {
     /// How CI and the version files differ from what the project file was derived from.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outdated: Vec<String>,
+    /// `None` if the session began under an earlier release.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub source: Option<crate::setup::SettingsSource>,
     /// The commit that the session began with.
     pub first_commit: Option<String>,
     /// The commit from which a guarded session has its settings (rule G5).
@@ -168,6 +172,14 @@ pub struct Terms {
     /// The base's preview settings, if they are valid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preview: Option<PreviewSettings>,
+}
+
+impl Terms {
+    /// The project's stored setup, if the session uses it.
+    #[must_use]
+    pub fn stored_files(&self) -> crate::setup::Files {
+        self.source.as_ref().map(|source| source.stored.clone()).unwrap_or_default()
+    }
 }
 
 /// How far a runner's checks and its commit have got. The default says that its task begins anew.
@@ -361,6 +373,9 @@ pub struct Stop {
     /// The program had not been started yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub was_in_setup: bool,
+    /// The ids of the recorded messages that were still waiting for the model's next step.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unread: Vec<String>,
 }
 
 impl Stop {
@@ -378,6 +393,14 @@ pub struct MessageRecord {
     /// Who has sent it, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sender: Option<String>,
+}
+
+impl MessageRecord {
+    /// Whether it has come from outside, unlike the notices of its host.
+    #[must_use]
+    pub const fn is_request(&self) -> bool {
+        matches!(self.source, MessageSource::Sent | MessageSource::Typed)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -426,6 +449,9 @@ pub struct Begin {
     pub unattended: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub guarded: bool,
+    /// As in the session's spec.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub threads: String,
     /// The session has no approved plan yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub planning: bool,

@@ -8,6 +8,7 @@ mod first_run;
 mod mode;
 mod next_run;
 mod profile;
+mod setup;
 #[cfg(test)]
 mod tests;
 mod workflow;
@@ -22,12 +23,15 @@ pub use self::command::change_model;
 use self::command::{build_command, names_model, takes_task_as_message};
 pub use self::first_run::{begin_as_chat, complete_woken, first_run, first_woken_run, needs_an_end};
 pub use self::mode::{continue_from, is_agent_task, mode_of};
-pub use self::next_run::{changes_settings, next_run, woken_run};
+pub use self::next_run::{changes_settings, is_continuation_prompt, next_run, woken_run};
 pub use self::profile::with_profile;
+pub use self::setup::{requested_setup, setup_for};
 pub use self::workflow::{attempts, is_workflow};
 
 /// As `agent`: the project's coding agent, or the default one if the project has none.
 pub const ANY_AGENT: &str = "any";
+/// The request of a setup task. Its host tells the model more, if the model is needed.
+pub const SETUP_PROMPT: &str = "Set up the project's installation and checks";
 const CHECKS_MAX: usize = 16;
 const CHECK_BYTES_MAX: usize = 4096;
 const CHECK_ROUNDS_MAX: u32 = 20;
@@ -179,6 +183,7 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         checks,
         publishing: pull_request.then(Publishing::default),
         guarded: false,
+        threads: String::new(),
         profile,
         instructions,
         mode: mode.name().into(),
@@ -196,6 +201,8 @@ fn session_spec(spec: &RunnerSpec, choices: LaunchChoices, kind: Kind, mode: Mod
         is_fresh: false,
         has_default_hold: false,
         has_personal_sandbox: false,
+        setup: None,
+        uses_setup: false,
     }
 }
 
@@ -369,7 +376,7 @@ fn check_plan(
     } else if kind == Kind::Command || mode::of_launch(spec, choices, kind, project) != Mode::Task {
         ("only the task of a coding agent waits for an approval", "give a coding agent a task")
     } else if !choices.attempts.is_empty() {
-        ("each attempt would propose a plan of its own", "leave out --attempts")
+        ("each attempt would propose a plan of its own", "choose either a plan or several attempts")
     } else if spec.restart() == RestartPolicy::Always {
         ("it would start again instead of waiting for the approval", "leave out --restart")
     } else if choices.workspace() == Workspace::Path {

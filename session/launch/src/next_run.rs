@@ -129,6 +129,7 @@ pub fn changes_settings(request: &ContinueTaskRequest) -> bool {
         no_queue: _,
         god: _,
         only_if_ended: _,
+        interrupt: _,
     } = request;
     model.is_some()
         || max_runtime_ms.is_some()
@@ -306,5 +307,14 @@ fn continuation_prompt(session: &Session, first_prompt: &str) -> String {
         }
         _ => String::new(),
     };
-    format!("Continue the task.{reason} End with your whole report on the task.")
+    format!("{CONTINUATION_START}{reason} {CONTINUATION_END}")
+}
+
+const CONTINUATION_START: &str = "Continue the task.";
+const CONTINUATION_END: &str = "End with your whole report on the task.";
+
+/// Whether `message` is the one that a run gets when its person has given none.
+#[must_use]
+pub fn is_continuation_prompt(message: &str) -> bool {
+    message.starts_with(CONTINUATION_START) && message.ends_with(CONTINUATION_END)
 }

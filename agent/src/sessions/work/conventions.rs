@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use stratavore_adapter::mail::{NOTICE_MARK, quoted};
-use stratavore_adapter::{Kind, Start};
+use stratavore_adapter::{Kind, Mode, Start};
 use stratavore_journal::publishing::{FORGE_DIR, STATEMENT_FILE};
 
 use super::git::Git;
@@ -28,7 +28,18 @@ impl Work {
     /// Tells the model about the forge's files, or about the commit that `pull` makes.
     pub(in crate::sessions) fn add_notices(&self, start: &mut Start) {
         name_forge_files(start);
-        if self.prepares_pull(start) {
+        if self.publishing.is_none() && Path::new(FORGE_DIR).join("README.md").is_file() {
+            start.add_instructions(&describe_forge_files());
+        }
+        let takes_statements = self.publishing.is_some() || self.prepares_pull(start);
+        let is_own_work =
+            self.purpose == Purpose::Session && self.owns_tree && start.tree.join(".git").is_dir();
+        if is_own_work && (self.is_task || start.unattended) {
+            // In a chat, nobody reads the statement before the commit.
+            let text = super::remember::instructions(start, takes_statements && start.mode == Mode::Task);
+            start.add_instructions(&text);
+        }
+        if self.prepares_pull(start) && self.setup.is_none() {
             let git = Git(&start.tree);
             let template = self.trusted_commit().and_then(|commit| describe_template(git, commit));
             let style = self.trusted_commit().and_then(|commit| describe_style(git, commit));
@@ -83,7 +94,7 @@ impl Work {
             publishing.base
         )];
         if Path::new(FORGE_DIR).is_dir() {
-            parts.push(format!("{FORGE_DIR}/README.md lists the discussion on the forge, its images and attachments, and the whole logs of failed jobs."));
+            parts.push(describe_forge_files());
         }
         parts.extend(describe_template(git, trusted));
         // The instructions would otherwise change, and be sent again, whenever the base moves.
@@ -92,6 +103,12 @@ impl Work {
         parts.extend(describe_style(git, shared.as_deref().unwrap_or(trusted)));
         Some(parts.join("\n"))
     }
+}
+
+fn describe_forge_files() -> String {
+    format!(
+        "{FORGE_DIR}/README.md lists the discussion on the forge, its images and attachments, and the whole logs of failed jobs."
+    )
 }
 
 /// Names the attachments and logs with the next message, which may not show that there are any.
@@ -108,7 +125,7 @@ fn name_forge_files(start: &mut Start) {
     }
 }
 
-fn notify(start: &mut Start, text: &str) {
+pub(super) fn notify(start: &mut Start, text: &str) {
     start.mail.notice = format!("{NOTICE_MARK}{text}\n\n{}", start.mail.notice).trim_end().into();
 }
 

@@ -157,7 +157,7 @@ fn lines_for(path: &Path) -> [String; 2] {
     [format!("{MASK_MARK}{}", HEXLOWER.encode(bytes_of(path))), rule_for(path)]
 }
 
-fn proposal_for(path: &Path) -> PathBuf {
+pub(super) fn proposal_for(path: &Path) -> PathBuf {
     path_of(&[bytes_of(path), PROPOSED.as_bytes()].concat())
 }
 

@@ -3,7 +3,7 @@
 use std::io;
 
 use stratavore_adapter::Task;
-use stratavore_adapter::answer::{CONFLICT_MARK, REPLY_ADVICE};
+use stratavore_adapter::answer::{CONFLICT_MARK, PUSH_CONFLICT_MARK, REPLY_ADVICE};
 use stratavore_adapter::mail::NOTICE_MARK;
 use stratavore_checkpoint::Baseline;
 use stratavore_journal::Verdict;
@@ -44,19 +44,31 @@ impl Steward<'_> {
         loop {
             if std::mem::take(&mut has_work) || message.is_some() {
                 has_worked = true;
+                // The message announces a push.
+                if let Some(message) = message.as_mut().filter(|_| !has_conflicts && self.has_waiting_push())
+                {
+                    for note in self.merge_and_mask()? {
+                        message.push_str(&format!("\n\n{NOTICE_MARK}Note that {note}."));
+                    }
+                }
                 let code = self.work_on(&mut task, message, is_reviewed, verdict.round)?;
                 if code != 0 {
                     return Ok(code);
                 }
                 // The base waits while the branch has conflicts.
-                if has_conflicts || self.merge_problem.is_some() {
+                if has_conflicts || self.merge_problem.is_some() || self.has_waiting_push() {
                     self.merge_and_mask()?.iter().for_each(|note| say(note));
                 }
             }
             let unanswered = feedback.take().and_then(|feedback| self.conclude(feedback));
-            let (mut findings, review) = match &unanswered {
-                Some(feedback) if self.still_holds(feedback) => (self.reuse(feedback), None),
-                _ => self.examine(verdict.round)?,
+            let examined = match &unanswered {
+                Some(feedback) if self.still_holds(feedback) => Some((self.reuse(feedback), None)),
+                _ => self.examine_unless_corrected(&mut task, verdict.round)?,
+            };
+            let Some((mut findings, review)) = examined else {
+                (message, is_reviewed, has_conflicts) =
+                    (task.last_call(), false, !self.conflicts().is_empty());
+                continue;
             };
             let may_talk = may_call_model && task.takes_messages();
             let review = review.filter(|_| may_talk);
@@ -99,6 +111,27 @@ impl Steward<'_> {
         }
     }
 
+    /// Returns `None` if a message has arrived, whose turn makes the checks obsolete. They are stopped, and cost no round.
+    fn examine_unless_corrected(
+        &mut self,
+        task: &mut Task,
+        round: u32,
+    ) -> io::Result<Option<(Vec<Finding>, Option<String>)>> {
+        if !self.work.may_call_model() {
+            return self.examine(round).map(Some);
+        }
+        let obsolete = self.obsolete.clone();
+        let examined = task.listen_during(&obsolete.0, || self.examine(round))?;
+        if !std::mem::take(&mut self.obsolete).is_set() {
+            return Ok(Some(examined));
+        }
+        if self.work.has_check_commands() || self.work.is_assessed() {
+            say("a new message has arrived, so the checks are stopped, and run again after its turn");
+        }
+        self.save(&Verdict::default());
+        self.reopen().map(|()| None)
+    }
+
     /// Gives the model a turn, and returns the exit code.
     fn work_on(
         &mut self,
@@ -118,7 +151,10 @@ impl Steward<'_> {
         } else if round == 0 {
             self.infer_question();
         }
-        self.finish_turn(task, &strays)
+        let code = self.finish_turn(task, &strays)?;
+        self.record_rules();
+        self.check_after_review()?;
+        Ok(code)
     }
 
     /// Call it after the model's turn. Returns the feedback if that turn has changed no file.
@@ -150,8 +186,9 @@ impl Steward<'_> {
 
     /// After an update, the reply is added to the task's report, and does not replace it.
     fn conflict_message(&self) -> String {
-        if self.work.is_update() {
-            format!("{CONFLICT_MARK} {HOW_TO_RESOLVE} {REPLY_ADVICE}")
+        if self.work.only_merges() {
+            let mark = if self.work.is_update() { CONFLICT_MARK } else { PUSH_CONFLICT_MARK };
+            format!("{mark} {HOW_TO_RESOLVE} {REPLY_ADVICE}")
         } else {
             format!("{NOTICE_MARK}{HOW_TO_RESOLVE}")
         }

@@ -219,6 +219,11 @@ impl Person<'_> {
                         &at,
                         json!({"assignee_ids": [user(text(&body["assignees"][0]))["id"]]}),
                     ),
+                    ["requested_reviewers"] => self.call(
+                        "PUT",
+                        &at,
+                        json!({"reviewer_ids": [user(text(&body["reviewers"][0]))["id"]]}),
+                    ),
                     ["comments"] => self.call("POST", &format!("{at}/notes"), body.clone()),
                     ["comments", id, "replies"] => {
                         let discussion = format!("{:040x}", id.parse::<u64>().expect("an id"));

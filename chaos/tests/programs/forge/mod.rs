@@ -27,6 +27,7 @@ mod branches;
 mod changes;
 mod check_runs;
 mod contents;
+mod corrections;
 mod evidence;
 mod failures;
 mod gitlab;

@@ -83,6 +83,8 @@ pub(super) fn tools() -> Vec<Tool> {
     let list_properties = json!({
         "project": project,
         "state": string_schema("Only sessions in this state, such as working, waiting (for a person), idle (between turns), failed or resting (stopped or otherwise not running)."),
+        "stage": string_schema("Only sessions in this stage: needs_you, working, review, pull_request or done."),
+        "since": string_schema("Only sessions that were active since this time, such as 7d (ago) or 2026-01-31T12:00:00Z."),
         "search": string_schema("Only sessions that have a message containing these words."),
         "limit": integer_schema("How many sessions to return, the most recently active first.", 50, 500),
     });
@@ -100,11 +102,12 @@ pub(super) fn tools() -> Vec<Tool> {
         tool(
             "ask_session",
             "Send a message to a session, and wait for its answer. \
-             If the session is working or has yet to start, the message is queued. A stopped session is resumed first. \
+             A working session gets it with its next tool call. A stopped session is resumed first. \
              If `done` is false in the result, call wait_for_session. \
              The message is never taken as the answer to a question that the session has asked.",
             &["session", "message"],
-            &json!({"session": session, "message": string_schema("The message to send; at most 16 KiB."), "wait_seconds": wait_schema(WAIT_SECONDS)}),
+            &json!({"session": session, "message": string_schema("The message to send; at most 16 KiB."), "wait_seconds": wait_schema(WAIT_SECONDS),
+                "interrupt": {"type": "boolean", "default": false, "description": "End the session's running tool call first. Not available if you run in a session yourself."}}),
             CHANGES_STATE,
         ),
         tool(

@@ -121,6 +121,8 @@ impl StartArguments {
 struct AskArguments {
     session: String,
     message: String,
+    #[serde(default)]
+    interrupt: bool,
     wait_seconds: Option<u64>,
 }
 
@@ -145,6 +147,8 @@ struct ReadArguments {
 struct ListArguments {
     project: Option<String>,
     state: Option<String>,
+    stage: Option<String>,
+    since: Option<String>,
     search: Option<String>,
     limit: Option<usize>,
 }
@@ -161,11 +165,14 @@ struct TurnJson {
     session: BriefSessionJson,
     done: bool,
     answer: Option<String>,
+    /// What the cluster has said about the launch, such as which issues the agent gets.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    notes: Vec<String>,
 }
 
 impl TurnJson {
     fn unfinished(session: &Session) -> Self {
-        Self { session: session.into(), done: false, answer: None }
+        Self { session: session.into(), done: false, answer: None, notes: Vec::new() }
     }
 }
 
@@ -254,7 +261,8 @@ impl<'a> Tools<'a> {
         // The prompt starts the session's first turn. `Session::default()` stands for the session before the prompt, with no
         // turns.
         self.track_turn(&session, Turn::started_by(&Session::default(), &request.prompt));
-        Box::pin(self.wait_after_sending(session, Some(wait_seconds))).await
+        let turn = Box::pin(self.wait_after_sending(session, Some(wait_seconds))).await?;
+        Ok(TurnJson { notes: started.notes, ..turn })
     }
 
     async fn ask(&self, arguments: AskArguments) -> Result<TurnJson> {
@@ -276,9 +284,12 @@ impl<'a> Tools<'a> {
                 .cause(cause)
                 .advise("call wait_for_session first; only a person answers the session's questions"));
         }
-        let turn = Box::pin(chat::send_message(self.app, &session, &arguments.message, chat::Sender::Model))
-            .await
-            .map_err(with_tool_advice)?;
+        let sent = if arguments.interrupt && session.live {
+            Box::pin(chat::interrupt(self.app, &session, &arguments.message)).await
+        } else {
+            Box::pin(chat::send_message(self.app, &session, &arguments.message, chat::Sender::Model)).await
+        };
+        let turn = sent.map_err(with_tool_advice)?;
         self.track_turn(&session, turn);
         let session = Box::pin(chat::get_with_retries(self.app, &session.id)).await?;
         Box::pin(self.wait_after_sending(session, arguments.wait_seconds)).await
@@ -338,7 +349,7 @@ impl<'a> Tools<'a> {
         // There is no answer if the coding agent never handled the message, for example because it exited first.
         let was_handled = pending.turn.was_handled(&session) && session.waiting_messages == 0;
         let answer = was_handled.then(|| last_answer(&content.messages)).flatten();
-        Ok(TurnJson { session: (&session).into(), done: true, answer })
+        Ok(TurnJson { session: (&session).into(), done: true, answer, notes: Vec::new() })
     }
 
     async fn read(&self, arguments: ReadArguments) -> Result<ConversationJson> {
@@ -388,6 +399,13 @@ impl<'a> Tools<'a> {
         let request = ListSessionsRequest {
             project: arguments.project.or_else(|| self.default_project.clone()).unwrap_or_default(),
             states: Vec::from_iter(arguments.state),
+            stages: Vec::from_iter(arguments.stage),
+            active_since_unix_ms: arguments
+                .since
+                .as_deref()
+                .map(crate::args::value::parse_point_in_time)
+                .transpose()
+                .map_err(Failure::usage)?,
             search: arguments.search.unwrap_or_default(),
             ..Default::default()
         };

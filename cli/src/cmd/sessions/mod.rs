@@ -4,6 +4,7 @@
 mod accept;
 mod attempts;
 mod check_turn;
+mod delete;
 mod diff;
 mod export;
 mod import;
@@ -18,17 +19,18 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use stratavore_proto::v1::{DeleteSessionRequest, ListSessionsRequest, Session};
+use stratavore_proto::v1::ListSessionsRequest;
 
 use crate::app::App;
 use crate::args::Output;
-use crate::cmd::shared::consent;
-use crate::errors::{OK, Result};
+use crate::args::value::parse_point_in_time;
+use crate::errors::{Failure, OK, Result};
 use crate::session::content::{self, TranscriptMessage};
-use crate::term::prompt::confirm_or_abort;
 use crate::view::json::{self, List};
 use crate::view::session::SessionJson;
-use crate::{client, complete, session, view};
+use crate::{complete, session, view};
+
+const STAGES: [&str; 5] = ["needs_you", "working", "review", "pull_request", "done"];
 
 #[derive(Debug, Clone, Args)]
 pub(crate) struct SessionsArgs {
@@ -51,13 +53,22 @@ struct Filter {
     /// (known only from stored files).
     #[arg(long, value_name = "STATE", value_delimiter = ',')]
     state: Vec<String>,
+    /// Only sessions in these stages: needs_you, working, review, pull_request, done.
+    #[arg(long, value_name = "STAGE", value_delimiter = ',', value_parser = STAGES, hide_possible_values = true)]
+    stage: Vec<String>,
+    /// Only sessions that were active since this time, such as 7d (ago) or 2026-01-31T12:00:00Z. Their total cost follows.
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
+    since: Option<i64>,
+    /// Only sessions that were last active before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_point_in_time)]
+    before: Option<i64>,
     /// Only sessions with a message that contains all these words.
     #[arg(long, value_name = "WORDS", num_args = 1..)]
     search: Vec<String>,
     /// The 20 sessions that are most like this session or text, the best first.
     #[arg(long, value_name = "SESSION|TEXT", num_args = 1.., conflicts_with = "search", add = complete::sessions())]
     like: Vec<String>,
-    /// Only the N most recently active; 0 for all. The default is 100 for a table on a terminal, and otherwise all.
+    /// Only the N most recently active; 0 for all. The default is 100 for a table on a terminal without --since, and otherwise all.
     #[arg(long, value_name = "N", conflicts_with = "like")]
     limit: Option<u32>,
 }
@@ -127,23 +138,23 @@ enum Action {
     #[command(after_help = "Example:\n  stratavore sessions import --project web")]
     Import(import::ImportArgs),
     /// Delete sessions from the nodes, the hosts, the search index and the S3 archive. They must not be running.
-    #[command(after_help = "Example:\n  stratavore sessions delete web-1 web-2")]
-    Delete {
-        /// The names or ids of the sessions.
-        #[arg(value_name = "SESSION", required = true, add = complete::sessions())]
-        sessions: Vec<String>,
-        /// Do not ask for confirmation.
-        #[arg(short, long)]
-        yes: bool,
-        /// Also delete a session that has an open pull request, which stays open.
-        #[arg(long)]
-        abandon_pr: bool,
-    },
+    #[command(after_help = "Examples:\n  \
+        stratavore sessions delete web-1 web-2\n  \
+        stratavore sessions delete --stage done --before 7d")]
+    Delete(delete::DeleteArgs),
 }
 
 pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
     let action_from_show_flag = args.show.map(|session| Action::Show { session, transcript: false });
     let project = args.filter.project.clone();
+    let Filter { state, stage, since, before, search, like, limit, project: _ } = &args.filter;
+    let has_filter = [state, stage, search, like].iter().any(|words| !words.is_empty())
+        || since.or(*before).is_some()
+        || limit.is_some();
+    if has_filter && matches!(args.action, Some(Action::Delete(_))) {
+        return Err(Failure::usage("the options of the list do not select what is deleted")
+            .advise("put --stage and --before after the word `delete`"));
+    }
     match args.action.or(action_from_show_flag).unwrap_or_else(|| Action::List(Filter::default())) {
         Action::List(filter) => list(app, filter.or(args.filter)).await?,
         Action::Show { session, transcript } => show(app, &session, transcript).await?,
@@ -158,7 +169,7 @@ pub(crate) async fn run(app: &App, args: SessionsArgs) -> Result<ExitCode> {
         Action::Diff(args) => diff::run(app, args).await?,
         Action::Export(args) => export::run(app, args).await?,
         Action::Import(args) => import::run(app, args).await?,
-        Action::Delete { sessions, yes, abandon_pr } => delete(app, &sessions, yes, abandon_pr).await?,
+        Action::Delete(args) => return Box::pin(delete::run(app, args, project)).await,
     }
     OK
 }
@@ -169,6 +180,9 @@ impl Filter {
         Self {
             project: self.project.or(before.project),
             state: [before.state, self.state].concat(),
+            stage: [before.stage, self.stage].concat(),
+            since: self.since.or(before.since),
+            before: self.before.or(before.before),
             search: [before.search, self.search].concat(),
             like: [before.like, self.like].concat(),
             limit: self.limit.or(before.limit),
@@ -183,6 +197,9 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
     let request = ListSessionsRequest {
         project: filter.project.unwrap_or_default(),
         states,
+        stages: filter.stage,
+        active_since_unix_ms: filter.since,
+        active_before_unix_ms: filter.before,
         search: filter.search.join(" "),
         ..Default::default()
     };
@@ -190,12 +207,16 @@ async fn list(app: &App, filter: Filter) -> Result<()> {
         return like::run(app, &filter.like.join(" "), request).await;
     }
     let is_for_person = app.output() == Output::Table && std::io::stdout().is_terminal();
-    let limit = filter.limit.or_else(|| is_for_person.then_some(TERMINAL_LIMIT)).filter(|limit| *limit > 0);
+    let is_cut = is_for_person && filter.since.is_none();
+    let limit = filter.limit.or_else(|| is_cut.then_some(TERMINAL_LIMIT)).filter(|limit| *limit > 0);
     // One more tells whether there are others.
     let newest = limit.map_or(0, |limit| limit.saturating_add(1));
     let (sessions, omitted_count) = session::list(app, ListSessionsRequest { newest, ..request }).await?;
     let shown = limit.map_or(sessions.len(), |limit| sessions.len().min(limit as usize));
     view::session::print(app.output(), &sessions[..shown])?;
+    if filter.since.is_some() && app.output() == Output::Table && shown > 0 {
+        view::print_message(&view::session_cost::total(&sessions[..shown]));
+    }
     if shown < sessions.len() {
         view::print_message(
             "older sessions are left out; --limit 0 lists all, and --state or --search finds some",
@@ -256,40 +277,4 @@ async fn show(app: &App, name: &str, with_transcript: bool) -> Result<()> {
             json::print(&List::new("SessionList", vec![shown]))
         }
     }
-}
-
-async fn delete(app: &App, names: &[String], yes: bool, abandon_pr: bool) -> Result<()> {
-    let mut deleted = Vec::new();
-    for name in names {
-        // If the session exists only as stored files, `get_or_adopt` first registers it with the cluster.
-        let session = session::get_or_adopt(app, name).await?;
-        // The most recently reported summary of the session's work.
-        let summary = session::latest_report(&session);
-        let question = format!(
-            "Delete {} for good (turns: {}, changed files: {})? [y/N] ",
-            session.name, summary.turns, summary.files_changed
-        );
-        // The cluster refuses to delete a live session, so there is nothing to confirm for it.
-        confirm_or_abort(app, yes || session.live, &question)?;
-        let mut request = DeleteSessionRequest {
-            request_id: String::new(),
-            session_id: session.id.clone(),
-            abandon_pull_request: abandon_pr,
-        };
-        loop {
-            let call = async |channel, request_id| {
-                client::sessions(channel)
-                    .delete_session(DeleteSessionRequest { request_id, ..request.clone() })
-                    .await
-            };
-            let answer = app.client()?.mutate(&format!("delete {name}"), None, call).await;
-            if !consent::is_given(app, &answer, consent::PULL_REQUEST_OPEN)? {
-                answer?;
-                break;
-            }
-            request.abandon_pull_request = true;
-        }
-        deleted.push(Session { state: "deleted".into(), ..session });
-    }
-    view::session::print(app.output(), &deleted)
 }

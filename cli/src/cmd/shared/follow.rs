@@ -156,6 +156,8 @@ impl Followed {
             _ => !self.session.live && !is_being_stored(app, &self.session).await?,
         };
         let status = match self.session.state() {
+            // The setup task's own steps are shown instead.
+            SessionState::Pending if view::change::reason_kind(&self.session) == "setup" => None,
             SessionState::Pending if elapsed >= USUAL_WAIT => Some(format!(
                 "waiting: {}",
                 explain::fetch_explanation(app, &self.session.runner).await?.summary
@@ -195,7 +197,7 @@ impl Followed {
 
     fn new_cost(&mut self) -> Option<String> {
         let next = self.cost_shown.saturating_add((self.cost_shown / 5).max(COST_STEP_MIN));
-        self.cost_shown = self.session.cost_micro_usd.filter(|cost| *cost >= next)?;
+        self.cost_shown = self.session.cost_micro_usd.filter(|cost| self.session.live && *cost >= next)?;
         let limit = self
             .session
             .cost_limit_micro_usd
@@ -301,8 +303,13 @@ pub(crate) async fn follow(app: &App, all: &mut [Followed], questions: &mut Ques
     let mut is_cut_off = false;
     let mut last_outage = None::<Instant>;
     all.iter_mut().for_each(|one| one.is_over = false);
+    let mut setup = None;
     loop {
-        let looked = Box::pin(look_at_all(app, all, questions, began)).await;
+        let looked = Box::pin(async {
+            look_at_setup(app, all, &mut setup, questions, began).await?;
+            look_at_all(app, all, questions, began).await
+        })
+        .await;
         let may_return = last_outage.is_some_and(|at| at.elapsed() < RETURN_TIME);
         match looked {
             Ok(()) => is_cut_off = false,
@@ -330,6 +337,37 @@ pub(crate) async fn follow(app: &App, all: &mut [Followed], questions: &mut Ques
         }
         questions.wait(app, (began.elapsed() / 20).clamp(PAUSES.start, PAUSES.end)).await?;
     }
+}
+
+/// Shows the steps and the questions of the setup task that one of `all` waits for, and what has come of it.
+async fn look_at_setup(
+    app: &App,
+    all: &[Followed],
+    setup: &mut Option<Followed>,
+    questions: &mut Questions,
+    began: Instant,
+) -> Result<()> {
+    let awaited = all.iter().find_map(|one| one.session.awaited_setup.as_ref());
+    if let Some(id) = awaited.filter(|id| setup.as_ref().is_none_or(|known| known.session.id != **id)) {
+        *setup = Some(Followed::new(session::get(app, id).await?));
+    }
+    let Some(setup) = setup.as_mut().filter(|setup| !setup.is_over) else { return Ok(()) };
+    questions.look(app, &setup.session.id).await?;
+    if questions.is_asking() {
+        return Ok(());
+    }
+    let mut lines = setup.look(app, began.elapsed()).await?;
+    if setup.is_over {
+        lines.extend(view::setup::conclusion(&setup.session));
+        if session::latest_report(&setup.session).output_tokens > 0 {
+            let report = Box::pin(super::report::gather(app, &setup.session, &[&setup.session])).await;
+            lines.push(format!("cost: {}", report.cost_text()));
+        }
+    }
+    for line in lines {
+        print_step(began, &format!("{}: {line}", setup.session.name));
+    }
+    Ok(())
 }
 
 async fn look_at_all(

@@ -2,7 +2,7 @@
 
 use stratavore_forge::text::{Dialect, admitted, loses_rest, plain, visible};
 use stratavore_forge::{CiJob, Event, EventKind, LineComment, ReviewState, Side, Thread, ThreadId};
-use stratavore_journal::publishing::FORGE_DIR;
+use stratavore_journal::publishing::{FORGE_DIR, RULE_MARK};
 
 use super::{FILES_MAX, QUOTE_BYTES_MAX, cut, job_name, paragraphs};
 use crate::events::trust::Author;
@@ -196,4 +196,16 @@ pub(crate) fn edited(id: ThreadId, dialect: Dialect) -> String {
         dialect.reference(id),
         dialect.key(id)
     )
+}
+
+pub(crate) fn review_request(requester: &str) -> String {
+    format!(
+        "[Stratavore] {requester} requests your review of this pull request as it is now. Change no file. State the kind \"review\", put \
+         remarks about particular lines into \"comments\", and end with your overall assessment."
+    )
+}
+
+/// The host reads this line too, and records the rule if the model does not.
+pub(crate) fn rule(rule: &str) -> String {
+    format!("{RULE_MARK} {}", line(rule)).trim_end().into()
 }

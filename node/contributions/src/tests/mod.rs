@@ -1,12 +1,15 @@
 //! The decisions by themselves, on one issue and its pull request.
 
 mod ci;
+mod corrections;
 mod events;
 mod evidence;
 mod merge_checks;
+mod merged;
 mod plans;
 mod readiness;
 mod reports;
+mod requests;
 mod resting;
 mod revisions;
 mod sequences;
@@ -160,6 +163,7 @@ impl Scene {
                 turns,
                 is_live: true,
                 is_woken: true,
+                is_last_run_woken: true,
                 is_guarded: true,
                 has_model: true,
                 ..Session::default()

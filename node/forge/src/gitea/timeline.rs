@@ -63,6 +63,8 @@ impl Entry {
             "label" => EventKind::Unlabelled(label()?),
             "assignees" if self.removed_assignee => EventKind::Unassigned(assignee()?),
             "assignees" => EventKind::Assigned(assignee()?),
+            "review_request" if self.removed_assignee => EventKind::ReviewRequestRemoved(assignee()?),
+            "review_request" => EventKind::ReviewRequested(assignee()?),
             _ => return None,
         };
         Some(Event {

@@ -17,6 +17,9 @@ struct IssueEvent {
     label: Option<Label>,
     assignee: Option<User>,
     assigner: Option<User>,
+    /// `None` for a team.
+    requested_reviewer: Option<User>,
+    review_requester: Option<User>,
 }
 
 #[derive(Deserialize)]
@@ -75,6 +78,12 @@ impl IssueEvent {
             "unlabeled" => (EventKind::Unlabelled(self.label?.name), self.actor),
             "assigned" => (EventKind::Assigned(self.assignee?.login), self.assigner),
             "unassigned" => (EventKind::Unassigned(self.assignee?.login), self.assigner),
+            "review_requested" => {
+                (EventKind::ReviewRequested(self.requested_reviewer?.login), self.review_requester)
+            }
+            "review_request_removed" => {
+                (EventKind::ReviewRequestRemoved(self.requested_reviewer?.login), self.review_requester)
+            }
             "removed_from_merge_queue" => (EventKind::Dequeued, self.actor),
             _ => return None,
         };

@@ -21,6 +21,8 @@ const APPROVED: &str = "approved this merge request";
 const REQUESTED_CHANGES: &str = "requested changes";
 const REVIEWED: &str = "left review comments";
 const DEQUEUED: &str = "removed this merge request from the merge train";
+const ASSIGNMENTS: [&str; 4] =
+    ["assigned to @", "unassigned @", "requested review from @", "removed review request for @"];
 /// An edit that also ticks a box is noted only as that.
 const EDITS: [&str; 4] = ["changed the description", "changed title", "<p>changed title", "marked the "];
 /// Comments on older versions of the diff come without their code.
@@ -152,15 +154,17 @@ impl LabelEvent {
     }
 }
 
-/// From a note such as `assigned to @a, @b and @c and unassigned @d`.
+/// From a note such as `assigned to @a, @b and @c and unassigned @d`, or `requested review from @a and removed review request for @b`.
 fn assignments(note: &str) -> Vec<EventKind> {
     let mut kind: fn(String) -> EventKind = EventKind::Assigned;
     let mut found = Vec::new();
     for word in note.split([' ', ',']) {
-        if word == "unassigned" {
-            kind = EventKind::Unassigned;
+        match word {
+            "unassigned" => kind = EventKind::Unassigned,
+            "requested" => kind = EventKind::ReviewRequested,
+            "removed" => kind = EventKind::ReviewRequestRemoved,
+            _ => found.extend(word.strip_prefix('@').map(|login| kind(login.into()))),
         }
-        found.extend(word.strip_prefix('@').map(|login| kind(login.into())));
     }
     found
 }
@@ -239,9 +243,7 @@ impl Context {
             APPROVED => ReviewState::Commented,
             REQUESTED_CHANGES => ReviewState::ChangesRequested,
             text if text.starts_with(DEQUEUED) => return vec![EventKind::Dequeued],
-            text if text.starts_with("assigned to @") || text.starts_with("unassigned @") => {
-                return assignments(text);
-            }
+            text if ASSIGNMENTS.iter().any(|words| text.starts_with(words)) => return assignments(text),
             _ => return Vec::new(),
         };
         let seen = self.versions.iter().rfind(|version| version.created_at <= note.created_at);

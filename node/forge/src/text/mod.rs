@@ -5,6 +5,7 @@ mod harmless;
 mod inert;
 mod page;
 mod references;
+mod request;
 
 use std::iter::Peekable;
 use std::str::Chars;
@@ -13,6 +14,7 @@ pub use admitted::{Admitted, admitted};
 pub use harmless::{harmless, harmless_title, skips_ci};
 pub use inert::{inert, inert_line};
 pub use references::{Dialect, references, without_closing_line};
+pub use request::{Intent, Named, named_threads};
 
 /// What a person sees on the page once all blocks are expanded, as Markdown. Where forges differ in what they hide, it is left out.
 pub fn visible(markdown: &str) -> String {

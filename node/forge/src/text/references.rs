@@ -82,10 +82,10 @@ impl Dialect {
     }
 }
 
-struct Reference {
+pub(super) struct Reference {
     /// Empty for the text's own.
-    repository: String,
-    id: ThreadId,
+    pub(super) repository: String,
+    pub(super) id: ThreadId,
 }
 
 fn after_word<'a>(text: &'a str, word: &str) -> &'a str {
@@ -139,7 +139,7 @@ fn split_url(path: &str) -> Option<(String, ThreadKind, &str)> {
 }
 
 /// The reference with which `text` begins, and the rest.
-fn reference(text: &str) -> Option<(Reference, &str)> {
+pub(super) fn reference(text: &str) -> Option<(Reference, &str)> {
     let (path, rest) = split_while(text, is_in_path);
     let (repository, kind, number) = if let Some(url) = rest.strip_prefix("://") {
         split_url(url.split_once('/')?.1)?

@@ -47,6 +47,7 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         })),
         publishing: Some(Box::default()),
         guarded: true,
+        threads: "[]".into(),
         preview: Some(Box::new(model::session::preview::PreviewSpec {
             source: SESSION_ID,
             is_base: true,
@@ -62,6 +63,8 @@ pub(super) fn session_spec() -> Box<SessionSpec> {
         has_predecessors: true,
         target: Some("t".into()),
         includes_commits: true,
+        setup: Some(super::setup::order()),
+        uses_setup: true,
         mode: Some(model::session::Mode::Task),
         prompt: Some("p".into()),
         task_if_checked: true,
@@ -127,6 +130,7 @@ fn task_record() -> model::TaskRecord {
         request: Some("q".into()),
         branch: Some("b".into()),
         kept_acceptance: Some(kept_acceptance()),
+        lacks_setup: Some("l".into()),
         kept_stop: Some(Box::new(model::session::result::KeptStop {
             runner: runner_id(),
             reason: "r".into(),
