@@ -260,6 +260,21 @@ pub(crate) fn complete(
     Ok(())
 }
 
+/// Gives an imported conversation the place of its files, if its project has no directory. Without files of its own, it starts from
+/// the project's repository.
+pub fn place_imported(spec: &mut RunnerSpec, project: &ProjectRecord, has_files: bool) {
+    let Some(repository) = project.repository.as_deref().filter(|_| spec.workdir.is_empty()) else { return };
+    spec.workdir = format!("{NO_DIRECTORY}{}", project.name);
+    if let Some(session) = spec.session.as_mut().filter(|_| !has_files) {
+        session.repository = Some(Box::new(SessionRepository {
+            url: repository.url.clone(),
+            branch: repository.branch.clone(),
+            base_branch: repository.branch.clone(),
+            ..SessionRepository::default()
+        }));
+    }
+}
+
 /// Refuses what a request says about the repository, if that would have no effect.
 fn check_asked(
     asked: &SessionRepository,

@@ -44,6 +44,7 @@ mod project_files;
 mod project_history;
 mod project_tools;
 pub mod proxy;
+mod pushes;
 mod questions;
 mod repository;
 mod rewind;
@@ -52,9 +53,11 @@ pub mod sandboxes;
 mod secrets;
 mod session_dir;
 mod session_run;
+mod setup_progress;
 mod spare_trees;
 pub(crate) mod start_log;
 mod step_gate;
+mod stored_setup;
 mod target;
 mod task_files;
 mod terms;
@@ -313,7 +316,7 @@ impl Sessions {
             (start.unattended, start.lacks_web_tools, start.has_egress_list) =
                 (unattended, !sandbox.allows_web_tools, !sandbox.is_network_open);
             plan.sandbox = Some(sandbox);
-            if !plan.work.is_planning {
+            if !plan.work.is_planning && plan.work.setup.is_none() {
                 plan.work.assessing = assessing;
             }
         }

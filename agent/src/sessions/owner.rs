@@ -11,7 +11,7 @@
 //! Other jobs concern checkpoints. A *vault* is the local repository that holds the checkpoints' git objects. A *pack* is a file
 //! of such objects, which is uploaded to the cluster's nodes or downloaded from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
@@ -41,8 +41,11 @@ use super::memory::{Change, StoredMemory, changed_memory, install_memory};
 use super::planning::{end_planning, has_planning_edits, pause_planning, resume_planning};
 use super::prepare::first_files::{commit_first_files, note_plain_tree};
 use super::preview::prepare_preview_tree;
+use super::project_files::{first_draft, project_path, project_paths};
+use super::pushes::import_push;
 use super::repository::contents::{Commits, receive_contents};
 use super::repository::launch_settings::{LaunchSettings, unapplied_settings};
+use super::stored_setup::{Fallback, is_missing_in, place_stored};
 use super::target::{has_ref, import_commits};
 use super::task_files::{end_base_trial, note_start, record_setup_edits, test_changes};
 use super::terms::{read_terms, receive, settings};
@@ -110,15 +113,20 @@ jobs! {
     // `record_file` holds the notes as of their last upload or download, so that later changes can be found.
     SHORT_TIMEOUT install_memory(changes: Vec<Change>, dir: PathBuf, record_file: PathBuf) -> ();
     SHORT_TIMEOUT changed_memory(dir: PathBuf, record_file: PathBuf, secrets: Vec<String>) -> (Change, StoredMemory);
-    SHORT_TIMEOUT settings(tree: PathBuf, trusted: Option<String>) -> Settings;
+    SHORT_TIMEOUT settings(tree: PathBuf, trusted: Option<String>, stored: Option<String>) -> Settings;
+    SHORT_TIMEOUT place_stored(tree: PathBuf, files: stratavore_journal::setup::Files) -> ();
+    SHORT_TIMEOUT project_path(tree: PathBuf, path: String) -> PathBuf;
+    LONG_TIMEOUT project_paths(tree: PathBuf) -> BTreeSet<String>;
+    LONG_TIMEOUT first_draft(tree: PathBuf, stored: Option<String>) -> String;
     SHORT_TIMEOUT unapplied_settings(tree: PathBuf, base: String, applied: LaunchSettings) -> Option<String>;
-    SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>) -> Terms;
+    SHORT_TIMEOUT read_terms(tree: PathBuf, trusted: Vec<String>, fallback: Fallback) -> Terms;
     LONG_TIMEOUT receive(tree: PathBuf, shared: SharedHistory, tips: BTreeMap<String, String>) -> ();
     LONG_TIMEOUT import_commits(tree: PathBuf, pack: PathBuf, commit: String) -> ();
+    LONG_TIMEOUT import_push(tree: PathBuf, pack: PathBuf, push: stratavore_journal::push::Push) -> ();
     SHORT_TIMEOUT has_ref(tree: PathBuf, name: String) -> bool;
     SHORT_TIMEOUT remote_urls(tree: PathBuf) -> Vec<String>;
     SHORT_TIMEOUT container_files(tree: PathBuf, trusted: Option<String>) -> devcontainer::Files;
-    LONG_TIMEOUT used_registries(tree: PathBuf, commit: Option<String>) -> Vec<String>;
+    LONG_TIMEOUT used_registries(tree: PathBuf, commit: Option<String>, project_file: Option<String>) -> Vec<String>;
     SHORT_TIMEOUT place_worktrees(tree: PathBuf, seen_at: PathBuf) -> ();
     SHORT_TIMEOUT create_dir(dir: PathBuf) -> ();
     SHORT_TIMEOUT rename(from: PathBuf, to: PathBuf) -> ();
@@ -130,7 +138,7 @@ jobs! {
     LONG_TIMEOUT check_out(source: RemoteBranch, destination: Destination, branch: String, shared: SharedHistory) -> ();
     LONG_TIMEOUT receive_contents(tree: PathBuf, shared: SharedHistory, commits: Commits) -> Vec<String>;
     LONG_TIMEOUT hidden_values(vault: PathBuf, tree: PathBuf, secrets: Vec<String>, plain: Vec<String>, searches: Searches) -> (Vec<String>, Searches);
-    LONG_TIMEOUT inputs_hash(tree: PathBuf) -> String;
+    LONG_TIMEOUT inputs_hash(tree: PathBuf, stored: Option<String>) -> String;
     LONG_TIMEOUT setup_differences(tree: PathBuf, read: Fingerprints) -> Vec<String>;
     LONG_TIMEOUT make_mount_points(root: PathBuf, dirs: Vec<String>, is_work_tree: bool) -> Vec<String>;
     LONG_TIMEOUT share_from(vault: PathBuf, packs: PackDir, checkpoint: Checkpoint) -> ();
@@ -395,8 +403,11 @@ fn check_out(
     Ok(source.check_out(destination, &branch, &shared)?)
 }
 
-fn inputs_hash(tree: PathBuf) -> Result<String, Error> {
-    Ok(stratavore_checkpoint::inputs_hash(&tree)?)
+fn inputs_hash(tree: PathBuf, stored: Option<String>) -> Result<String, Error> {
+    Ok(match stored.filter(|_| is_missing_in(&tree)) {
+        Some(text) => stratavore_checkpoint::inputs_hash_with(&tree, Settings::parse(text.as_bytes())?)?,
+        None => stratavore_checkpoint::inputs_hash(&tree)?,
+    })
 }
 
 fn setup_differences(tree: PathBuf, read: Fingerprints) -> Result<Vec<String>, Error> {

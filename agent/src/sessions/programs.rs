@@ -50,7 +50,12 @@ pub(crate) fn basic_features(data_dir: &Path, has_step_checkpoints: bool) -> Vec
     UNIVERSAL_FEATURES
         .split(' ')
         .map(str::to_owned)
-        .chain(["check-runs".to_owned()])
+        .chain([
+            "check-runs".to_owned(),
+            "pushes".to_owned(),
+            stratavore_adapter::mail::CORRECTIONS_FEATURE.to_owned(),
+        ])
+        .chain([stratavore_proto::SETUP_FEATURE.to_owned()])
         .chain(has_step_checkpoints.then(|| "step-checkpoints".to_owned()))
         .chain(installed.iter().map(|agent| format!("program:{}", agent.program)))
         .chain(installed.iter().flat_map(|agent| missing_logins(agent, data_dir)))

@@ -28,6 +28,8 @@ impl Search {
             }
             Record::Checkpoint(record) if self.found.is_some() => self.newest = Some(record),
             Record::Change(event) => {
+                self.has_foreign_commits |=
+                    self.found.is_some() && matches!(*event, change::Event::Pushed(_));
                 if let change::Event::Run(change::Run { foreign_tip: tip @ Some(_), .. }) = *event {
                     self.has_foreign_commits |= self.found.is_some() && tip != self.foreign_tip;
                     self.foreign_tip = tip;

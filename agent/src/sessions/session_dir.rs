@@ -185,7 +185,7 @@ impl RunPlan {
             message: Some(spec.message.clone()).filter(|message| !message.is_empty()),
         };
         let is_woken = spec.publishing.as_ref().is_some_and(|publishing| publishing.woken);
-        if is_woken || spec.action.is_some() || request.check_run.is_some() {
+        if is_woken || (spec.action.is_some() && spec.message.is_empty()) || request.check_run.is_some() {
             start.wake();
         }
         let names = request.env.iter().map(|var| var.name.clone());

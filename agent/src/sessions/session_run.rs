@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use stratavore_adapter::mail::Handed;
+use stratavore_adapter::mail::{Handed, INTERRUPT_SUFFIX};
 use stratavore_adapter::{Activity, Kind, Mode};
 use stratavore_journal::{Record, Stop, names, remote};
 use stratavore_proto::SessionState;
@@ -393,6 +393,7 @@ impl SessionRun {
             let status = session_dir.owner.status(plan.start.kind, session_dir.coding_agent_home())?;
             journal.queue(run.run_dir().and_then(|dir| run.traffic.lock().next_record(&dir, has_ended)));
             run.record_checks(journal, has_ended);
+            run.record_setup(journal);
             let report = super::forge::read_report(run, journal.report_id.as_deref());
             // Before the transcripts, so that the record of a call follows every result that they had when it was made.
             let gate = run.look_at_gate();
@@ -415,6 +416,7 @@ impl SessionRun {
             };
             // The proxy can hold a request back, for a rate limit or a budget. Waiting for a person matters more than both.
             let held = sessions.meter.held_request_status(&plan.runner, run.summary().until_ms);
+            let held = held.filter(|(state, why, _)| *state != SessionState::Parked || !run.end_repair(why));
             let can_wait = plan.work.is_task && !has_ended && held.is_none();
             let outage = can_wait.then(|| super::outage::read(run, secrets)).flatten();
             let held = held.or_else(|| {
@@ -477,30 +479,41 @@ impl SessionRun {
 
     async fn collect_mail(self: &Arc<Self>, call: MailCall, ticket: u32) -> Result<(), Error> {
         let is_last = call.is_last;
-        let given = if self.plan.start.kind == Kind::Command {
-            Vec::new()
+        let (given, waiting) = if self.plan.start.kind == Kind::Command {
+            Default::default()
         } else {
-            mail::call(&self.gateway, call).await?.0
+            mail::call(&self.gateway, call.clone()).await?
         };
+        let left = super::core::left_waiting(&call, &given, waiting);
+        let (has_more, has_interrupt) =
+            (!left.is_empty(), left.iter().any(|id| id.ends_with(INTERRUPT_SUFFIX)));
         for message in &given {
             super::images::fetch_all(&self.gateway, &self.session_dir, &message.text).await;
         }
+        let pushes =
+            Box::pin(super::pushes::receive(&self.gateway, &self.session_dir, self.work_tree(), &given))
+                .await?;
         let was_given = !given.is_empty();
         let hand_over = move |run: &Self, journal: &mut Journal| {
+            for push in pushes {
+                let records = push.records(journal, &run.plan);
+                journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
+            }
             let (records, messages) = journal.messages.accept(given);
             journal.queue(records.into_iter().map(|record| redact_record(&run.secrets(), record)));
             journal.sync()?;
             let is_answer = !messages.is_empty() || (is_last && !was_given);
             if is_answer {
-                run.session_dir
-                    .owner
-                    .hand_messages(run.session_dir.coding_agent_home(), Handed { ticket, messages })?;
+                run.session_dir.owner.hand_messages(
+                    run.session_dir.coding_agent_home(),
+                    Handed { ticket, messages, has_more },
+                )?;
                 run.wake_sandbox();
             }
             Ok(is_answer)
         };
         let was_handed = (was_given || is_last) && self.with_journal(hand_over).await?;
-        self.observe(Event::Collected(Collected { was_given, was_handed }));
+        self.observe(Event::Collected(Collected { was_given, was_handed, has_interrupt }));
         Ok(())
     }
 

@@ -17,7 +17,7 @@ use super::owner::Access;
 use super::project_history::{ProjectHistory, QUICK_CHECK};
 use super::start_log::{Phase, Progress};
 use super::work::{Action, Git, Work};
-use super::{Error, RunPlan, SessionDir, forge, run_blocking, terms};
+use super::{Error, GatewayClient, RunPlan, SessionDir, forge, run_blocking, terms};
 
 /// Keeps an uploaded commit in the session's checkpoints.
 const UPLOADED_REF: &str = "refs/stratavore/uploaded";
@@ -96,24 +96,9 @@ impl Receiver<'_> {
     }
 
     async fn import(self, commit: &str, upload: &str) -> Result<(), Error> {
-        let gateway = self.progress.gateway;
-        let key = names::update(&self.dir.session, upload);
-        let missing = || {
-            Error::Failed("the store has lost the uploaded commits; next: update the session again".into())
-        };
-        let length = remote::list(gateway, &key).await?.first().ok_or_else(missing)?.length;
-        let download = self.dir.root.join(&key.file);
-        remote::download(gateway, &key, &download, length).await?;
-        let dir = self.dir.clone();
-        let tree = self.plan.start.tree.clone();
-        let commit = commit.to_owned();
-        run_blocking(move || {
-            let pack = dir.coding_agent_home().join(PACK_FILE);
-            io::copy(&mut File::open(&download)?, &mut dir.owner.open(&pack, Access::Replace)?)?;
-            std::fs::remove_file(download)?;
-            dir.owner.import_commits(tree, pack, commit)
-        })
-        .await
+        let pack = download_pack(self.progress.gateway, self.dir, upload).await?;
+        let (owner, tree, commit) = (self.dir.owner.clone(), self.plan.start.tree.clone(), commit.to_owned());
+        run_blocking(move || owner.import_commits(tree, pack, commit)).await
     }
 
     /// Returns `merged`, unless the session's work is on top of it already.
@@ -180,7 +165,9 @@ impl Receiver<'_> {
                 }))
             }
             // The model may be asked to merge or rebase.
-            (None, Some(target), Some(repository)) if has_run && !target.is_uploaded && work.owns_tree => {
+            (None | Some(Action::Push), Some(target), Some(repository))
+                if has_run && !target.is_uploaded && work.owns_tree =>
+            {
                 let fetched = tokio::time::timeout(
                     REFRESH_TIMEOUT,
                     self.fetch_target(repository.url(), Some(&target.branch)),
@@ -195,6 +182,27 @@ impl Receiver<'_> {
             _ => Ok(known),
         }
     }
+}
+
+/// Puts the pack of an upload into the session's home, and returns its path.
+pub(super) async fn download_pack(
+    gateway: &GatewayClient,
+    dir: &SessionDir,
+    upload: &str,
+) -> Result<PathBuf, Error> {
+    let key = names::update(&dir.session, upload);
+    let missing = || Error::Failed("the store has lost the uploaded commits; next: send them again".into());
+    let length = remote::list(gateway, &key).await?.first().ok_or_else(missing)?.length;
+    let download = dir.root.join(&key.file);
+    remote::download(gateway, &key, &download, length).await?;
+    let dir = dir.clone();
+    run_blocking(move || {
+        let pack = dir.coding_agent_home().join(PACK_FILE);
+        io::copy(&mut File::open(&download)?, &mut dir.owner.open(&pack, Access::Replace)?)?;
+        std::fs::remove_file(download)?;
+        Ok(pack)
+    })
+    .await
 }
 
 /// A job.

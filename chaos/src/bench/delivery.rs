@@ -13,7 +13,7 @@ use crate::bench::Figure;
 /// The size of the large repository, if not the usual one.
 const FILES_VARIABLE: &str = "STRATAVORE_BENCH_FILES";
 const ROUNDS: usize = 3;
-const STEPS: [&str; 4] = ["by_hand", "verdict", "diff", "pull"];
+const STEPS: [&str; 7] = ["by_hand", "verdict", "diff", "pull", "git_push", "push", "push_verdict"];
 
 /// Small files, 16 in a directory.
 fn write_tree(to: &mut impl Write, files: u64) -> std::io::Result<()> {
@@ -27,7 +27,7 @@ fn write_tree(to: &mut impl Write, files: u64) -> std::io::Result<()> {
 }
 
 /// The seconds of each of [`STEPS`].
-fn deliver(bench: &Bench, round: usize) -> [f64; 4] {
+fn deliver(bench: &Bench, round: usize) -> [f64; 7] {
     let by_hand = bench.seconds(&format!(
         "echo {round} >>README; git add -A && git commit -qm edit; git worktree add -q --detach ../checkout{round}"
     ));
@@ -42,7 +42,15 @@ fn deliver(bench: &Bench, round: usize) -> [f64; 4] {
     let verdict = ended.saturating_sub(Duration::from_nanos(edited.expect("the time of the edit")));
     let diff = bench.seconds(&format!("sv sessions diff {name}"));
     let pull = bench.seconds(&format!("sv pull {name}"));
-    [by_hand, verdict.as_secs_f64(), diff, pull]
+    // Plain git updates the files of the repository that it pushes to, as `push` does.
+    bench.seconds(&format!(
+        "git clone -q -b stratavore/{name} . ../remote{round}; git -C ../remote{round} config receive.denyCurrentBranch updateInstead
+        git switch -q stratavore/{name}; echo by hand >>README; git commit -qam 'by hand'; git switch -q -"
+    ));
+    let git_push = bench.seconds(&format!("git push -q ../remote{round} stratavore/{name}"));
+    let push = bench.seconds(&format!("sv push -d {name}"));
+    let push_verdict = push + bench.seconds(&format!("sv wait {name} --propagate-exit"));
+    [by_hand, verdict.as_secs_f64(), diff, pull, git_push, push, push_verdict]
 }
 
 fn measure(files: u64) -> Vec<Figure> {

@@ -9,7 +9,7 @@ use serde::Serialize;
 use stratavore_adapter::answer::is_feedback;
 use stratavore_adapter::shell;
 use stratavore_adapter::{Conversation, Kind};
-use stratavore_checkpoint::{BranchName, Checkpoint, Error, PullOptions, PulledBranch};
+use stratavore_checkpoint::{BranchName, CheckoutObstacle, Checkpoint, Error, PullOptions, PulledBranch};
 use stratavore_journal::commit_message;
 use stratavore_proto::v1::Session;
 
@@ -314,6 +314,20 @@ pub(crate) async fn pull_into_branch(
             Ok(Some(pulled))
         }
         Err(Error::NoRepository { .. }) => Ok(None),
+        Err(
+            error @ (Error::CannotSetBranch { why: stratavore_checkpoint::HAS_OWN_COMMITS, .. }
+            | Error::BranchCheckedOut { obstacle: CheckoutObstacle::Diverged, .. }),
+        ) => {
+            let name = &session.name;
+            let wait = if session.live {
+                format!(", wait for the merge with `stratavore wait {name}`,")
+            } else {
+                String::new()
+            };
+            Err(failed_to(action)(error).advise(format!(
+                "hand them back with `stratavore push {name}`{wait} and pull again; or pull with --branch ANOTHER_NAME"
+            )))
+        }
         Err(error @ Error::CannotSetBranch { .. }) => Err(failed_to(action)(error)
             .advise(format!("stratavore pull {} --branch ANOTHER_NAME", session.name))),
         Err(Error::BranchCheckedOut { branch, obstacle }) => {

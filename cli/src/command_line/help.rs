@@ -22,7 +22,10 @@ pub(crate) mod heading {
 const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Daily",
-        &["init", "run", "pull", "sessions", "inbox", "launch", "attach", "resume", "kill", "top", "ui"],
+        &[
+            "init", "run", "pull", "push", "sessions", "inbox", "launch", "attach", "resume", "kill", "top",
+            "ui",
+        ],
     ),
     ("Session", &["pr", "preview", "send", "fork", "move", "rewind", "salvage", "exec", "forward", "cp"]),
     (

@@ -7,6 +7,7 @@ use crate::apply::tx::Tx;
 use crate::host::HostRecord;
 use crate::identity::secret;
 use crate::project::ProjectRecord;
+use crate::session::change::{ChangeAction, PUSHES_FEATURE};
 use crate::session::checks::CheckReport;
 use crate::session::run::Conversation;
 use crate::session::{SessionRecord, SessionSpec, mailbox};
@@ -14,9 +15,16 @@ use crate::session::{SessionRecord, SessionSpec, mailbox};
 /// The version that the agents of the first two releases report. They raise their connection number only by one with each attempt.
 const FIRST_AGENT_VERSION: &str = "0.1.0";
 
-/// The features in the order of [`RequiredFeatures`].
-const FEATURES: [&str; 6] =
-    ["repositories", "test-reports", "check-port", "services", "changes", "fresh-conversations"];
+/// The features in the order of [`RequiredFeatures`]. Hosts of release 0.6.0 lack the last.
+const FEATURES: [&str; 7] = [
+    "repositories",
+    "test-reports",
+    "check-port",
+    "services",
+    "changes",
+    "fresh-conversations",
+    PUSHES_FEATURE,
+];
 
 /// The features that a launch or its project has asked for.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -28,7 +36,7 @@ pub struct OldNeeds {
 
 /// Which of those features a session needs of its host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequiredFeatures([bool; 6]);
+pub struct RequiredFeatures([bool; 7]);
 
 impl RequiredFeatures {
     pub(crate) fn of(session: &SessionSpec) -> Self {
@@ -44,6 +52,7 @@ impl RequiredFeatures {
             session.old_needs.services,
             session.run.action.is_some(),
             session.run.conversation == Conversation::Fresh,
+            matches!(session.run.action.as_deref(), Some(ChangeAction::Push { .. })),
         ])
     }
 

@@ -18,6 +18,8 @@ const WARNING_BYTES_MAX: usize = 800;
 /// A host reports one warning of each kind.
 const WARNINGS_MAX: usize = 16;
 const ARGUMENT_BYTES_MAX: usize = 2048;
+/// The feature of a host that merges the commits which people push.
+pub const PUSHES_FEATURE: &str = "pushes";
 /// The kinds of warning on which decisions depend.
 pub(super) const UNFINISHED: &str = "unfinished";
 pub(super) const LOST_WORK: &str = "lost_work";
@@ -71,6 +73,7 @@ pub enum ChangeAction {
     Check,
     Fetch { url: String, branch: Option<String> },
     Upload { branch: String, commit: String, pack: String },
+    Push { pack: String },
 }
 
 impl Warning {
@@ -152,7 +155,8 @@ impl Change {
 impl SessionSpec {
     pub(super) fn check_action(&self, state: &State) -> Result<(), Rejected> {
         let Some(action) = self.run.action.as_deref() else { return Ok(()) };
-        let Some(session) = self.source(state).filter(|_| self.resumes && self.run.message.is_empty()) else {
+        let fits_message = self.run.message.is_empty() || matches!(action, ChangeAction::Push { .. });
+        let Some(session) = self.source(state).filter(|_| self.resumes && fits_message) else {
             return Err(Rejected::bad_argument(
                 "action",
                 "only a resume without a message can check or update a session",
@@ -163,6 +167,7 @@ impl SessionSpec {
             ChangeAction::Check => Vec::new(),
             ChangeAction::Fetch { url, branch } => branch.iter().chain([url]).collect(),
             ChangeAction::Upload { branch, commit, pack } => vec![branch, commit, pack],
+            ChangeAction::Push { pack } => vec![pack],
         };
         if texts.iter().any(|text| text.len() > ARGUMENT_BYTES_MAX || text.contains(char::is_control)) {
             return Err(Rejected::bad_argument(

@@ -186,10 +186,13 @@ impl SessionRecord {
             let doubts = [
                 (result.checkpoint.is_none(), "its files exist only in the project's directory"),
                 (result.checkpoint.is_some() && summary.own_changes() == 0, "no files were changed"),
-                (checks.is_none(), "no checks have run"),
+                (checks.is_none() && self.task.lacks_setup.is_none(), "no checks have run"),
                 (is_question(&summary.last_sentence), "it ends with a question"),
             ];
             remarks.extend(doubts.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.into()));
+        }
+        if let Some(why) = self.task.lacks_setup.as_ref().filter(|_| checks.is_none()) {
+            remarks.push(format!("it is untested, because {why}; `stratavore init` tries again"));
         }
         remarks.extend(summary.describe_withheld().filter(|text| result.reason.as_ref() != Some(text)));
         // A warning about lost work quotes the same notice.
@@ -257,7 +260,8 @@ impl SessionRecord {
     }
 
     /// Whether the person has its files without the store.
-    pub(super) fn works_in_place(&self) -> bool {
+    #[must_use]
+    pub fn works_in_place(&self) -> bool {
         self.spec.session.as_ref().is_some_and(|spec| {
             matches!(spec.workspace, Workspace::Auto | Workspace::Path) && spec.repository.is_none()
         })

@@ -18,7 +18,7 @@ pub enum Purpose {
     Plan,
     /// Runs the checks, and never calls the model.
     Check,
-    /// Merges the target branch, and calls the model only for conflicts and failed checks.
+    /// Merges the target branch or pushed commits, and calls the model only for conflicts and failed checks.
     Update,
     /// Answers messages until it is stopped.
     Chat,
@@ -101,7 +101,8 @@ impl SessionSpec {
         match self.run.action.as_deref() {
             Some(ChangeAction::Check) => return Purpose::Check,
             Some(ChangeAction::Fetch { .. } | ChangeAction::Upload { .. }) => return Purpose::Update,
-            None => {}
+            Some(ChangeAction::Push { .. }) if self.run.message.is_empty() => return Purpose::Update,
+            Some(ChangeAction::Push { .. }) | None => {}
         }
         // The run with which the cluster wakes a session ends by itself, whatever the session's mode.
         let is_woken = self.publishing.as_ref().is_some_and(|publishing| publishing.woken);
@@ -116,10 +117,10 @@ impl SessionSpec {
         }
     }
 
-    /// Whether the run starts without a budget or a model key. An update needs them only if it comes to calling the model.
+    /// Whether the run starts without a budget or a model key. An update or a setup needs them only if it comes to calling the model.
     #[must_use]
     pub fn starts_without_model(&self, state: &State) -> bool {
-        matches!(self.purpose(), Purpose::Check | Purpose::Update)
+        (matches!(self.purpose(), Purpose::Check | Purpose::Update) || self.setup.is_some())
             && !state.has_old_rule(OldRule::ChecksNeedModel)
     }
 
@@ -129,14 +130,16 @@ impl SessionSpec {
         self.purpose() == Purpose::Check && self.starts_without_model(state)
     }
 
-    /// An update may meet a conflict, so it waits for a host with its coding agent if there is one.
+    /// An update may meet a conflict, and a setup may need a repair, so each waits for a host with its coding agent if there is one.
     pub(super) fn agent_need(&self, state: &State) -> AgentNeed {
         if !self.has_conversation() || !self.starts_without_model(state) {
             return AgentNeed::Required;
         }
         let has_agent =
             |host: &HostRecord| host.state == HostState::Ready && host.features.contains(&self.needs);
-        if self.purpose() == Purpose::Update && state.hosts().any(has_agent) {
+        let is_ruled_out =
+            self.setup.as_ref().is_some_and(|order| order.repair == crate::setup::Repair::Never);
+        if self.purpose() != Purpose::Check && !is_ruled_out && state.hosts().any(has_agent) {
             AgentNeed::Required
         } else {
             AgentNeed::Optional

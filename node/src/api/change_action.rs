@@ -45,6 +45,7 @@ impl Api {
         })?;
         match action {
             Action::Check(_) => {}
+            Action::Push(push) => _ = Box::pin(self.store_push(caller, &session, push)).await?,
             // The base excuses failures, so a client must not choose where it comes from.
             Action::Fetch(fetch) => {
                 fetch.url = url.ok_or_else(|| no_repository(&session))?;
@@ -55,25 +56,21 @@ impl Api {
                 }
             }
             Action::Upload(upload) => {
-                let is_upload = upload
-                    .pack
-                    .strip_prefix(names::UPLOAD_PREFIX)
-                    .is_some_and(|id| id.parse::<uuid::Uuid>().is_ok());
-                if !is_upload {
-                    return Err(Rejected::bad_argument(
-                        "action",
-                        "that is not the scope of an upload",
-                        "use seed.UUID",
-                    )
-                    .into());
-                }
                 spec.target = Box::pin(self.target_on_forge(&session.project, &upload.branch)).await;
-                // Uploads expire, and the run may have to wait for a host.
-                let source = names::object(&upload.pack, names::UPDATE);
-                self.sessions.copy_object(&source, &names::update(&id.to_string(), &upload.pack)).await?;
+                self.keep_upload(id, &upload.pack).await?;
             }
         }
         Ok(())
+    }
+
+    /// Copies a pack into the session's scope. Uploads expire, and the run may have to wait for a host.
+    pub(super) async fn keep_upload(&self, session: uuid::Uuid, scope: &str) -> Result<(), ApiError> {
+        if scope.strip_prefix(names::UPLOAD_PREFIX).is_none_or(|id| id.parse::<uuid::Uuid>().is_err()) {
+            let message = "that is not the scope of an upload";
+            return Err(Rejected::bad_argument("action", message, "use seed.UUID").into());
+        }
+        let source = names::object(scope, names::UPDATE);
+        self.sessions.copy_object(&source, &names::update(&session.to_string(), scope)).await
     }
 
     /// Answers a request with [`Purpose::CheckTurn`], which leaves the task as it is.

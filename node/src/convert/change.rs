@@ -59,6 +59,12 @@ fn has_unmerged_work(session: &SessionRecord, state: &State) -> bool {
     merged.is_some_and(|pull| Contribution::of_row(pull).ok().is_none_or(|pull| pull.lacks_work_of(session)))
 }
 
+pub(super) fn is_wholly_merged(session: &SessionRecord, state: &State) -> bool {
+    let is_merged =
+        state.contribution_of(session).is_some_and(|pull| pull.status.state == ContributionState::Merged);
+    is_merged && !has_unmerged_work(session, state)
+}
+
 /// For a list, where a session without any result of its checks has no word.
 pub(crate) fn checks_word(session: &SessionRecord, state: &State) -> &'static str {
     match session.shown_checks(state).0 {
@@ -74,6 +80,7 @@ pub(crate) fn next_to_proto(action: &Action, session: &SessionRecord) -> v1::Nex
 pub(super) fn action_from_proto(action: v1::ChangeAction) -> Option<ChangeAction> {
     Some(match action.action? {
         change_action::Action::Check(_) => ChangeAction::Check,
+        change_action::Action::Push(push) => ChangeAction::Push { pack: push.pack },
         change_action::Action::Fetch(v1::FetchedBranch { url, branch }) => {
             ChangeAction::Fetch { url, branch }
         }
@@ -86,6 +93,9 @@ pub(super) fn action_from_proto(action: v1::ChangeAction) -> Option<ChangeAction
 pub(super) fn action_to_proto(action: ChangeAction) -> v1::ChangeAction {
     let action = match action {
         ChangeAction::Check => change_action::Action::Check(true),
+        ChangeAction::Push { pack } => {
+            change_action::Action::Push(v1::PushedCommits { pack, ..Default::default() })
+        }
         ChangeAction::Fetch { url, branch } => {
             change_action::Action::Fetch(v1::FetchedBranch { url, branch })
         }

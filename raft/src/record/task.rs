@@ -79,7 +79,7 @@ impl Widened for BusyHost {
 
 message!(TaskReport as TaskReport {
     answer, answer_is_cut, problem, denied, was_blocked, left_running, edited_tests, added_tests, rewritten, elsewhere,
-    withheld_from_start, by_products, ignored, assessment, setup_failure, later_replies, cause, setup_edits, discarded,
+    withheld_from_start, by_products, ignored, assessment, setup_failure, later_replies, cause, setup, setup_edits, discarded,
     interruptions
 });
 message!(Assessment as Assessment { commit, base, evidence, opinion });
@@ -106,6 +106,7 @@ impl Stored for ChangeAction {
     fn store(&self) -> pb::ChangeAction {
         let action = match self.clone() {
             Self::Check => Action::Check(true),
+            Self::Push { pack } => Action::Push(pack),
             Self::Fetch { url, branch } => Action::Fetch(pb::FetchedBranch { url, branch }),
             Self::Upload { branch, commit, pack } => {
                 Action::Upload(pb::UploadedBranch { branch, commit, pack })
@@ -117,6 +118,7 @@ impl Stored for ChangeAction {
     fn load(stored: pb::ChangeAction) -> Result<Self, RecordError> {
         Ok(match stored.action.ok_or(RecordError::Unknown("action on a change"))? {
             Action::Check(_) => Self::Check,
+            Action::Push(pack) => Self::Push { pack },
             Action::Fetch(pb::FetchedBranch { url, branch }) => Self::Fetch { url, branch },
             Action::Upload(pb::UploadedBranch { branch, commit, pack }) => {
                 Self::Upload { branch, commit, pack }

@@ -14,8 +14,11 @@ pub const STATEMENT_MARK: &str = "[Stratavore] Your result file is invalid.";
 pub const STRAYS_MARK: &str = "[Stratavore] You may have left scratch files in the repository.";
 /// Begins the request to resolve the conflicts of an update.
 pub const CONFLICT_MARK: &str = "[Stratavore] Your change conflicts with new commits of its target branch.";
+/// Begins the request to resolve the conflicts with commits that a person has pushed.
+pub const PUSH_CONFLICT_MARK: &str = "[Stratavore] Your work conflicts with the pushed commits.";
 /// The mark of each kind of feedback, and the heading of the model's reply in the report.
-const FEEDBACK_HEADINGS: [(&str, &str); 5] = [
+const FEEDBACK_HEADINGS: [(&str, &str); 6] = [
+    (PUSH_CONFLICT_MARK, "After a conflict with pushed commits:"),
     (CONFLICT_MARK, "After a merge conflict:"),
     (REVIEW_MARK, "After a second opinion:"),
     (ROUND_MARK, "After a failed check:"),
@@ -42,6 +45,11 @@ const PART_BYTES_MIN: usize = 160;
 pub fn is_generated(line: &str) -> bool {
     [NOTICE_MARK, CONTINUE_MARK, APPROVAL_MARK].iter().any(|mark| line.starts_with(mark))
         || (line.starts_with(RETRY_MARKS.0) && line.trim_end().ends_with(RETRY_MARKS.1))
+}
+
+/// Whether the cluster has sent this message about overlaps.
+pub(crate) fn is_about_overlaps(message: &str) -> bool {
+    message.starts_with(OVERLAP_MARK)
 }
 
 /// Whether a message is Stratavore's feedback on a turn, such as a failed check.

@@ -73,6 +73,11 @@ impl Commit {
         }
     }
 
+    /// Call it after [`Self::move_onto`].
+    pub fn add_parent(&mut self, parent: &str) {
+        self.headers.insert(1 + self.parents().len(), format!("parent {parent}\n").into());
+    }
+
     pub fn set_tree(&mut self, id: &str) {
         for header in self.headers.iter_mut().filter(|header| header.starts_with(b"tree ")) {
             *header = format!("tree {id}\n").into();

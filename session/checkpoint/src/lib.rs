@@ -54,6 +54,7 @@ mod parallel;
 mod patches;
 mod personal;
 mod pull;
+mod pushes;
 mod repository;
 mod restore;
 mod secrets;
@@ -97,7 +98,7 @@ pub use delivery::{
 pub use encodings::{hide_values, overwrite_encoded};
 pub use error::{CheckoutObstacle, Error, Result};
 pub use file_kinds::FileKind;
-pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, make_mount_points};
+pub use inputs::{LAYER_MARKER, file_hash, inputs_hash, inputs_hash_with, make_mount_points};
 pub use local_branch::LocalBranch;
 pub use location::{Baseline, WorkLocation, locate_work, work_directory};
 pub use merge::{
@@ -105,7 +106,10 @@ pub use merge::{
 };
 pub use mirror::{Anonymous, Mirror, PinnedServer, Refs, Remote, RemoteBranch};
 pub use patches::{FileSummary, Patches, Span};
-pub use pull::{BranchName, PullOptions};
+pub use pull::{
+    BranchName, HAS_OWN_COMMITS, OutgoingBranch, OutgoingCommit, PULLED_TRAILER, PullOptions, SessionClone,
+};
+pub use pushes::{PUSH_REFS, PushRef};
 pub use secrets::Secrets;
 pub use shared::{Check, PackDir, SharedHistory};
 pub use sources::Sources;

@@ -12,11 +12,15 @@ mod commit;
 mod history;
 mod migration;
 mod other_work;
+mod outgoing;
 mod tree;
 
 use std::path::Path;
 
+pub use self::branch::HAS_OWN_COMMITS;
+pub use self::commit::PULLED_TRAILER;
 use self::history::History;
+pub use self::outgoing::{OutgoingBranch, OutgoingCommit, SessionClone};
 use self::tree::NewTree;
 use crate::delivery::Work;
 use crate::error::Result;
@@ -34,9 +38,11 @@ const PULLED_REF_PREFIX: &str = "refs/stratavore/pulled/";
 /// How many paths a note names.
 pub(crate) const NAMES_MAX: usize = 8;
 
-/// Whether a ref only records what was pulled.
+/// Whether a ref only records what was pulled or pushed.
 pub(crate) fn is_bookkeeping(name: &[u8]) -> bool {
-    [PULLED_REF_PREFIX, branch::OWNER_REF_PREFIX].iter().any(|prefix| name.starts_with(prefix.as_bytes()))
+    [PULLED_REF_PREFIX, branch::OWNER_REF_PREFIX, outgoing::SENT_REF_PREFIX]
+        .iter()
+        .any(|prefix| name.starts_with(prefix.as_bytes()))
 }
 
 /// The first `count` of `names`, and how many others there are.

@@ -45,6 +45,8 @@ pub enum Event {
     ChainChanges(Box<ChainChanges>),
     /// The pull request with this number was merged, and a new change begins. It is repeated until the work has moved.
     Merged(u64),
+    /// A person has pushed commits. Every later run merges them, unless the session's refs say that this is done.
+    Pushed(Box<crate::push::Push>),
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,6 +11,7 @@
 mod base_results;
 pub(super) mod edited_file;
 mod proof;
+pub(super) mod setup_lab;
 pub(super) mod trials;
 
 use std::io::{BufReader, Read};
@@ -43,6 +44,7 @@ use super::{Error, SessionRun, run_blocking};
 use crate::isolation::sandbox::RunDir;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const WITHDRAWAL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const REQUEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -101,7 +103,7 @@ pub(super) async fn serve(run: &Arc<SessionRun>, ended: &CancellationToken) {
     let mut is_base_due = run.plan.work.tries_fresh_first(start)
         && run.plan.work.follows(start)
         && !merges
-        && !run.plan.work.is_update();
+        && !run.plan.work.only_merges();
     while ended.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
         if is_base_due && run.has_started() {
             is_base_due = false;
@@ -159,6 +161,8 @@ impl Assessor<'_> {
     async fn answer(&self) -> Result<(), Error> {
         let Assessed { assessment, objections, fresh } = match Box::pin(self.assess()).await {
             Err(error @ (Error::RunnerEnded | Error::Transient(_))) => return Err(error),
+            // The files are changing again, so there is nothing to record.
+            Err(_) if self.is_withdrawn().await => return Ok(()),
             Err(_) if self.request.stage == Stage::BeforeChecks => Assessed::default(),
             Err(error) => Assessed {
                 assessment: Some(self.without_result(&error.to_string()).await?),
@@ -175,6 +179,21 @@ impl Assessor<'_> {
                 dir.show_file(RESPONSE_FILE, serde_json::to_vec(&response)?)
             })
             .await
+    }
+
+    /// Whether the entry point has stopped waiting, because a message has come.
+    async fn is_withdrawn(&self) -> bool {
+        let is_gone = |error: std::io::Error| error.kind() == std::io::ErrorKind::NotFound;
+        match read_request(self.run).await {
+            Some(request) => request.id != self.request.id,
+            None => self
+                .run
+                .session_dir
+                .coding_agent_home()
+                .join(REQUEST_FILE)
+                .symlink_metadata()
+                .is_err_and(is_gone),
+        }
     }
 
     async fn without_result(&self, why: &str) -> Result<Assessment, Error> {
@@ -418,7 +437,15 @@ impl Assessor<'_> {
     /// Has the warden do `job`, unless it has done so for this request and this `key`.
     async fn order<T: DeserializeOwned>(&self, key: &str, job: Job) -> Result<T, Error> {
         let result_file = self.place_order(key, job).await?;
+        let mut looked_at = std::time::Instant::now();
         loop {
+            if looked_at.elapsed() > WITHDRAWAL_INTERVAL {
+                looked_at = std::time::Instant::now();
+                if self.is_withdrawn().await {
+                    tokio::fs::write(trials::withdrawal_of(&result_file), "").await.ok();
+                    return Err(Error::Failed("the request is withdrawn".into()));
+                }
+            }
             self.ended
                 .run_until_cancelled(tokio::time::sleep(POLL_INTERVAL / 2))
                 .await

@@ -24,6 +24,7 @@ pub struct ChangeLog {
     pub target: Option<Target>,
     pub tests: TestHistory,
     pub inheritance: Inheritance,
+    pub pushes: Vec<stratavore_journal::push::Push>,
     /// That of the newest checkpoint that has one.
     base: Option<Base>,
     /// The newest run that has recorded these events.
@@ -127,6 +128,11 @@ impl ChangeLog {
             Event::Summary(summary) => {
                 self.has_gap |= summary.has_gap && !summary.is_for_older_hosts;
                 self.summary = Some(*summary);
+            }
+            Event::Pushed(push) => {
+                if self.pushes.iter().all(|known| known.pack != push.pack) {
+                    self.pushes.push(*push);
+                }
             }
             Event::Inherited(_) | Event::Dismissed(_) | Event::Forked { .. } | Event::ChainChanges(_) => {}
         }
@@ -417,7 +423,12 @@ impl History {
             if all.len() > NAMED_MAX { named + " and more" } else { named }
         };
         let mut parts = Vec::new();
-        if !terms.outdated.is_empty() {
+        if !terms.outdated.is_empty() && !terms.stored_files().is_empty() {
+            parts.push(format!(
+                "the project's stored setup is out of date, so the checks may differ from CI: {}; `stratavore init` shows its update",
+                name_first(&terms.outdated)
+            ));
+        } else if !terms.outdated.is_empty() {
             parts.push(format!(
                 "{NAME} is out of date, so the checks may differ from CI: {}; run `stratavore init` on the target branch, and commit the file",
                 name_first(&terms.outdated)

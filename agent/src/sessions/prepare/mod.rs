@@ -15,6 +15,7 @@ mod opening;
 mod pinning;
 mod predecessors;
 mod project_dir;
+mod pushes;
 mod sandbox_files;
 mod setup;
 mod user_files;
@@ -108,6 +109,7 @@ pub(super) async fn prepare(
             "the session was stopped because its host ran short of memory, and is now resuming".into(),
         );
     }
+    Box::pin(preparation.announce_push(&mut journal)).await?;
     let is_same_tree = Box::pin(preparation.prepare_tree(&journal)).await?;
     let is_fork = journal.pinned.as_ref().is_some_and(|pinned| pinned.session != session_dir.session);
     let is_helper = preparation.plan.helped_session().is_some();
@@ -138,6 +140,9 @@ pub(super) async fn prepare(
             .write_line(&format!("the files are not stored, so they exist on this host only: {error}"));
     }
     plan.work.first_files = Box::pin(session_run.provide_first_files()).await?;
+    if let Some(setup) = &mut plan.work.setup {
+        setup.first = Some(Box::pin(session_run.provide_first_checkpoint()).await?);
+    }
     // For budgets, record how many model tokens the conversation has used so far. Then wait until the proxy, which forwards the
     // coding agent's requests to the model, knows how much the session is allowed to spend.
     session_run.record_token_counts().await?;

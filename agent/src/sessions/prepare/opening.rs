@@ -44,6 +44,7 @@ impl Preparation<'_> {
             now_ms: now_ms(),
         };
         let (given, waiting) = self.fetch_messages(circumstances.mail_call(journal)).await?;
+        Box::pin(self.import_pushes(journal, &given)).await?;
         let summary = journal.reader.summary();
         let opening = circumstances.open(journal, given, &waiting);
         self.plan.work.rounds_used = journal.rounds_used;

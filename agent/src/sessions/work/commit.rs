@@ -73,7 +73,7 @@ impl Branch<'_> {
                 &[&String::from_utf8_lossy(&message)],
             )?;
         }
-        let others = self.commits_of_others()?;
+        let others = [self.commits_of_others()?, self.pushed_commits()?].concat();
         self.edit_commits(&self.own_commits(), BTreeMap::new(), |commit| {
             if !commit.is_of_session() && others.iter().all(|other| other.authorship() != commit.authorship())
             {

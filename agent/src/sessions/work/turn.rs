@@ -95,7 +95,7 @@ impl Steward<'_> {
         task: &mut Task,
         message: Option<String>,
     ) -> io::Result<(u8, Vec<String>)> {
-        let is_resolving = self.work.is_update() && !self.update_conflicts().is_empty();
+        let is_resolving = self.work.only_merges() && !self.update_conflicts().is_empty();
         let mut earlier = self.suspend_message();
         let outcome = self.run_and_find_strays(task, message)?;
         // Resolving the conflicts of an update leaves the change what it was.

@@ -93,7 +93,19 @@ impl Steward<'_> {
     }
 
     pub(super) fn update_conflicts(&self) -> Vec<PathBuf> {
-        self.is_updating().then(|| self.any_branch().conflicts().ok()).flatten().unwrap_or_default()
+        let is_merging = self.is_updating() || self.has_waiting_push();
+        is_merging.then(|| self.any_branch().conflicts().ok()).flatten().unwrap_or_default()
+    }
+
+    /// For the commit of uncommitted work that a merge needs.
+    pub(super) fn work_message(&self) -> String {
+        let statement = &self.report.statement;
+        let stated =
+            statement.commit_message.as_ref().or(statement.title.as_ref()).or(self.work.title.as_ref());
+        stated.map_or_else(
+            || harmless_subject(&format!("Work of session {}", self.start.name)),
+            |text| redact(&self.secrets, text.replace('\0', "")),
+        )
     }
 
     /// Concludes a merge whose conflicts are resolved, and begins the one that this run is for. Returns what the model should know.
@@ -101,12 +113,7 @@ impl Steward<'_> {
         let work = self.work;
         let is_due = work.publishing.is_none() && (work.is_update() || self.is_updating());
         let Some(target) = work.target.as_ref().filter(|_| is_due) else { return Ok(None) };
-        let statement = &self.report.statement;
-        let stated = statement.commit_message.as_ref().or(statement.title.as_ref()).or(work.title.as_ref());
-        let message = stated.map_or_else(
-            || harmless_subject(&format!("Work of session {}", self.start.name)),
-            |text| redact(&self.secrets, text.replace('\0', "")),
-        );
+        let message = self.work_message();
         let branch = self.any_branch();
         branch.conclude_update(&target.branch)?;
         let has_merged =

@@ -31,16 +31,25 @@ enum Edit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     FollowUp(Edit),
+    /// A follow-up, with a message during its tool call, which may end that call.
+    Correct {
+        edit: Edit,
+        interrupts: bool,
+    },
     Chat(Edit),
     Exec(Edit),
     Rewind,
     Fork,
     Accept,
-    MoveBase { conflicts: bool },
+    MoveBase {
+        conflicts: bool,
+    },
     Update,
     Check,
     Publish,
     LoseHost,
+    /// The person commits on the branch that they have last pulled, pushes it, and pulls again.
+    Push(Edit),
 }
 
 struct Sequence<'a> {
@@ -75,7 +84,7 @@ impl Sequence<'_> {
     }
 
     fn draw_action(&mut self) -> Action {
-        match self.draw(21) {
+        match self.draw(30) {
             0..=2 => Action::FollowUp(self.draw_edit()),
             3 | 4 => Action::Chat(self.draw_edit()),
             5 | 6 => Action::Exec(self.draw_edit()),
@@ -86,6 +95,10 @@ impl Sequence<'_> {
             14 | 15 => Action::Update,
             16 => Action::Check,
             17..=19 => Action::Publish,
+            21..=24 => Action::Push(
+                [Edit::Add, Edit::Break, Edit::Mend, Edit::Shared][usize::try_from(self.draw(4)).unwrap()],
+            ),
+            25..=29 => Action::Correct { edit: self.draw_edit(), interrupts: self.draw(2) == 0 },
             _ => Action::LoseHost,
         }
     }
@@ -170,7 +183,10 @@ impl Sequence<'_> {
                 eventually("a rewind", TIMEOUT, || {
                     let is_published = !self.settle()["pull"].is_null();
                     let ran = self.farm.cli(&["rewind", &name, "--to", &turn.to_string()]);
-                    let has_merged = self.done.iter().any(|done| matches!(done, Action::MoveBase { .. }));
+                    let has_merged = self
+                        .done
+                        .iter()
+                        .any(|done| matches!(done, Action::MoveBase { .. } | Action::Push(_)));
                     let is_settled =
                         ran.code == Some(0) || has_merged && ran.stderr.contains("were merged after");
                     assert!(is_settled || is_published && ran.code == Some(5), "seed {}: {ran}", self.seed);
@@ -197,6 +213,8 @@ impl Sequence<'_> {
             Action::Update => _ = self.run_at_rest(&["sessions", "update", &name], ENDS),
             Action::Check => _ = self.run_at_rest(&["sessions", "check", &name], ENDS),
             Action::Publish => _ = self.run_at_rest(&["pr", &name], &[0, 5]),
+            Action::Push(edit) => self.push(edit),
+            Action::Correct { edit, interrupts } => self.correct(edit, interrupts),
             Action::LoseHost => {
                 let at = self.farm.agents.len() - 1;
                 self.farm.farm.destroy(at);
@@ -204,6 +222,51 @@ impl Sequence<'_> {
                 self.farm.farm.add_host();
             }
         }
+    }
+
+    /// The branch is as old as the last push, so the task has usually moved on.
+    fn push(&self, edit: Edit) {
+        let (name, mark) = (&self.name, format!("laptop-{}-{}", self.seed, self.done.len()));
+        let branch = format!("stratavore/{name}");
+        if self.farm.laptop(&format!("git branch --list {branch}")).is_empty() {
+            self.farm.cli(&["pull", name]).ok();
+        }
+        let commit = self.farm.laptop(&format!(
+            "git switch -q {branch}; {}; echo {mark} >{mark}; git add -A; git commit -qm {mark} --author 'Laptop <l@example.invalid>'
+            git rev-parse HEAD; git switch -q main",
+            self.script(edit)
+        ));
+        self.run_at_rest(&["push", name], &[0, 10, 11]);
+        self.settle();
+        self.farm.cli(&["pull", name]).ok();
+        self.pull();
+        let found = self.farm.laptop(&format!(
+            "git merge-base --is-ancestor {} {branch}; git diff --stat {branch} oracle; git log --format=%an --grep '^{mark}$' oracle; git show oracle:{mark}",
+            commit.trim()
+        ));
+        assert_eq!(found, format!("Laptop\n{mark}\n"), "seed {}, {:?}", self.seed, self.done);
+    }
+
+    /// The call lasts until the driver has the message, or for ever if that is to end it.
+    fn correct(&self, edit: Edit, interrupts: bool) {
+        let (name, mark) = (&self.name, format!("corrected-{}-{}.", self.seed, self.done.len()));
+        let wait = if interrupts { "sleep 1000" } else { crate::sessions::corrections::UNTIL_HELD };
+        let held = format!("run: {}; {wait} # before-{mark}", self.script(Edit::Add));
+        self.run_at_rest(&["run", "-c", name, "-d", &held], &[0]);
+        self.farm.request_with(&format!("before-{mark}"));
+        let message = format!("run: {} # after-{mark}", self.script(edit));
+        let flags: &[&str] = if interrupts { &["--interrupt"] } else { &[] };
+        let ran = self.farm.cli(&[&["run", "-c", name, &message], flags].concat());
+        assert!(matches!(ran.code, Some(0 | 10 | 11)), "seed {}, {:?}: {ran}", self.seed, self.done);
+        self.settle();
+        let said = self.farm.said(name, "transcript", "person");
+        assert_eq!(
+            said.concat().matches(&message).count(),
+            1,
+            "seed {}, {:?}: {said:?}",
+            self.seed,
+            self.done
+        );
     }
 
     fn close_pull_request(&self, session: &Value) {
@@ -253,8 +316,16 @@ impl Sequence<'_> {
 
         let checks = text(&session["change"], "checks");
         let expected = if truth.passes { "passed" } else { "failed" };
-        let has_just_run =
-            matches!(self.done.last(), None | Some(Action::FollowUp(_) | Action::Check | Action::Update));
+        let has_just_run = matches!(
+            self.done.last(),
+            None | Some(
+                Action::FollowUp(_)
+                    | Action::Correct { .. }
+                    | Action::Check
+                    | Action::Update
+                    | Action::Push(_)
+            )
+        );
         assert!(checks == expected || (checks == "outdated" && !has_just_run), "{context}");
         assert!(truth.passes || !screen.contains("passed:"), "{context}");
         let is_bare_success = screen.lines().next().is_some_and(|line| line.ends_with(": succeeded"));
@@ -313,6 +384,7 @@ impl Sequence<'_> {
         let source: &[&str] = if self.seed.is_multiple_of(2) { &["--from", "."] } else { &[] };
         self.farm.cli(&[&launch[..], source].concat()).ok();
         eventually("a verdict", TIMEOUT, || self.judge());
+        self.farm.cli(&["pull", &name]).ok();
         for _ in 0..STEPS {
             let action = self.draw_action();
             let before = self.settle();

@@ -3,43 +3,68 @@
 use std::time::Duration;
 
 use stratavore_proto::v1::continue_task_request::Purpose;
-use stratavore_proto::v1::{ContinueTaskRequest, Session};
+use stratavore_proto::v1::{ContinueTaskRequest, PushedCommits, Session};
 
 use super::RunArgs;
 use crate::app::App;
+use crate::cmd::push;
 use crate::cmd::shared::task;
 use crate::errors::{Exit, Failure, Result};
 use crate::view;
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Changes {
     pub(super) max_runtime: Option<Duration>,
+    pub(super) interrupt: bool,
     plan: bool,
     fresh: bool,
     model: Option<String>,
     cost_limit_micro_usd: Option<u64>,
+    push: Option<PushedCommits>,
 }
 
 impl Changes {
     pub(super) fn of(args: &RunArgs) -> Self {
         Self {
             max_runtime: args.max_runtime,
+            interrupt: args.interrupt,
             plan: args.plan,
             fresh: args.fresh,
             model: args.model.clone(),
             cost_limit_micro_usd: args.max_cost,
+            push: None,
         }
+    }
+
+    /// Adds the commits that the person wants to push first, or pushes them and reads `session` again.
+    pub(super) async fn with_unpushed(
+        &self,
+        app: &App,
+        session: &mut Session,
+        has_message: bool,
+    ) -> Result<Self> {
+        let timing = match has_message && !self.plan {
+            _ if self.interrupt => push::Timing::Later,
+            true => push::Timing::WithMessage,
+            false => push::Timing::Before,
+        };
+        let push = Box::pin(push::offer_unpushed(app, session, timing)).await?;
+        if timing == push::Timing::Before {
+            *session = crate::session::get(app, &session.id).await?;
+        }
+        Ok(Self { push, ..self.clone() })
     }
 
     /// An empty `message` lets the task go on where it has stopped.
     pub(super) fn to_request(&self, message: &str) -> ContinueTaskRequest {
         ContinueTaskRequest {
             message: message.into(),
-            purpose: self.plan.then_some(Purpose::Plan(true)),
+            purpose: self.push.clone().map(push::purpose).or(self.plan.then_some(Purpose::Plan(true))),
             model: self.model.clone(),
             cost_limit_micro_usd: self.cost_limit_micro_usd,
             max_runtime_ms: self.max_runtime.map(super::to_millis),
             fresh: self.fresh,
+            interrupt: self.interrupt,
             ..Default::default()
         }
     }

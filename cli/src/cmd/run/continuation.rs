@@ -43,6 +43,9 @@ pub(super) async fn begin(
             .advise("when the task has ended, pass --max-runtime together with a message"));
     }
     if !starts_again {
+        if changes.interrupt {
+            Box::pin(interrupt(app, &sessions, changes)).await?;
+        }
         return Box::pin(only_follow(app, sessions)).await;
     }
     if sessions.len() > 1 {
@@ -61,7 +64,8 @@ pub(super) async fn begin(
     if prompt.is_none() {
         changes.check_has_purpose(&session)?;
     }
-    let mut changes = changes;
+    let with_push = Box::pin(changes.with_unpushed(app, &mut session, prompt.is_some())).await?;
+    let mut changes = &with_push;
     let unchanged = Changes::default();
     if session.live && changes.needs_new_run() {
         Box::pin(changes.apply_to_running(app, &session)).await?;
@@ -98,6 +102,15 @@ pub(super) async fn begin(
     followed.session = now;
     Box::pin(checks::warn_of_new(app, &followed.session)).await;
     Ok(vec![followed])
+}
+
+/// Of several attempts, those that have ended are left alone.
+async fn interrupt(app: &App, sessions: &[Session], changes: &Changes) -> Result<()> {
+    let has_live = sessions.iter().any(|session| session.live);
+    for session in sessions.iter().filter(|session| session.live || !has_live) {
+        Box::pin(task::send_to_running(app, session, changes.to_request(""))).await?;
+    }
+    Ok(())
 }
 
 async fn only_follow(app: &App, sessions: Vec<Session>) -> Result<Vec<Followed>> {
@@ -141,7 +154,7 @@ fn mode_of(session: &Session) -> Option<Mode> {
     session.spec.as_ref().map(stratavore_launch::mode_of)
 }
 
-fn ends_by_itself(session: &Session) -> bool {
+pub(crate) fn ends_by_itself(session: &Session) -> bool {
     session::latest_report(session).task
         || (mode_of(session) == Some(Mode::Task) && !session::session_launch_settings(session).chat)
 }
@@ -163,6 +176,12 @@ async fn deliver(app: &App, id: &str, message: Option<&str>, changes: &Changes) 
         let has_mailbox = is_queued_task || session::latest_report(&session).takes_messages;
         // On a program's own screen, Enter would answer a question that comes up at that moment.
         if session.live && chat::is_busy(&session) && !has_mailbox {
+            // The node says why it cannot be interrupted.
+            if changes.interrupt && !ends_by_itself(&session) && session.state() == SessionState::Working {
+                return Box::pin(task::send_to_running(app, &session, changes.to_request(text)))
+                    .await
+                    .map(|()| None);
+            }
             waiting.get_or_insert_with(|| {
                 view::print_message(&format!(
                     "{} is {}, and gets the message when it is ready",

@@ -32,8 +32,8 @@ pub(super) struct ImportArgs {
     /// The directory to upload as the session's files, including uncommitted work.
     #[arg(long, value_name = "DIR", default_value = ".")]
     from: PathBuf,
-    /// Import only the conversation, and upload no files. The session will work in a git clone (without git, a copy) of the
-    /// directory that the project has on the hosts.
+    /// Import only the conversation, and upload no files. The session will work in a copy of the project's repository or
+    /// directory.
     #[arg(long)]
     no_files: bool,
 }

@@ -13,9 +13,9 @@ use stratavore_proto::v1::{ChangeAction, ContinueTaskRequest, FetchedBranch, Ses
 use uuid::Uuid;
 
 use crate::app::App;
-use crate::cmd::run;
 use crate::cmd::shared::follow::Followed;
 use crate::cmd::shared::{preflight, task};
+use crate::cmd::{push, run};
 use crate::errors::{Exit, Failure, Result};
 use crate::session::failed_to;
 use crate::session::store::{Operation, Store};
@@ -58,6 +58,9 @@ pub(super) async fn check(app: &App, args: CheckArgs) -> Result<ExitCode> {
 
 pub(super) async fn update(app: &App, args: UpdateArgs) -> Result<ExitCode> {
     let session = find_resting(app, &args.run.session).await?;
+    if let Some(branch) = &args.branch {
+        push::check_is_not_pulled(&session, branch)?;
+    }
     let local = if args.fetch { None } else { local_branch(&session, args.branch.as_deref())? };
     let action = match local {
         Some(branch) => Action::Upload(Box::pin(upload(app, &session, branch)).await?),

@@ -9,8 +9,11 @@ use crate::repository::Repository;
 /// `SESSION/BRANCH` below this says that the branch was pulled from that session.
 pub(super) const OWNER_REF_PREFIX: &str = "refs/stratavore/pulled-from/";
 
+/// Why a branch to which the person has added commits cannot be set.
+pub const HAS_OWN_COMMITS: &str = "it has commits that did not come from the session";
+
 /// Each pulled branch, after the id of its session.
-fn owners(local: &Repository) -> Result<Vec<(String, String)>> {
+pub(super) fn owners(local: &Repository) -> Result<Vec<(String, String)>> {
     let refs =
         local.query("for-each-ref --format=%(refname:lstrip=3)").args([OWNER_REF_PREFIX]).run_to_string()?;
     let pairs = refs.lines().filter_map(|line| line.split_once('/'));
@@ -85,7 +88,13 @@ impl Pull<'_> {
         let mut note = None;
         let mut updates = match local.resolve(&name)? {
             None => format!("create {name} {commit}\n"),
-            Some(current) if current == commit => return Ok(None),
+            Some(current) if current == commit => {
+                // After a push, the session has come to where the branch is.
+                if !owners(local)?.contains(&(self.session.into(), self.branch.into())) {
+                    return Ok(None);
+                }
+                String::new()
+            }
             Some(_) if self.is_taken(local, self.branch, commit)? => {
                 return refuse("an earlier pull has put other work there");
             }
@@ -108,7 +117,7 @@ impl Pull<'_> {
                     .run()?
                     .is_empty()
                 {
-                    return refuse("it has commits that did not come from the session");
+                    return refuse(HAS_OWN_COMMITS);
                 }
                 format!("update {name} {commit} {current}\n")
             }

@@ -5,10 +5,12 @@ use super::other_work::OwnTips;
 use super::{PULLED_REF_PREFIX, Pull};
 use crate::error::Result;
 use crate::git::lossy_string;
+use crate::pushes::merged_tips;
 use crate::repository::Repository;
 
 /// With the session's id, it tells the commits that pulls have made from the session's own.
-const PULLED_TRAILER: &str = "Stratavore-Pulled: ";
+pub const PULLED_TRAILER: &str = "Stratavore-Pulled: ";
+const JOIN_MESSAGE: &str = "Merge the task's branch\n\nThe task has the pushed commits under other ids, since it has copied, rebased or signed them.";
 
 impl Pull<'_> {
     /// Returns a commit with this tree that descends from the heads of `history`. It is a new one only if neither its
@@ -23,14 +25,21 @@ impl Pull<'_> {
         let has_tree =
             |commit: &str| Result::Ok(local.resolve(&format!("{commit}^{{tree}}"))?.as_deref() == Some(tree));
         let last = local.resolve(&format!("{PULLED_REF_PREFIX}{}", self.branch))?;
-        let parents = self.parents(local, &history.heads)?;
-        let message =
-            self.full_message(history, parents.iter().find(|parent| !history.heads.contains(parent)));
+        let pushed = self.pushed_part(local, last.as_ref())?;
+        let parents = self.parents(local, &history.heads, &pushed)?;
+        let only_joins = !pushed.is_empty()
+            && history.folded.is_empty()
+            && history.heads.first().map_or(Ok(false), |head| has_tree(head))?;
+        let describe = |earlier_pull: Option<&String>| match earlier_pull {
+            _ if only_joins => format!("{JOIN_MESSAGE}\n\n{}\n", self.trailer()),
+            _ => self.full_message(history, earlier_pull.filter(|_| pushed.is_empty())),
+        };
+        let message = describe(parents.iter().find(|parent| !history.heads.contains(parent)));
         if let [parent] = &parents[..]
             && has_tree(parent)?
         {
             let earlier_pull = self.pulled_parents(local, parent)?.pop();
-            if self.should_reword(local, parent, &self.full_message(history, earlier_pull.as_ref()))? {
+            if self.should_reword(local, parent, &describe(earlier_pull.as_ref()))? {
                 notes.push(format!("The commit keeps its old message, because {} is checked out or merged. To get the new message, switch to a branch without that commit and pull again.", self.branch));
             }
             return Ok(parent.clone());
@@ -106,11 +115,30 @@ impl Pull<'_> {
         Ok(git.args(parents.lines()).run_to_string()?.lines().map(String::from).collect())
     }
 
+    /// The commits of the branch that the person has pushed and the session has merged, with the `last` pull if there are any. Whatever
+    /// has become of them in the session, they stay in the history, so the branch moves forward.
+    fn pushed_part(&self, local: &Repository, last: Option<&String>) -> Result<Vec<String>> {
+        let merged = self.find_repository(b"").into_iter().flat_map(|(_, state)| merged_tips(state));
+        let merged = Vec::from_iter(merged);
+        if merged.is_empty() {
+            return Ok(Vec::new());
+        }
+        let branch = format!("refs/heads/{}", self.branch);
+        // Git fails if it lacks either.
+        let is_in_branch =
+            |id: &&String| local.git("merge-base --is-ancestor").args([*id, &branch]).run().is_ok();
+        let mut kept = Vec::from_iter(merged.into_iter().filter(is_in_branch).cloned());
+        if !kept.is_empty() && !self.earlier_tips(local)?.is_empty() {
+            kept.extend(last.filter(is_in_branch).cloned());
+        }
+        Ok(kept)
+    }
+
     /// An earlier pull that the person has made their own stays in the history. Beside it, the same work would conflict with itself.
-    fn parents(&self, local: &Repository, heads: &[String]) -> Result<Vec<String>> {
-        let (tips, mut parents) = (self.earlier_tips(local)?, heads.to_vec());
+    fn parents(&self, local: &Repository, heads: &[String], pushed: &[String]) -> Result<Vec<String>> {
+        let (tips, mut parents) = (self.earlier_tips(local)?, [heads, pushed].concat());
         if tips.is_empty() {
-            return Ok(parents);
+            return independent_commits(local, parents);
         }
         let own = OwnTips::read(local)?;
         for tip in &tips {

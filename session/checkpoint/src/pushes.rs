@@ -1,0 +1,68 @@
+//! The refs in which a session keeps the commits that people have pushed to it.
+
+use crate::delivery::Work;
+use crate::error::Result;
+use crate::git::is_object_id;
+use crate::state::RepositoryState;
+use crate::vault::Need;
+use crate::{Checkpoint, Vault};
+
+/// Each push has a folder below this, with the refs that [`PushRef`] names.
+pub const PUSH_REFS: &str = "refs/stratavore/pushes/";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PushRef {
+    /// The person's newest commit. The push waits until it has one of the last two refs as well.
+    Tip,
+    /// What the person has had of the session. Their commits follow it.
+    Since,
+    /// The commit that is being merged: the tip, or a copy of it.
+    Incoming,
+    /// The tip, once the session has its edits. HEAD need not contain it, since commits get copied, signed and rebased.
+    Merged,
+    Refused,
+}
+
+impl PushRef {
+    #[must_use]
+    pub fn of(self, push: &str) -> String {
+        format!("{PUSH_REFS}{push}/{}", self.as_str())
+    }
+
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Tip => "tip",
+            Self::Since => "since",
+            Self::Incoming => "incoming",
+            Self::Merged => "merged",
+            Self::Refused => "refused",
+        }
+    }
+}
+
+/// The tips of the pushes that the repository has merged.
+pub(crate) fn merged_tips(state: &RepositoryState) -> impl Iterator<Item = &String> {
+    let is_merged = |name: &[u8]| {
+        name.starts_with(PUSH_REFS.as_bytes()) && name.ends_with(PushRef::Merged.as_str().as_bytes())
+    };
+    state.refs.iter().filter(move |(name, id)| is_merged(&name.0) && is_object_id(id)).map(|(_, id)| id)
+}
+
+impl Checkpoint {
+    /// Whether its files are only a subdirectory of a repository, without the history.
+    #[must_use]
+    pub const fn is_subdirectory(&self) -> bool {
+        self.line.within.is_some()
+    }
+}
+
+impl Vault {
+    /// The tips of the pushes that the session had merged at this checkpoint.
+    pub fn merged_pushes(&self, checkpoint: &Checkpoint) -> Result<Vec<String>> {
+        let _lock = self.lock()?;
+        let (store, _) = self.load(checkpoint, Need::Files)?;
+        let work = Work::read(&store, checkpoint)?;
+        Ok(work.repository(b"").into_iter().flat_map(|(state, _)| merged_tips(state)).cloned().collect())
+    }
+}
