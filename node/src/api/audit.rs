@@ -10,7 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::api::caller::{Authorized, Read};
 use crate::api::history::{EventPage, page_size};
-use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY};
+use crate::api::{Api, ResponseStream, STREAM_QUEUE_CAPACITY, prompts};
 use crate::convert::id;
 use crate::error::ApiError;
 use crate::history::query::{FoundEvent, Query};
@@ -51,12 +51,15 @@ impl Api {
         {
             note = format!("the cluster has no user \"{user:.80}\"");
         }
-        Ok(ListAuditResponse {
-            entries: found.into_iter().map(to_audit_entry).collect(),
-            next,
-            previous,
-            note,
-        })
+        let mut entries = Vec::from_iter(found.into_iter().map(to_audit_entry));
+        self.raft.read(|state| {
+            for entry in &mut entries {
+                if !prompts::may_read(state, caller.actor(), &entry.project) {
+                    entry.arguments = prompts::audited_without_prompt(&entry.arguments);
+                }
+            }
+        });
+        Ok(ListAuditResponse { entries, next, previous, note })
     }
 
     pub(crate) async fn verify_audit(

@@ -10,7 +10,7 @@ use stratavore_model::state::query;
 use stratavore_model::{Actor, ProjectName, Rejected, RunnerRecord, SpkiHash, State};
 use stratavore_proto::v1;
 
-use crate::api::Api;
+use crate::api::{Api, prompts};
 use crate::error::ApiError;
 // Imported under another name, because `Peer` is a permission in this file.
 use crate::identity::admission::Peer as Caller;
@@ -159,25 +159,24 @@ impl<P: RequiredPermission> Authorized<P> {
     /// Hides what is [personal](crate::persons) to another launcher. A caller who is only a viewer in the project does not see these either:
     /// - `activity_detail`, which says what the coding agent is waiting for;
     /// - `env`, the environment variables;
+    /// - a coding agent's prompt and arguments;
     /// - `message`, the first message to the coding agent;
     /// - `origin`, the conversation that the session was copied from.
     pub(crate) fn redact<'a>(&self, state: &State, runners: impl IntoIterator<Item = &'a mut v1::Runner>) {
-        let roles = self.roles(state);
-        let caller_is_only_viewer = |runner: &&mut v1::Runner| {
-            !roles.has(UserRole::Developer, None)
-                && !roles.has(UserRole::Developer, runner.project.parse().ok().as_ref())
-        };
         for runner in runners {
             runner
                 .spec
                 .iter_mut()
                 .for_each(|spec| crate::persons::hide(spec, &runner.created_by, &self.actor));
-            if !caller_is_only_viewer(&runner) {
+            if prompts::may_read(state, &self.actor, &runner.project) {
                 continue;
             }
             runner.activity_detail.clear();
             let Some(spec) = &mut runner.spec else { continue };
             spec.env.clear();
+            if spec.session.as_ref().is_some_and(|session| session.agent != "command") {
+                spec.command = prompts::without_prompt(&spec.command);
+            }
             spec.session.iter_mut().for_each(|session| {
                 (session.message, session.prompt, session.origin, session.instructions) = Default::default()
             });

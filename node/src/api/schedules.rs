@@ -9,8 +9,8 @@ use stratavore_proto::v1::{
     RemoveScheduleRequest, RemoveScheduleResponse, Schedule,
 };
 
-use crate::api::Api;
 use crate::api::caller::{Authorized, Operate, Read};
+use crate::api::{Api, prompts};
 use crate::convert::{command, id};
 use crate::cron;
 use crate::error::ApiError;
@@ -110,7 +110,15 @@ impl Api {
             });
             in_requested_project
                 .filter(|schedule| caller.is_allowed(state, Some(&schedule.project)))
-                .map(|schedule| to_proto(schedule, state))
+                .map(|schedule| {
+                    let mut shown = to_proto(schedule, state);
+                    if schedule.spec.has_coding_agent()
+                        && !prompts::may_read(state, caller.actor(), &shown.project)
+                    {
+                        shown.command = prompts::without_prompt(&shown.command);
+                    }
+                    shown
+                })
                 .collect()
         });
         Ok(ListSchedulesResponse { schedules })
