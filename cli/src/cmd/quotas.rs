@@ -45,7 +45,7 @@ pub(crate) struct SetArgs {
     #[arg(ignore_case = true, value_parser = quota_parser())]
     quota: Quota,
     /// The limit: a number of runners, cores (4, 0.5), memory (16G; a bare number is MiB) or model tokens (2.5M). `none` removes
-    /// the limit.
+    /// any limit but a project's max-runners.
     #[arg(allow_negative_numbers = true)]
     value: String,
     /// Idempotency key: a request that is repeated with the same id takes effect only once.

@@ -65,6 +65,9 @@ impl Concern {
             } else if choice == RETRY {
                 Restart { runner: runner.id.to_string() }.apply(tx)?;
             } else if self == Self::CostLimit {
+                if let Some(amount) = amount {
+                    cost_limit::check_raise(tx.state(), &runner, amount)?;
+                }
                 cost_limit::raise(tx, &runner, amount);
             }
         }

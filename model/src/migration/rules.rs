@@ -153,6 +153,10 @@ pub(crate) enum OldRule {
     DismissalsAreForgotten,
     /// After a restore, a session has only what the first record of its journal says, and no warning.
     RestoresForgetTasks,
+    /// A project has no setup, and no task waits for one.
+    NoSetups,
+    /// A cost limit below the amount spent is taken as an answer.
+    LimitsBelowSpending,
 }
 
 impl OldRule {
@@ -229,6 +233,8 @@ impl OldRule {
             | Self::RefusalsBlockChannels
             | Self::DismissalsAreForgotten
             | Self::RestoresForgetTasks
+            | Self::NoSetups
+            | Self::LimitsBelowSpending
             | Self::BudgetsEndWithParents
             | Self::LateCallsAreNotNamed
             | Self::DoubtsAreNotRanked => 11,

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::apply::tx::Tx;
 use crate::migration::OldRule;
-use crate::{Epoch, EventKind, RunnerRecord, State};
+use crate::{Epoch, EventKind, Rejected, RunnerRecord, State};
 
 /// Without a limit, the owner is notified at this cost, and whenever the cost has doubled.
 const FIRST_THRESHOLD: u64 = 10_000_000;
@@ -110,6 +110,18 @@ pub fn reached<'a>(state: &'a State, runner: &RunnerRecord) -> Option<Reached<'a
     let increment = budget.increment?;
     let needed = budget.spent.saturating_add(request.micro_usd);
     Some(Reached { budget, raised: needed.div_ceil(increment).saturating_mul(increment).min(AMOUNT_MAX) })
+}
+
+/// Refuses an answer that would lower the limit, or that the task has already spent.
+pub(crate) fn check_raise(state: &State, runner: &RunnerRecord, amount: u64) -> Result<(), Rejected> {
+    let Some(Reached { budget, raised }) = reached(state, runner) else { return Ok(()) };
+    if amount > budget.spent.max(budget.amount) || state.has_old_rule(OldRule::LimitsBelowSpending) {
+        return Ok(());
+    }
+    let [amount, spent, limit, raised] = [amount, budget.spent, budget.amount, raised].map(format_dollars);
+    let message = format!("a limit of {amount} does not let the task go on: it has spent {spent} of {limit}");
+    let next = format!("give the new total in dollars, such as {raised}, or answer stop");
+    Err(Rejected::bad_argument("text", message, next))
 }
 
 /// Raises the limit to `amount`, or else by its increment.

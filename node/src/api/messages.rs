@@ -27,6 +27,7 @@ use crate::error::ApiError;
 const INPUT_BYTES_MAX: usize = 64 * 1024;
 /// Ctrl-P, which begins a line that holds a JSON string or the word `cancel`.
 const ENCODED: u8 = 0x10;
+const CTRL_C: u8 = 0x03;
 /// Ctrl-C, Ctrl-D, Ctrl-H, Ctrl-U, Ctrl-W, Ctrl-Z, Ctrl-\ and Backspace, which mean something to a chat's terminal.
 const KEYS: &[u8] = b"\x03\x04\x08\x15\x17\x1a\x1c\x7f";
 /// How long input waits for a starting session's host to say whether it takes messages. The command line tries another
@@ -109,6 +110,19 @@ fn destination(state: &State, caller: &Authorized<Operate>, runner: &str) -> Res
     }))
 }
 
+/// Ctrl-C interrupts a task, and a chat that has no terminal to make a signal of it.
+fn meaning_of_ctrl_c(state: &State, open: Open, data: &[u8]) -> Result<Option<ChatCommand>, Rejected> {
+    let has_terminal = state.runner(open.runner).is_some_and(|runner| runner.spec.tty);
+    let session = state.session(open.session).filter(|session| session.summary.task || !has_terminal);
+    let Some(session) = session.filter(|_| data.contains(&CTRL_C)) else { return Ok(None) };
+    if data.iter().any(|byte| *byte != CTRL_C) {
+        let advice =
+            format!("send it alone, or run `stratavore run --continue {} --interrupt TEXT`", session.name);
+        return Err(Rejected::bad_argument("data", "Ctrl-C is sent together with other input", advice));
+    }
+    super::corrections::interruption(state, session, "").map(Some)
+}
+
 fn check_input_size(request: &SendInputRequest) -> Result<(), Rejected> {
     if request.data.len() <= INPUT_BYTES_MAX {
         return Ok(());
@@ -159,7 +173,7 @@ impl Api {
                 uuid::Builder::from_random_bytes(std::array::from_fn(|at| hash[at])).into_uuid()
             }
         };
-        let (taken, data) = (Some(request.data.len() as u64), request.data.clone());
+        let (taken, mut data) = (Some(request.data.len() as u64), request.data.clone());
         let was_stored = self.raft.read(|state| state.dedup_row(caller.actor(), request_id).is_some());
         let open = match self.await_destination(caller, &request.runner).await? {
             Destination::Mailbox(open) => open,
@@ -179,6 +193,9 @@ impl Api {
                 .ok()
                 .and_then(Result::ok)
                 .unwrap_or_else(|| SendInputResponse { taken, ..Default::default() }));
+        }
+        if let Some(command) = self.raft.read(|state| meaning_of_ctrl_c(state, open, &data))? {
+            data = command.encode().into();
         }
         let (lines, rest) =
             split(&data, open.has_begun || was_stored, open.is_asking != Some(false) && !was_stored);
@@ -214,8 +231,19 @@ impl Api {
         request_id: Uuid,
         text: &str,
     ) -> Result<(), ApiError> {
+        self.store_command(caller, runner, session, request_id, &ChatCommand::Say(text.into())).await
+    }
+
+    pub(super) async fn store_command(
+        &self,
+        caller: &Authorized<Operate>,
+        runner: RunnerId,
+        session: Uuid,
+        request_id: Uuid,
+        command: &ChatCommand,
+    ) -> Result<(), ApiError> {
         self.check_may_give_input(caller, runner.as_str())?;
-        let line = ChatCommand::Say(text.into()).encode();
+        let line = command.encode();
         let open = Open { runner, session, has_begun: false, is_asking: Some(false) };
         let pieces = self.pieces_of(open, request_id, vec![(line.trim_end().as_bytes(), true)]).await?;
         let command = Command::SendMessages(SendMessages { runner, pieces, how: "send".into() });
@@ -283,6 +311,11 @@ impl Api {
             };
             let id = names::with_content_hash("", format!("{request_id} {}", pieces.len()).as_bytes())[..12]
                 .to_owned();
+            let interrupts = matches!(
+                ChatCommand::decode(&String::from_utf8_lossy(line)),
+                Some(Ok(ChatCommand::Interrupt(_)))
+            );
+            let id = if interrupts { id + stratavore_adapter::mail::INTERRUPT_SUFFIX } else { id };
             pieces.push(Piece { id, part, ends_line });
         }
         Ok(pieces)
@@ -306,36 +339,37 @@ impl Api {
                 Message { is_taken: true, .. } => "taken",
                 _ => "waiting",
             };
+            let is_whole = request.whole.as_ref() == Some(&message.id);
+            let bytes_max = if is_whole { usize::MAX } else { INLINE_BYTES_MAX };
             messages.push(WaitingMessage {
                 id: message.id.clone(),
                 state: state.into(),
                 sender: message.sender.to_string(),
                 sent_at_unix_ms: id::millis_to_proto(message.sent_at),
-                text: self.beginning_of(mailbox.session, message).await,
+                text: self.beginning_of(mailbox.session, message, bytes_max).await,
                 bytes: message.bytes(),
             });
         }
         Ok(ListMessagesResponse { messages })
     }
 
-    async fn beginning_of(&self, session: Uuid, message: &Message) -> String {
+    async fn beginning_of(&self, session: Uuid, message: &Message, bytes_max: usize) -> String {
         let mut text = String::new();
         for part in &message.parts {
-            if text.len() >= INLINE_BYTES_MAX {
+            if text.len() >= bytes_max {
                 break;
             }
             text += &part.text;
             if !part.object.is_empty() {
                 let key = names::object(&session.to_string(), &part.object);
                 let read =
-                    remote::read_piece(&self.sessions, &key, 0, part.bytes.min(INLINE_BYTES_MAX as u64))
-                        .await;
+                    remote::read_piece(&self.sessions, &key, 0, part.bytes.min(bytes_max as u64)).await;
                 text += &String::from_utf8_lossy(
                     &read.unwrap_or(Bytes::from_static(b"[the store does not have this text]")),
                 );
             }
         }
-        text.truncate(text.floor_char_boundary(INLINE_BYTES_MAX));
+        text.truncate(text.floor_char_boundary(bytes_max));
         if matches!(message.kind, MessageKind::Line | MessageKind::Unfinished) {
             readable(&text)
         } else {

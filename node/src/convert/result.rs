@@ -2,21 +2,24 @@
 
 use stratavore_model::session::report::TaskReport;
 use stratavore_model::session::session_of_runner;
+use stratavore_model::session::status::{Proof, ProofLevel};
 use stratavore_model::{RunnerRecord, SessionRecord, State};
 use stratavore_proto::v1;
 
-use super::{assessment, forge, id};
+use super::{assessment, change, forge, id};
 
 macro_rules! report {
     ($($field:ident),*) => {
         pub(super) fn report_from_proto(report: v1::TaskReport) -> TaskReport {
             let assessment = report.assessment.map(|found| assessment::from_proto(*found));
-            TaskReport { assessment, $($field: report.$field),* }
+            let setup = report.setup.map(|found| super::setup::report_from_proto(*found).into());
+            TaskReport { assessment, setup, $($field: report.$field),* }
         }
 
         fn report_to_proto(report: TaskReport) -> v1::TaskReport {
             let assessment = report.assessment.map(|found| assessment::to_proto(*found).into());
-            v1::TaskReport { assessment, $($field: report.$field),* }
+            let setup = report.setup.map(|found| super::setup::report_to_proto(*found).into());
+            v1::TaskReport { assessment, setup, $($field: report.$field),* }
         }
     };
 }
@@ -65,8 +68,17 @@ pub(crate) fn outcome(session: &SessionRecord, state: &State) -> Option<&'static
     session.task_result(state).map(|result| result.outcome.as_str())
 }
 
+/// The merge settles the need for a review. Only the node can tell whether the merge had all of the work.
+pub(crate) fn settled_proof(session: &SessionRecord, state: &State) -> Option<Proof> {
+    let mut proof = session.proof(state)?;
+    if matches!(proof.level, ProofLevel::NeedsReview(_)) && change::is_wholly_merged(session, state) {
+        proof.level = ProofLevel::Merged;
+    }
+    Some(proof)
+}
+
 pub(crate) fn proof(session: &SessionRecord, state: &State) -> Option<v1::Proof> {
-    let proof = session.proof(state)?;
+    let proof = settled_proof(session, state)?;
     Some(v1::Proof {
         level: proof.level.as_str().into(),
         causes: proof.level.doubts().iter().map(|doubt| doubt.kind().into()).collect(),
@@ -77,7 +89,7 @@ pub(crate) fn proof(session: &SessionRecord, state: &State) -> Option<v1::Proof>
 
 /// Empty unless the session is a task that has succeeded.
 pub(crate) fn proof_level(session: &SessionRecord, state: &State) -> &'static str {
-    session.proof(state).map_or("", |proof| proof.level.as_str())
+    settled_proof(session, state).map_or("", |proof| proof.level.as_str())
 }
 
 /// See [`v1::Runner::outcome`].

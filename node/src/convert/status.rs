@@ -6,7 +6,7 @@ use stratavore_model::session::SessionState;
 use stratavore_model::session::status::{AfterLoss, DrainStep, Outlook, Reason, Status, Wait};
 use stratavore_model::spending::format_dollars;
 use stratavore_model::{HostRecord, HostState, Millis, ProjectName, RunnerId, RunnerName, RunnerRecord};
-use stratavore_model::{SessionRecord, State, quota};
+use stratavore_model::{SessionRecord, State, Want, quota};
 use stratavore_proto::v1;
 
 /// How long a pull request waits for its host to store the last files.
@@ -73,6 +73,7 @@ impl<'a> Subject<'a> {
             Reason::Changes => self.with_doubts("its changes are ready for review"),
             Reason::Chat => "it has changed files".into(),
             Reason::NoChanges => self.with_doubts("it has changed no files"),
+            Reason::SetUp => "it has proven the project's setup".into(),
             Reason::PullOpen => "its pull request is not ready for review yet".into(),
             Reason::PullReady => {
                 let ready = self.with_doubts("its pull request is ready for review");
@@ -104,7 +105,7 @@ impl<'a> Subject<'a> {
     pub(crate) fn describe_wait(&self, wait: &Wait<'_>) -> String {
         let time = |at: Millis| format_time(at, self.state.now());
         match wait {
-            Wait::Predecessors(words) => format!("it {words}"),
+            Wait::Predecessors(words) | Wait::Setup(words) => format!("it {words}"),
             Wait::RunnerQuota => quota::max_runners_message(self.state, self.project),
             Wait::Quota(excess) => excess.to_string(),
             Wait::Host => format!("it waits for a host; `stratavore explain {}` says why", self.name),
@@ -158,12 +159,20 @@ impl<'a> Subject<'a> {
                 self.name,
                 time(*until)
             ),
+            Wait::HostLost { host, outlook } if self.is_asked_to_stop() => {
+                format!("the stop is pending, because {}", self.describe_loss(*host, *outlook))
+            }
             Wait::HostLost { host, outlook } => self.describe_loss(*host, *outlook),
             Wait::Recovering { at } => format!(
                 "its host fell silent before it stored the result; another host takes over at {}",
                 time(*at)
             ),
         }
+    }
+
+    fn is_asked_to_stop(&self) -> bool {
+        let runner = self.runner.and_then(|id| self.state.runner(id));
+        runner.is_some_and(|runner| runner.is_live() && runner.want != Want::Run && !runner.restart_wanted)
     }
 
     fn describe_loss(&self, host: Option<&HostRecord>, outlook: Outlook) -> String {

@@ -43,7 +43,8 @@ pub(super) fn describe_host(state: &State, event: &RecordedEvent) -> Option<Stri
 pub(super) fn add_fields(fields: &mut Value, state: &State, task: &SessionRecord) {
     let Some(result) = task.result(state) else { return };
     fields["outcome"] = json!(result.outcome.as_str());
-    fields["proof"] = json!(task.proof(state).map(|proof| proof.level.as_str()));
+    fields["proof"] =
+        json!(crate::convert::result::settled_proof(task, state).map(|proof| proof.level.as_str()));
     fields["warnings"] = json!(Vec::from_iter(task.open_warnings(state).iter().map(|warning| &warning.kind)));
     fields["next"] = json!(next_command(state, task));
     let status = task.status(state);

@@ -12,10 +12,13 @@ const METHODS: &str = "AnswerQuestion CreateProject ExplainRunner GetBill GetCon
     GetRunner GetScreen GetSession GetSessionCosts ListTests GetStatus KillRunners LaunchRunners ListAudit ListBudgets
     ListCodingAgents ListHosts ListLimits ListProjects ListQuestions ListSecrets RestartRunner SendInput SetSecret
     SetProvider RemoveProvider
+    GetSetup StartSetup
     StartTask ContinueTask ArchiveSession DeleteSession GetPrices ListBranches ListSessions
     AcceptTask ChooseAttempt GetOutcomes ListAttempts ListForges ListMessages ListProfiles PublishSession WithdrawMessage
     AddChannel ListChannels ListDevices ListUsers RemoveChannel RemoveDevice TestChannel UseStore
-    ClearEnvironments ListEnvironments ListPools ListPreviews ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject";
+    ClearEnvironments ListEnvironments ListPools ListPreviews ListPulls ListSchedules RemoveSchedule ResolveLaunch UpdateProject
+    ListDestinations SetBudget ResetBudget SetQuota SetHostCordon DrainHost DeclareHostDead RemoveHost CreateToken SetRoles
+    RemoveUser RemoveProject ConnectForge DisconnectForge";
 
 /// Schemas that the page reads from something else than these methods.
 const FURTHER_SCHEMAS: [&str; 1] = ["Roles"];

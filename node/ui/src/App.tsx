@@ -17,9 +17,7 @@ import { useAction } from "./state/query";
 import { route } from "./state/route";
 import { dark, toggleTheme } from "./state/screen";
 import { provider, setWaitsForPress, signInAddress } from "./state/signOn";
-import { Cluster } from "./views/Cluster";
 import { Inbox } from "./views/inbox/Inbox";
-import { Queue } from "./views/Queue";
 import { Sessions } from "./views/Sessions";
 
 const Session = lazy(() => import("./views/session/Session").then((module) => module.Session));
@@ -31,6 +29,8 @@ const Budgets = lazy(() => import("./views/Budgets").then((module) => module.Bud
 const Outcomes = lazy(() => import("./views/Outcomes").then((module) => module.Outcomes));
 const Projects = lazy(() => import("./views/projects/Projects").then((module) => module.Projects));
 const Previews = lazy(() => import("./views/Previews").then((module) => module.Previews));
+const Cluster = lazy(() => import("./views/Cluster").then((module) => module.Cluster));
+const Queue = lazy(() => import("./views/Queue").then((module) => module.Queue));
 const Hosts = lazy(() => import("./views/Hosts").then((module) => module.Hosts));
 const People = lazy(() => import("./views/People").then((module) => module.People));
 
@@ -199,7 +199,8 @@ function Gate() {
     );
   return (
     <main class="gate">
-      <img src="icon.svg" alt="" width="44" height="44" />
+      {/* A removed user gets no files. */}
+      <img src="icon.svg" alt="" width="44" height="44" onError={(event) => event.currentTarget.remove()} />
       <h1>{refusal.value ? "This browser is not signed in" : "Waiting for the cluster"}</h1>
       {refusal.value && provider.value ? (
         <>

@@ -3,17 +3,44 @@
 //! conversation is a chain of journals, each read up to that point (rule S2 in docs/internals/protocol.md). Anything that a cut-off host
 //! wrote after that point is not part of the conversation.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::BytesMut;
 
 use crate::names;
-use crate::record::{Begin, CheckpointReason, CheckpointRecord, Point, Record};
+use crate::record::{Begin, CheckpointReason, CheckpointRecord, Point, Record, Traffic};
 use crate::remote::{self, Remote, RemoteError};
 use crate::restoring::Definition;
 
 /// How much of a journal to fetch at first when only its first record is needed. Most first records are shorter.
 const FIRST_READ_BYTES: u64 = 2048;
+
+/// Whether `record` is a better start than `found` for the change since `turn`. If that turn has no checkpoint, an earlier one is
+/// taken, which hides nothing.
+#[must_use]
+pub fn is_closer_to_turn(record: &CheckpointRecord, found: Option<&CheckpointRecord>, turn: u32) -> bool {
+    found.is_none_or(|found| {
+        found.turn < record.turn && record.turn <= turn && record.why != CheckpointReason::Work
+    })
+}
+
+/// What a session's sandbox has reached or was refused, by destination, over all of its runs.
+pub async fn traffic<R: Remote>(remote: &R, scope: &str) -> Result<BTreeMap<String, Traffic>, R::Error> {
+    // Whole journals, because what a cut-off host has reached counts too.
+    let mut records = Records::from_parts(scope, journal_ends(remote, scope).await?);
+    let mut by_run = BTreeMap::new();
+    while let Some(record) = records.next(remote).await? {
+        if let Record::Traffic(hosts) = record {
+            let run = records.position().epoch;
+            by_run.extend(hosts.into_iter().map(|(host, traffic)| ((host, run), traffic)));
+        }
+    }
+    let mut hosts = BTreeMap::<String, Traffic>::new();
+    for ((host, _), traffic) in by_run {
+        hosts.entry(host).or_default().add(traffic);
+    }
+    Ok(hosts)
+}
 
 /// The ends of all journals of a scope, the oldest first. The last one is the end of the conversation.
 pub async fn journal_ends<R: Remote>(remote: &R, scope: &str) -> Result<Vec<Point>, R::Error> {

@@ -21,6 +21,7 @@ mod languages;
 mod large_trees;
 mod left_out;
 mod nginx;
+mod page;
 mod pause;
 mod personal;
 mod plain;

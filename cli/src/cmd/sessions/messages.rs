@@ -41,7 +41,9 @@ pub(super) async fn run(app: &App, args: MessagesArgs) -> Result<()> {
         app.client()?.mutate(&format!("withdraw message {id}"), None, call).await?;
     }
     let call = async |channel| {
-        client::sessions(channel).list_messages(ListMessagesRequest { session: session.id.clone() }).await
+        client::sessions(channel)
+            .list_messages(ListMessagesRequest { session: session.id.clone(), whole: None })
+            .await
     };
     let messages = app.client()?.read("list the messages", call).await?.messages;
     let to_json = |message: &WaitingMessage| MessageJson {

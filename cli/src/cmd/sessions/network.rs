@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use serde::Serialize;
-use stratavore_journal::conversation::{self, Records};
-use stratavore_journal::{Record, Traffic};
+use stratavore_journal::{Traffic, conversation};
 use stratavore_proto::v1::Session;
 
 use crate::app::App;
@@ -35,20 +34,7 @@ struct HostJson<'a> {
 
 /// By destination, over all of the session's runs.
 pub(in crate::cmd) async fn traffic(app: &App, session: &Session) -> Result<BTreeMap<String, Traffic>> {
-    let store = Store::new(app, Operation::ReadSession);
-    // Whole journals, because what a cut-off host has reached counts too.
-    let mut records =
-        Records::from_parts(&session.id, conversation::journal_ends(&store, &session.id).await?);
-    let mut by_run = BTreeMap::new();
-    while let Some(record) = records.next(&store).await? {
-        if let Record::Traffic(hosts) = record {
-            let run = records.position().epoch;
-            by_run.extend(hosts.into_iter().map(|(host, traffic)| ((host, run), traffic)));
-        }
-    }
-    let mut hosts = BTreeMap::<String, Traffic>::new();
-    by_run.into_iter().for_each(|((host, _), traffic)| hosts.entry(host).or_default().add(traffic));
-    Ok(hosts)
+    conversation::traffic(&Store::new(app, Operation::ReadSession), &session.id).await
 }
 
 pub(super) async fn run(app: &App, args: NetworkArgs) -> Result<()> {

@@ -99,6 +99,15 @@ fn refusal_response(Refusal { status, reason, message, next_step: next }: Refusa
     response
 }
 
+/// For a person who loads the page itself, and would otherwise read JSON.
+fn refusal_page(Refusal { status, message, next_step, .. }: &Refusal) -> Response {
+    let text =
+        format!("Stratavore cannot be shown: {message}.\n\nNext: {next_step}, and reload this page.\n");
+    let mut response = uncached_response("text/plain; charset=utf-8", text);
+    *response.status_mut() = *status;
+    response
+}
+
 /// Builds the request for the node, with only those headers that are listed in `headers`.
 fn forwarded_request<B>(parts: &Parts, headers: &[&'static str], body: B) -> Request<B> {
     let mut request = Request::new(body);
@@ -140,7 +149,10 @@ impl Proxy<'_> {
         if matches!(parts.method, Method::GET | Method::HEAD) && is_static_file(parts.uri.path()) {
             // Even if the file is served from the `--files` directory, the content security policy comes from the node's
             // response.
-            let node_response = self.forward(&parts, Bytes::new()).await?;
+            let node_response = match self.forward(&parts, Bytes::new()).await {
+                Err(refusal) if parts.uri.path() == "/" => return Ok(refusal_page(&refusal)),
+                forwarded => forwarded?,
+            };
             return Ok(self
                 .files
                 .as_ref()

@@ -23,6 +23,8 @@ pub enum ProofLevel {
     Accepted,
     NoChecks,
     NoChanges,
+    /// It needed a review, and a person has merged all of its work since.
+    Merged,
 }
 
 impl ProofLevel {
@@ -36,6 +38,7 @@ impl ProofLevel {
             Self::Accepted => "accepted",
             Self::NoChecks => "no_checks",
             Self::NoChanges => "no_changes",
+            Self::Merged => "merged",
         }
     }
 
@@ -65,7 +68,7 @@ impl Proof {
             parts.push(format!("with {}", counts.join(" and ")));
         }
         match &self.level {
-            ProofLevel::Checked | ProofLevel::Accepted => {}
+            ProofLevel::Checked | ProofLevel::Accepted | ProofLevel::Merged => {}
             ProofLevel::NeedsReview(_) => parts.push(format!("but needs review: {}", self.describe_doubts())),
             ProofLevel::ChecksFail => parts.push("but the checks fail on its newest files".into()),
             ProofLevel::NoChecks => parts.push("but no checks have run".into()),

@@ -4,6 +4,7 @@
 mod authors;
 mod branches;
 mod conversation;
+mod destinations;
 mod diff;
 mod messages;
 mod overview;

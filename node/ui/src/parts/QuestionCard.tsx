@@ -2,13 +2,20 @@ import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { change } from "../api/http";
 import type { Question } from "../api/types";
 import { person, revealed, sentence } from "../format";
+import { rows } from "../state/live";
 import { useAction, useQuery } from "../state/query";
 import { refreshQuestions } from "../state/questions";
+import { lazy } from "./lazy";
 import { Age, Problem } from "./small";
 import { useSteady } from "./steady";
 
+const Reach = lazy(() => import("./Destination").then((module) => module.Reach));
+
+const isForNetwork = ({ tool }: Question): boolean => tool === "the network";
+
 const TOOL_CHOICES: Record<string, string> = { allow: "Allow", always: "Always allow", deny: "Deny" };
 const DONE: Record<string, string> = { allow: "Allowed", always: "Always allowed", deny: "Denied" };
+const NETWORK_DONE: typeof DONE = { ...DONE, allow: "Put on its list", always: "Put on the project's list" };
 const THROUGH: Record<string, string> = {
   terminal: "in the terminal",
   cli: "on the command line",
@@ -23,7 +30,8 @@ export function outcome(question: Question): string {
   if (question.state === "closed")
     return sentence(`closed without an answer: ${question.closed_because.replaceAll("_", " ")}`);
   const words = [question.kind === "options" && question.choice, question.answer_text].filter(Boolean).join(": ");
-  const verb = (question.kind !== "options" && DONE[question.choice]) || "Answered";
+  const done = isForNetwork(question) ? NETWORK_DONE : DONE;
+  const verb = (question.kind !== "options" && done[question.choice]) || "Answered";
   const by = question.answered_by && `by ${person(question.answered_by)}`;
   return [verb, by, THROUGH[question.answered_through]].filter(Boolean).join(" ") + (words ? `: ${words}` : ".");
 }
@@ -63,6 +71,12 @@ export function QuestionCard({ question, gone }: { question: Question; gone: boo
     });
   };
   const isTool = question.kind !== "options";
+  const row = rows.value.get(question.session);
+  const [label, hint] = isTool
+    ? ["Deny, and say why", "Or deny, and say why"]
+    : row?.held_by
+      ? ["New limit in dollars", "Or a new total limit in dollars"]
+      : ["Your own answer", "Or write your own answer"];
   const blocked = !steady.ready || action.busy;
   return (
     <article
@@ -78,6 +92,7 @@ export function QuestionCard({ question, gone }: { question: Question; gone: boo
           {question.project} · <Age at={question.asked_at_unix_ms} ago />
         </span>
       </header>
+      {row?.task_title && <bdi class="line quiet">{row.task_title}</bdi>}
       <pre class={question.kind === "tool" ? "code" : "words"}>{revealed(fullText || question.text)}</pre>
       {isCut && (whole.data || whole.failure) && (
         <p class="note waiting">
@@ -109,8 +124,8 @@ export function QuestionCard({ question, gone }: { question: Question; gone: boo
             {question.takes_text && (
               <form onSubmit={(event) => (event.preventDefault(), text.trim() && answer({ text }))}>
                 <input
-                  aria-label={isTool ? "Deny, and say why" : "Your own answer"}
-                  placeholder={isTool ? "Or deny, and say why" : "Or write your own answer"}
+                  aria-label={label}
+                  placeholder={hint}
                   value={text}
                   onInput={(event) => setText(event.currentTarget.value)}
                 />
@@ -124,6 +139,9 @@ export function QuestionCard({ question, gone }: { question: Question; gone: boo
           <p role="status">{result.state === "open" ? "It is no longer open." : revealed(outcome(result))}</p>
         )}
       </div>
+      {isForNetwork(question) && ["allow", "always"].includes(result.choice) && (
+        <Reach session={question.session} destination={question.text.split("\n", 1)[0]!} />
+      )}
       <Problem failure={action.failure} />
     </article>
   );

@@ -10,6 +10,8 @@ import { Typing } from "./typing";
 const BACKLOG_MAX = 2 << 20;
 /** Keys that are older when the connection is back might answer a question that the person has never seen. */
 const TYPING_PATIENCE_MS = 10_000;
+/** A node that confirms no key for so long counts as frozen. Its heartbeats would show that only much later. */
+const CONFIRMATION_MS = 3000;
 /** Attempts in a row that bring nothing at all, before the next way is tried. */
 const SILENCES_MAX = 2;
 const WAYS = ["websocket", "events", "polling"] as const;
@@ -62,6 +64,9 @@ export class Attachment {
   private observes = false;
   private typing = new Typing(uuid());
   private warning?: string;
+  private watchdog?: number;
+  /** It had the keyboard when the connection broke, so keys wait for the next one. */
+  private isInterrupted = false;
 
   constructor(
     private readonly runner: string,
@@ -95,6 +100,7 @@ export class Attachment {
   close(): void {
     clearTimeout(this.timer);
     this.timer = undefined;
+    this.stopWatching();
     this.stream?.close();
     this.stream = undefined;
     this.drives = false;
@@ -108,9 +114,16 @@ export class Attachment {
   }
 
   type(bytes: Uint8Array): void {
-    if (!this.drives) return;
+    if (!this.drives && !this.isInterrupted) return;
     this.typing.push(bytes);
+    if (!this.drives) return;
     this.flush();
+    if (this.typing.awaitsConfirmation) this.watchdog ??= setTimeout(() => this.broken(true), CONFIRMATION_MS);
+  }
+
+  private stopWatching(): void {
+    clearTimeout(this.watchdog);
+    this.watchdog = undefined;
   }
 
   fit(): void {
@@ -141,7 +154,9 @@ export class Attachment {
   private take({ ready, snapshot, output, exit, driver, taken }: Response): void {
     const drawing = this.drawing;
     this.drawing = undefined;
+    this.stopWatching();
     if (ready) {
+      this.isInterrupted = false;
       [goodWay, this.failures, this.epoch] = [this.way, 0, ready.epoch ?? this.epoch];
       this.tty = ready.tty;
       if (this.next === undefined) {
@@ -171,6 +186,10 @@ export class Attachment {
       this.seat(driver.driver, driver.driver_name);
     } else if (taken) {
       this.typing.taken(taken.offset);
+      if (this.warning) {
+        this.warning = undefined;
+        if (this.drives) this.tell("driving", "");
+      }
       this.flush();
     } else if (exit) {
       const { code, reason = "" } = exit.exit ?? {};
@@ -215,6 +234,7 @@ export class Attachment {
   }
 
   private broken(heard: boolean, failure?: Failure): void {
+    this.isInterrupted = (this.isInterrupted || this.drives) && (!failure || failure.passing);
     this.close();
     if (failure?.reason === "driver_taken" && !this.observes) {
       this.observes = true;

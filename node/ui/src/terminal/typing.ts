@@ -3,6 +3,7 @@
 const PIECE_BYTES = 32 * 1024;
 /** On their way and not confirmed: what a node holds for a program that does not read. */
 const UNCONFIRMED_MAX = 256 * 1024;
+const KEYS_BYTES_MAX = 1024;
 
 export class Typing {
   private kept = new Uint8Array();
@@ -15,6 +16,11 @@ export class Typing {
   private since = 0;
 
   constructor(readonly id: string) {}
+
+  /** Only for as few bytes as a person types. A program that does not read can hold up more. */
+  get awaitsConfirmation(): boolean {
+    return this.counted && this.kept.length > 0 && this.kept.length <= KEYS_BYTES_MAX;
+  }
 
   push(bytes: Uint8Array): void {
     if (this.kept.length === 0) this.since = Date.now();

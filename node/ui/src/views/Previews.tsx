@@ -6,6 +6,7 @@ import type { Preview } from "../api/types";
 import { sentence } from "../format";
 import { Dialog } from "../parts/Dialog";
 import { Age, Badge, Empty, Heading, Loaded, Problem, Prose } from "../parts/small";
+import { isDeveloper } from "../state/me";
 import { useAction, useQuery } from "../state/query";
 import { usePreviews } from "../state/previews";
 
@@ -13,6 +14,7 @@ const LOG_POLL_MS = 2000;
 
 export function Previews() {
   const query = usePreviews();
+  if (!isDeveloper()) return <Empty icon="sessions" title="Previews are for developers" />;
   return (
     <div class="view reading">
       <Heading title="Previews" />

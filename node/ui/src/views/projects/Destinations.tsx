@@ -1,6 +1,7 @@
 // What a project's sandboxes may reach.
 
 import { useState } from "preact/hooks";
+import { invalid } from "../../amounts";
 import { change, type Sparse } from "../../api/http";
 import type { Project, SandboxChange } from "../../api/types";
 import { Problem, Section } from "../../parts/small";
@@ -16,6 +17,8 @@ const NETWORKS: Record<string, string> = {
   none: "The network is off: a sandbox reaches only the model, whatever is listed here.",
 };
 
+const LOOPBACK = /^(([^:]+\.)?localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i;
+
 export function Destinations({ project, onChange }: { project: Project; onChange(): void }) {
   const { network = "", allowed = [] } = project.sandbox ?? {};
   const mayChange = isOperator(project.name);
@@ -23,7 +26,17 @@ export function Destinations({ project, onChange }: { project: Project; onChange
   const action = useAction();
   const update = (sandbox: Sparse<SandboxChange>) =>
     change("UpdateProject", { project: project.name, sandbox }).then(onChange);
-  const allow = () => update({ allow: text.split(/[\s,]+/).filter(Boolean) }).then(() => setText(""));
+  const allow = async () => {
+    const entries = text.split(/[\s,]+/).filter(Boolean);
+    const own = entries.find((entry) => LOOPBACK.test(entry));
+    if (own)
+      throw invalid(
+        `inside a sandbox, ${own} means the sandbox itself`,
+        "to reach a server on the host, allow the host's name, and add its address to `agent.egress_private`",
+      );
+    await update({ allow: entries });
+    setText("");
+  };
   return (
     <Section title="Allowed destinations">
       <div class="card padded">
@@ -67,7 +80,8 @@ export function Destinations({ project, onChange }: { project: Project; onChange
         <p class="quiet">
           {mayChange
             ? "A destination that accepts uploads is a way out for your code."
-            : "An operator can change the list."}
+            : "An operator can change the list."}{" "}
+          One with a private address also needs the hosts' setting <code>agent.egress_private</code>.
         </p>
       </div>
     </Section>

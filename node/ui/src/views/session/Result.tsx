@@ -23,7 +23,10 @@ export function Result({ session }: { session?: Session }) {
   const doubts = result.proof?.doubts ?? "";
   const isCurrent = !isOutdated(session) && !failsNow;
   const remarks = result.remarks.filter((remark) => !doubts.includes(remark));
-  const texts = [accepted, result.reason, doubts, ...remarks, noEvidence].filter(Boolean);
+  // The stored reason of a stop has the runner's code in it.
+  const isStop = ["stopped", "time_limit"].includes(session.status_reason?.kind ?? "");
+  const reason = isStop ? session.status_reason!.text : result.reason;
+  const texts = [accepted, reason, doubts, ...remarks, noEvidence].filter(Boolean);
   return (
     <div class="outcome" tabIndex={0} role="group" aria-label="Its result">
       <p class="marks">
@@ -31,7 +34,7 @@ export function Result({ session }: { session?: Session }) {
         {isCurrent && <KnownFailures checks={result.checks} />}
         {isCurrent && <AssessmentMarks result={result} session={session.id} />}
         {texts.map((text) => (
-          <bdi class={text === result.reason || text === doubts ? undefined : "quiet"}>
+          <bdi class={text === reason || text === doubts ? undefined : "quiet"}>
             <Prose text={sentence(revealed(text))} />
           </bdi>
         ))}
