@@ -8,12 +8,12 @@ function read() {
 }
 
 export const route = signal(read());
-/** The path of the last view that was not a session. */
-export const cameFrom = signal(["sessions"]);
+/** The last view that was not a session, with its filters. */
+export const cameFrom = signal({ path: ["sessions"], query: new URLSearchParams() });
 
 addEventListener("hashchange", () => {
   const { path } = route.value;
-  if (path[0] !== "sessions" || !path[1]) cameFrom.value = path;
+  if (path[0] !== "sessions" || !path[1]) cameFrom.value = route.value;
   route.value = read();
 });
 

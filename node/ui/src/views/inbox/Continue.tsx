@@ -1,6 +1,7 @@
 // Lets a task go on, as `stratavore run --continue` does: with a message, another model, a new limit or a fresh conversation.
 
 import { useState } from "preact/hooks";
+import { costLimitOf, timeLimitOf, timeLimitText } from "../../amounts";
 import { change } from "../../api/http";
 import type { OverviewRow, Session } from "../../api/types";
 import { revealed, sentence } from "../../format";
@@ -8,14 +9,14 @@ import { Dialog } from "../../parts/Dialog";
 import { Loaded, Problem, Prose } from "../../parts/small";
 import { kindOf } from "../../state/groups";
 import { kept } from "../../state/kept";
+import { launchNotes } from "../../state/notes";
 import { useAction, useQuery } from "../../state/query";
 import { plain } from "../../text/plain";
 import { reportText } from "../../text/report";
-import { advises, inOwnMode, needsKey } from "../session/change";
+import { advises, inOwnMode, needsKey, repositoryAddress } from "../session/change";
 import { Plan } from "../session/Plan";
-import { editAndRetry } from "../start/earlier";
+import { editAndRetry, type Draft } from "../start/draft";
 import { Field, Tick } from "../start/Field";
-import { costLimitOf } from "../start/launchForm";
 import { ModelPicker } from "../start/Pickers";
 
 interface Props {
@@ -41,12 +42,65 @@ export function Continue({ row, isRetry, close }: Props) {
   );
 }
 
+/** All that the dialog has. */
+interface Entered {
+  text?: string;
+  model?: string;
+  cost?: string;
+  minutes?: string;
+  fresh?: boolean;
+  plan?: boolean;
+}
+
+const carriedOver = (draft: Draft, { text = "", model, cost, minutes, plan }: Entered): Draft => ({
+  ...draft,
+  prompt: draft.prompt?.includes(text.trim()) ? draft.prompt : `${draft.prompt ?? ""}\n\n${text}`.trim(),
+  model: model || draft.model,
+  cost: cost || draft.cost,
+  minutes: minutes || draft.minutes,
+  plans: plan ?? draft.plans,
+});
+
+function LimitField({
+  label,
+  hint,
+  value,
+  set,
+}: {
+  label: string;
+  hint: string;
+  value: string;
+  set(to: string): void;
+}) {
+  return (
+    <Field label={label} hint={hint}>
+      <input
+        inputMode="decimal"
+        placeholder="as before"
+        value={value}
+        onInput={(event) => set(event.currentTarget.value)}
+      />
+    </Field>
+  );
+}
+
 function Form({ row, session, isRetry, close }: Props & { session: Session }) {
-  const draft = kept(`continue/${row.id}`, "");
-  const [options, setOptions] = useState({ model: "", cost: "", fresh: advises(session, "fresh"), plan: false });
-  const set = (changes: Partial<typeof options>) => setOptions({ ...options, ...changes });
+  const draft = kept<Entered | string>(`continue/${row.id}`, {});
+  // Release 0.6.0 kept only the text.
+  const whole = (value: Entered | string): Entered => (typeof value === "string" ? { text: value } : value);
+  const entered = whole(draft.read());
+  const options = {
+    text: "",
+    model: "",
+    cost: "",
+    minutes: "",
+    fresh: advises(session, "fresh"),
+    plan: false,
+    ...entered,
+  };
+  const set = (changes: Entered) => draft.change((now) => ({ ...whole(now), ...changes }));
   const action = useAction();
-  const text = draft.read().trim();
+  const text = options.text.trim();
   const asks = advises(session, "answer") && !isRetry;
   // Without a conversation there is nobody to tell, and the task begins again.
   const startsOver = !session.summary?.own_id;
@@ -57,11 +111,13 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
       message: (!startsOver && text) || undefined,
       model,
       cost_limit_micro_usd: costLimitOf(options.cost),
+      max_runtime_ms: timeLimitOf(options.minutes),
       fresh: (!startsOver && options.fresh) || undefined,
       ...(options.plan ? { plan: true } : inOwnMode(session)),
     };
-    await change("ContinueTask", request, action.idFor(JSON.stringify(request)));
-    draft.change(() => "");
+    const { notes } = await change("ContinueTask", request, action.idFor(JSON.stringify(request)));
+    launchNotes.value = { id: session.id, notes };
+    draft.change(() => ({}));
     close();
   };
   const { result, spec, summary } = session;
@@ -76,6 +132,19 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
         onInput={({ currentTarget }) => set({ model: currentTarget.value })}
       />
     </Field>
+  );
+  const limit = spec?.max_runtime_ms && timeLimitText(spec.max_runtime_ms);
+  const timeField = (
+    <LimitField
+      label="Time limit in minutes"
+      hint={limit ? `For each run. So far it is ${limit}.` : "For each run. So far it has none."}
+      value={options.minutes}
+      set={(minutes) => set({ minutes })}
+    />
+  );
+  const needsTime = kindOf(row) === "time_limit";
+  const [hasOptions] = useState(
+    Boolean(options.fresh || options.plan || options.model || options.cost || (!needsTime && options.minutes)),
   );
   const needsModel = isRetry || session.next[0]?.kind === "other_model";
   return (
@@ -95,9 +164,15 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
               · <a href="#/settings">Set a key first</a>
             </>
           )}
+          {startsOver && !needsKey(session) && spec?.session?.repository && (
+            <>
+              · <a href={repositoryAddress(row.project)}>Check the repository and its git token</a>
+            </>
+          )}
         </p>
       )}
       {needsModel && modelField}
+      {needsTime && timeField}
       {startsOver ? (
         <p class="quiet">It has no conversation, so its command starts from the beginning.</p>
       ) : (
@@ -109,25 +184,20 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
               : "Optional. The agent goes on with its files, and is told of any failure."
           }
         >
-          <textarea
-            rows={3}
-            value={draft.read()}
-            onInput={({ currentTarget }) => draft.change(() => currentTarget.value)}
-          />
+          <textarea rows={3} value={options.text} onInput={({ currentTarget }) => set({ text: currentTarget.value })} />
         </Field>
       )}
-      <details open={advises(session, "fresh")}>
+      <details open={hasOptions}>
         <summary class="quiet">More options</summary>
         <div class="form">
           {!needsModel && modelField}
-          <Field label="Cost limit in dollars" hint="For the whole task, including what it has spent.">
-            <input
-              inputMode="decimal"
-              placeholder="as before"
-              value={options.cost}
-              onInput={({ currentTarget }) => set({ cost: currentTarget.value })}
-            />
-          </Field>
+          <LimitField
+            label="Cost limit in dollars"
+            hint="For the whole task, including what it has spent."
+            value={options.cost}
+            set={(cost) => set({ cost })}
+          />
+          {!needsTime && timeField}
           <Tick
             label="Begin a fresh conversation on the same files"
             checked={options.fresh}
@@ -140,7 +210,7 @@ function Form({ row, session, isRetry, close }: Props & { session: Session }) {
       <div class="buttons">
         <button onClick={close}>Cancel</button>
         {isRetry && spec?.session?.prompt && (
-          <button onClick={() => editAndRetry(session, { model: options.model })}>Start over</button>
+          <button onClick={() => editAndRetry(session, (earlier) => carriedOver(earlier, entered))}>Start over</button>
         )}
         <button
           class="primary"

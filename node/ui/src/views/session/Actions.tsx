@@ -12,12 +12,13 @@ import { useAction, useQuery } from "../../state/query";
 import { go } from "../../state/route";
 import { narrow } from "../../state/screen";
 import { Continue, verbOf } from "../inbox/Continue";
-import { editAndRetry } from "../start/earlier";
-import { inOwnMode } from "./change";
+import { buildOn, editAndRetry } from "../start/draft";
+import { inOwnMode, repositoryAddress } from "./change";
 import { downloadPatch } from "./download";
 import { hasOpenPull, offersOf, type Offer } from "./offers";
 import { Publish } from "./Publish";
 import { Accept } from "./Result";
+import { canInterrupt, Stop } from "./Stop";
 
 /** Without `run` and `href`, the button opens its dialog. */
 interface Button {
@@ -27,7 +28,7 @@ interface Button {
 }
 
 /** These are never the main button. */
-const QUIET: Offer[] = ["stop", "resume", "download", "archive", "output", "delete"];
+const QUIET: Offer[] = ["stop", "resume", "build", "download", "archive", "output", "delete"];
 
 function buttonsOf(row: Item, session: Session | undefined, idFor: (what: string) => string): Record<Offer, Button> {
   const start = (action: Sparse<ChangeAction>) => () =>
@@ -38,6 +39,9 @@ function buttonsOf(row: Item, session: Session | undefined, idFor: (what: string
     stop: { label: "Stop" },
     edit: { label: "Edit and retry", run: async () => editAndRetry(session!) },
     key: { label: "Set a key", href: "#/settings" },
+    repository: { label: "Repository and git token", href: repositoryAddress(row.project) },
+    build: { label: "Build on this", run: async () => buildOn(row) },
+    setup: { label: "Set up the project", href: `#/projects/${row.project}` },
     budgets: { label: "See budgets", href: "#/budgets" },
     hosts: { label: "See host", href: `#/hosts?q=${encodeURIComponent(row.host)}` },
     approve: { label: "Approve" },
@@ -57,7 +61,7 @@ function buttonsOf(row: Item, session: Session | undefined, idFor: (what: string
   };
 }
 
-export function Actions({ row, session }: { row: Item; session?: Session }) {
+export function Actions({ row, session, isFolded }: { row: Item; session?: Session; isFolded: boolean }) {
   const forges = useQuery("ListForges", row.session ? {} : undefined, { topics: ["forge"] });
   const forge = forges.data?.forges.find(({ project }) => project === row.project);
   const [asked, setAsked] = useState<Offer>();
@@ -65,10 +69,11 @@ export function Actions({ row, session }: { row: Item; session?: Session }) {
   const close = () => setAsked(undefined);
   const offers = offersOf(row, session, Boolean(forge));
   const buttons = buttonsOf(row, session, action.idFor);
-  const visible = narrow.value ? 1 : 3;
+  const interrupts = asked === "stop" && session && canInterrupt(row, session);
+  const visible = isFolded ? 0 : narrow.value ? 1 : 3;
   const draw = (offer: Offer) => {
     const { label, run, href } = buttons[offer];
-    const look = offer === offers[0] && !QUIET.includes(offer) ? "primary" : "";
+    const look = offer === offers[0] && !isFolded && !QUIET.includes(offer) ? "primary" : "";
     return href ? (
       <a
         key={offer}
@@ -92,7 +97,12 @@ export function Actions({ row, session }: { row: Item; session?: Session }) {
   };
   return (
     <>
-      <div class="actions" role="group" aria-label="Actions" aria-busy={row.session && !(session && forges.data)}>
+      <div
+        class={`actions ${isFolded ? "folded" : ""}`}
+        role="group"
+        aria-label="Actions"
+        aria-busy={row.session && !(session && forges.data)}
+      >
         {offers.slice(0, visible).map(draw)}
         {offers.length > visible && <Menu>{offers.slice(visible).map(draw)}</Menu>}
       </div>
@@ -110,7 +120,8 @@ export function Actions({ row, session }: { row: Item; session?: Session }) {
           close={close}
         />
       )}
-      {(asked === "stop" || asked === "resume" || asked === "delete") && (
+      {interrupts && <Stop row={row} session={session} close={close} />}
+      {!interrupts && (asked === "stop" || asked === "resume" || asked === "delete") && (
         <Confirmation row={row} offer={asked} verb={buttons[asked].label} close={close} />
       )}
     </>
@@ -147,11 +158,14 @@ interface ConfirmationProps {
   close(): void;
 }
 
+const LOST_STOP =
+  "Its host does not answer, so it may keep running there. The stop is pending until the host is back or declared dead.";
+
 function Confirmation({ row, offer, verb, close }: ConfirmationProps) {
   const action = useAction();
   const { effect, run } = {
     stop: {
-      effect: `It ends now.${row.session ? " Its conversation and files are kept, and you can resume it." : ""}`,
+      effect: `${row.state === "lost" ? LOST_STOP : "It ends now."}${row.session ? " Its conversation and files are kept, and you can resume it." : ""}`,
       run: () => change("KillRunners", { runners: [row.runner] }),
     },
     resume: {

@@ -1,5 +1,6 @@
+import { timeLimitText } from "../../amounts";
 import type { Session } from "../../api/types";
-import { joinCommand, moment, person, revealed } from "../../format";
+import { dollars, joinCommand, moment, person, revealed } from "../../format";
 import { Explanation } from "../../parts/Explanation";
 import { Problem, Table } from "../../parts/small";
 import type { Item } from "../../state/live";
@@ -8,7 +9,7 @@ import { Assessment } from "./Assessment";
 import { checksOf, isOutdated } from "./change";
 import { Tests, describeCheck } from "./Tests";
 
-export function Details({ row, session }: { row: Item; session?: Session }) {
+export function Details({ row, session, costLimit }: { row: Item; session?: Session; costLimit?: number | null }) {
   const { data, failure } = useQuery("GetRunner", row.runner ? { runner: row.runner } : undefined, { after: row });
   const spec = session?.spec ?? data?.runner?.spec;
   const repository = spec?.session?.repository;
@@ -24,6 +25,8 @@ export function Details({ row, session }: { row: Item; session?: Session }) {
     After: session?.after?.join(", "),
     Host: row.host,
     Model: session?.summary?.model,
+    "Cost limit": costLimit === null ? "none" : costLimit === undefined ? "" : dollars(costLimit),
+    "Time limit": spec && (spec.max_runtime_ms ? `${timeLimitText(spec.max_runtime_ms)} for each run` : "none"),
     Problem: session?.summary?.problem,
     "At its start": session?.summary?.start?.notes.join("; "),
     Id: row.id,

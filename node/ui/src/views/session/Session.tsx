@@ -1,8 +1,10 @@
 // One session or plain runner: what it is, what it asks, and its tabs.
 
 import { useEffect, useState } from "preact/hooks";
+import { timeLimitText } from "../../amounts";
 import type { StatusReason } from "../../api/types";
 import { capital, dollars, person, revealed, sentence } from "../../format";
+import { Refused } from "../../parts/Destination";
 import { Explanation } from "../../parts/Explanation";
 import { Icon } from "../../parts/Icon";
 import { lazy } from "../../parts/lazy";
@@ -17,15 +19,17 @@ import { useQuery } from "../../state/query";
 import { openQuestions } from "../../state/questions";
 import { cameFrom, route } from "../../state/route";
 import { narrow } from "../../state/screen";
+import { isSandboxed, levelOf } from "../start/isolation";
 import { Actions } from "./Actions";
 import { Costs } from "./Costs";
 import { Details } from "./Details";
+import { useCostLimit } from "./limit";
 import { Order } from "./Order";
 import { Preview } from "./Preview";
 import { Result } from "./Result";
 import { hasScreen } from "./send";
 import { Warnings } from "./Warnings";
-import { Work } from "./Work";
+import { Work, WorkMarks } from "./Work";
 
 const Terminal = lazy(() => import("../../terminal/Terminal").then((module) => module.Terminal));
 const Conversation = lazy(() => import("./conversation/Conversation").then((module) => module.Conversation));
@@ -61,6 +65,7 @@ function Known({ row }: { row: Item }) {
   const mayUse = isDeveloper(row.project);
   const query = useQuery("GetSession", row.session && mayUse ? { session: row.id } : undefined, { after: row });
   const session = query.data?.session;
+  const costLimit = useCostLimit(session);
   const talks = row.session && session?.spec?.session?.agent !== "command";
   const attempts = row.attempt_of ? ["attempts"] : [];
   const tabs = !mayUse
@@ -93,10 +98,19 @@ function Known({ row }: { row: Item }) {
   // A session that waits for a budget keeps its process for a while, and so its terminal.
   const parked = useQuery("GetRunner", row.state === "parked" ? { runner: row.runner } : undefined, { after: row });
   const isQueued = row.is_queued && !(row.state === "parked" && parked.data?.runner?.host);
-  const cost =
-    row.cost_micro_usd !== undefined && `${row.is_cost_estimated ? "about " : ""}${dollars(row.cost_micro_usd)}`;
+  const isSealed = session?.spec && isSandboxed(levelOf(session.spec.isolation));
+  // On a phone, the conversation gets the room of all that needs no decision.
+  const isFolded = narrow.value && tab === "conversation" && row.stage !== "needs_you";
   // The review shows these itself, where they scroll with the diff.
   const hasSummary = tab !== "attempts" && tab !== "changes";
+  const summary = (
+    <>
+      {!row.live && hasSummary && <Result session={session} />}
+      {hasSummary && <Warnings session={session} />}
+      {hasSummary && <Preview session={session} />}
+      <Work row={row} onlyOverlaps={!hasSummary} />
+    </>
+  );
   return (
     <div class="view fills one-session">
       <div class="heading">
@@ -109,7 +123,14 @@ function Known({ row }: { row: Item }) {
             <Badges row={row} />
           </div>
           <p class="line quiet">
-            {[row.task_title && row.name, row.project, person(row.created_by), cost].filter(Boolean).join(" · ")}
+            {[
+              row.task_title && row.name,
+              ...spending(row, costLimit, session?.spec?.max_runtime_ms),
+              row.project,
+              person(row.created_by),
+            ]
+              .filter(Boolean)
+              .join(" · ")}
             {!row.task_title && row.title && (
               <>
                 {" "}
@@ -118,10 +139,10 @@ function Known({ row }: { row: Item }) {
             )}
           </p>
         </div>
-        {mayUse && <Actions row={row} session={session} />}
+        {mayUse && <Actions row={row} session={session} isFolded={isFolded} />}
       </div>
 
-      <Reason row={row} whole={session?.status_reason} />
+      {!(question && row.held_by) && <Reason row={row} whole={session?.status_reason} />}
       {launchNotes.value.id === row.id &&
         row.live &&
         launchNotes.value.notes.map((note) => (
@@ -138,10 +159,17 @@ function Known({ row }: { row: Item }) {
           </a>
         ))}
       </nav>
-      {!row.live && hasSummary && <Result session={session} />}
-      {hasSummary && <Warnings session={session} />}
-      {hasSummary && <Preview session={session} />}
-      <Work row={row} onlyOverlaps={tab === "changes" || tab === "attempts"} />
+      {isFolded ? (
+        <details class="facts-of-task">
+          <summary class="line quiet">
+            <WorkMarks row={row} /> More
+          </summary>
+          {summary}
+        </details>
+      ) : (
+        summary
+      )}
+      {isSealed && <Refused row={row} />}
       {question && <QuestionCard key={question.id} question={question} gone={false} />}
       {!tab && <Loading />}
       {(tab === "terminal" || (tab === "conversation" && row.turns === 0)) && isQueued && (
@@ -155,9 +183,15 @@ function Known({ row }: { row: Item }) {
       {tab === "changes" && <Changes row={row} session={session} />}
       {tab === "attempts" && <Attempts row={row} />}
       {tab === "costs" && <Costs row={row} query={query} />}
-      {tab === "details" && <Details row={row} session={session} />}
+      {tab === "details" && <Details row={row} session={session} costLimit={costLimit} />}
     </div>
   );
+}
+
+/** Its cost, with the limits that it has. */
+function spending({ cost_micro_usd: spent, is_cost_estimated }: Item, limit?: number | null, ms?: number): string[] {
+  const cost = spent === undefined ? "" : `${is_cost_estimated ? "about " : ""}${dollars(spent)}`;
+  return [!limit ? cost : `${cost ? `${cost} of` : "up to"} ${dollars(limit)}`, ms ? `up to ${timeLimitText(ms)}` : ""];
 }
 
 /** Its group, and what its process does if the group does not say that. */
@@ -178,7 +212,8 @@ const SHOWN_ELSEWHERE = ["plan", "predecessors", "pull_stuck", "waiting_for_host
 /** A row has only the beginning of a long reason, and the session has the `whole`. */
 function Reason({ row, whole }: { row: Item; whole?: StatusReason }) {
   const text = reasonOf(row);
-  const isInResult = !row.live && text === row.reason;
+  const isInResult =
+    !row.live && (text === row.reason || (row.outcome && ["stopped", "time_limit"].includes(kindOf(row))));
   if (!text || isInResult || SHOWN_ELSEWHERE.includes(kindOf(row))) return null;
   return (
     <p class={`note ${toneOf(row)}`}>
@@ -189,13 +224,16 @@ function Reason({ row, whole }: { row: Item; whole?: StatusReason }) {
 
 /** On a phone a session hides the navigation, so this leads back to the list that the person works through. */
 function Back() {
-  const [place = isDeveloper() ? "inbox" : "sessions", project] = cameFrom.value;
+  const {
+    path: [place = isDeveloper() ? "inbox" : "sessions", project],
+    query,
+  } = cameFrom.value;
   const [path, label] =
     place === "inbox"
       ? [place, "Back to the inbox"]
       : place === "projects" && project
         ? [`projects/${project}`, "Back to the project"]
-        : ["sessions", "All tasks"];
+        : [place === "sessions" && query.size > 0 ? `sessions?${query}` : "sessions", "All tasks"];
   return (
     <a class="button plain" href={`#/${path}`} aria-label={label}>
       <Icon name="back" />

@@ -7,6 +7,7 @@ import type { Session } from "../../api/types";
 import { Dialog } from "../../parts/Dialog";
 import { Icon } from "../../parts/Icon";
 import { Problem } from "../../parts/small";
+import { kept } from "../../state/kept";
 import { useAction } from "../../state/query";
 import { go } from "../../state/route";
 
@@ -77,9 +78,14 @@ export function TurnActions({ session, turn }: Props) {
 }
 
 function Fork({ session, turn, close }: Props & { close(): void }) {
-  const [message, setMessage] = useState("");
+  const draft = kept(`fork/${session.id}`, "");
+  const message = draft.read();
   const action = useAction();
-  const start = async () => go(`#/sessions/${await fork(session, turn, message.trim(), action.idFor(message))}`);
+  const start = async () => {
+    const id = await fork(session, turn, message.trim(), action.idFor(message));
+    draft.change(() => "");
+    go(`#/sessions/${id}`);
+  };
   return (
     <Dialog title={`Fork ${when(turn)}?`} onClose={close}>
       <p>A new session starts with the conversation and the files as they were then. {session.name} stays as it is.</p>
@@ -89,7 +95,7 @@ function Fork({ session, turn, close }: Props & { close(): void }) {
           aria-label="First message"
           placeholder="What shall it do instead? You can also say that later."
           value={message}
-          onInput={(event) => setMessage(event.currentTarget.value)}
+          onInput={({ currentTarget }) => draft.change(() => currentTarget.value)}
         />
       )}
       <Problem failure={action.failure} />

@@ -19,3 +19,6 @@ export const needsKey = (session: Session): boolean => session.status_reason?.ki
 /** The purpose for `ContinueTask` with which an ended session keeps its mode. Without one, a chat would go on as a task. */
 export const inOwnMode = ({ spec, summary }: Session): Sparse<ContinueTaskRequest> =>
   spec?.session?.mode === "task" || summary?.task ? {} : { interactive: {} };
+
+/** Opens the dialog with a project's URL and git token. */
+export const repositoryAddress = (project: string): string => `#/projects/${project}?edit=1`;

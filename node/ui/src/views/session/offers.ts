@@ -1,6 +1,7 @@
 // What a person can do with a session now. The node's advice comes first.
 
 import type { Session } from "../../api/types";
+import { kindOf } from "../../state/groups";
 import type { Item } from "../../state/live";
 import { advises, needsKey } from "./change";
 
@@ -8,6 +9,9 @@ export type Offer =
   | "stop"
   | "edit"
   | "key"
+  | "repository"
+  | "build"
+  | "setup"
   | "budgets"
   | "hosts"
   | "approve"
@@ -29,6 +33,7 @@ export type Offer =
 const ADVISED: Record<string, Offer> = {
   budgets: "budgets",
   hosts: "hosts",
+  set_up: "setup",
   approve: "approve",
   answer: "continue",
   continue: "continue",
@@ -61,15 +66,17 @@ export function offersOf(row: Item, session: Session | undefined, hasForge: bool
     ["restore", row.is_archived],
     ["key", hasEnded && needsKey(session)],
     ["edit", hasNotBegun && own?.prompt],
+    ["repository", hasNotBegun && own?.repository && !needsKey(session)],
     ...advised.map((offer): [Offer, unknown] => [
       offer,
-      offer === "forge" ? row.pull?.url : hasEnded || ["publish", "budgets", "hosts"].includes(offer),
+      offer === "forge" ? row.pull?.url : hasEnded || ["publish", "budgets", "hosts", "setup"].includes(offer),
     ]),
     ["stop", row.live],
-    ["check", hasEnded && !isDone && ["outdated", "missing"].includes(session.change?.checks ?? "")],
+    ["check", hasEnded && !isDone && !row.has_plan && ["outdated", "missing"].includes(session.change?.checks ?? "")],
     ["forge", isDone && row.pull?.url],
     ["publish", hasForge && !isDone && !hasOpenPull(row) && row.files_changed > 0],
     ["update", !isDone && canUpdate(row, session)],
+    ["build", own?.mode === "task" && hasOpenPull(row)],
     // Within a turn, the files may be half edited or have conflict markers.
     ["download", (hasEnded || row.state === "idle") && row.files_changed > 0],
     ["archive", hasEnded && !row.is_archived],
@@ -78,5 +85,8 @@ export function offersOf(row: Item, session: Session | undefined, hasForge: bool
     ["edit", isTask && own?.prompt && !advises(session, "approve")],
     ["delete", hasEnded],
   ];
-  return [...new Set(conditions.flatMap(([offer, applies]) => (applies ? [offer] : [])))];
+  const offers = new Set(conditions.flatMap(([offer, applies]) => (applies ? [offer] : [])));
+  // Only the chosen attempt is published.
+  if (kindOf(row) === "rejected") offers.delete("publish");
+  return [...offers];
 }

@@ -3,6 +3,7 @@
 import { call, change, sleep, toBase64 } from "../../api/http";
 import type { Session } from "../../api/types";
 import type { Item } from "../../state/live";
+import { launchNotes } from "../../state/notes";
 import { asking } from "../../state/questions";
 import { inOwnMode } from "./change";
 
@@ -30,7 +31,12 @@ export function obstacle(row: Item, session: Session): string {
 
 export async function send(row: Item, session: Session, text: string, request: string): Promise<void> {
   if (!row.live || (session.summary?.takes_messages && !hasScreen(session))) {
-    await change("ContinueTask", { task: session.id, message: text, ...(row.live ? {} : inOwnMode(session)) }, request);
+    const { notes } = await change(
+      "ContinueTask",
+      { task: session.id, message: text, ...(row.live ? {} : inOwnMode(session)) },
+      request,
+    );
+    launchNotes.value = { id: session.id, notes };
     return;
   }
   const type = (text: string, request?: string) =>

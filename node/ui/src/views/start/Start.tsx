@@ -1,19 +1,22 @@
-import { useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { change, Failure, type Sparse } from "../../api/http";
 import type { LaunchRunnersRequest, Project, StartTaskRequest } from "../../api/types";
 import { AttachButton, DraftImages, needsChat, useImages } from "../../images/Images";
 import { withImages } from "../../images/marks";
-import { Heading, Loaded, Problem } from "../../parts/small";
+import { Empty, Heading, Loaded, Problem } from "../../parts/small";
+import type { Kept } from "../../state/kept";
+import { rows } from "../../state/live";
 import { isDeveloper } from "../../state/me";
-import { launchNotes, type Started } from "../../state/notes";
+import { launchNotes } from "../../state/notes";
 import { useAction, useQuery } from "../../state/query";
 import { go, parameter } from "../../state/route";
 import { store, stored } from "../../state/storage";
 import { isSubmit, Unkept } from "../session/Writing";
-import { draftImages, draftPrompt, takeEarlierChoices } from "./earlier";
+import { draftOf, lastChecks, rememberStarted, type Draft } from "./draft";
 import { Field, Options, Tick, VERBATIM } from "./Field";
 import { ISOLATION_HINTS, ISOLATIONS } from "./isolation";
 import {
+  foldedChoices,
   isAddress,
   launchOf,
   SHELL,
@@ -21,7 +24,6 @@ import {
   taskOf,
   type Farm,
   type Text,
-  type Typed,
   type LaunchForm,
 } from "./launchForm";
 import { Obstacles, useObstacles } from "./Obstacles";
@@ -47,6 +49,12 @@ export function Start() {
   const hosts = useQuery("ListHosts", {}, { topics: ["host"], every: 10_000 });
   const agents = useQuery("ListCodingAgents", {});
   const connected = useQuery("ListForges", {}, { topics: ["forge"] }).data?.forges.map(({ project }) => project) ?? [];
+  if (!isDeveloper())
+    return (
+      <Empty icon="sessions" title="Only developers start tasks">
+        <p>An admin can give you that role.</p>
+      </Empty>
+    );
   return (
     <div class="view reading">
       <Heading title="New task" />
@@ -57,6 +65,8 @@ export function Start() {
               <Loaded query={agents}>
                 {({ agents }) => (
                   <Form
+                    key={parameter("draft")}
+                    draft={draftOf(parameter("draft"))}
                     projects={projects.filter(({ name }) => isDeveloper(name))}
                     found={{ hosts, programs: [...agents, SHELL], connected }}
                   />
@@ -75,7 +85,7 @@ interface Part {
   form: LaunchForm;
   project?: Project;
   farm: Farm;
-  set(changes: Typed): void;
+  set(changes: Draft): void;
   bind(name: Text): { value: string; onInput(event: Event): void };
 }
 
@@ -86,22 +96,64 @@ function firstChoice(projects: Project[]): string {
   return names.find((name) => name === wanted) ?? names.find((name) => name !== "demo") ?? "";
 }
 
-/** Of several attempts, it returns the first. */
+interface Started {
+  /** Of each attempt. */
+  ids: string[];
+  notes: string[];
+}
+
 async function startTask(request: Sparse<StartTaskRequest>, requestId: string): Promise<Started> {
   const { tasks, notes } = await change("StartTask", request, requestId);
-  return { id: tasks[0]!.id, notes };
+  return { ids: tasks.map(({ id }) => id), notes };
 }
 
 async function launch(request: Sparse<LaunchRunnersRequest>, requestId: string): Promise<Started> {
   const { runners, notes } = await change("LaunchRunners", request, requestId);
-  return { id: runners[0]!.spec?.session?.id ?? runners[0]!.id, notes };
+  return { ids: [runners[0]!.spec?.session?.id ?? runners[0]!.id], notes };
 }
 
-function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "profiles"> }) {
-  const [chosen, setChosen] = useState<Typed>(() => takeEarlierChoices() ?? { project: firstChoice(projects) });
-  const prompt = draftPrompt();
-  const keptImages = draftImages();
-  const typed = { ...chosen, prompt: prompt.read() };
+/** The draft, with the project and checks that the form proposes where it has none. */
+function useTyped(draft: Kept<Draft>, projects: Project[]): Draft {
+  const [first] = useState(() => firstChoice(projects));
+  useLayoutEffect(() => void (parameter("project") && draft.change((now) => ({ ...now, project: first }))), []);
+  const typed = { project: first, ...draft.read() };
+  const isTask = (typed.mode ?? "task") === "task" && typed.agent !== SHELL.agent;
+  return { checks: isTask ? lastChecks(typed.project).read() : "", ...typed };
+}
+
+/** The failed task that this is another try of. */
+function replacedBy({ retries }: Draft) {
+  const row = rows.value.get(retries ?? "");
+  return row?.stage === "needs_you" && !row.live ? row : undefined;
+}
+
+async function afterStart(draft: Kept<Draft>, typed: Draft, form: LaunchForm, { ids, notes }: Started) {
+  const { project = "" } = typed;
+  store("project", project);
+  if (form.isTask) lastChecks(project).change(() => form.checks);
+  if (!form.isShell) rememberStarted(ids, { ...typed, name: undefined });
+  // A shell uses no prompt, so that stays with its limits for the next task.
+  const isUnused = form.isShell && typed.prompt;
+  draft.change((now) => (isUnused ? { ...now, agent: undefined, command: undefined, name: undefined } : {}));
+  const earlier = !typed.keepsEarlier && replacedBy(typed);
+  if (earlier)
+    await change("ArchiveSession", { session: earlier.id }).catch((error) =>
+      notes.push(`${earlier.name} was not archived: ${Failure.of(error).message}`),
+    );
+  launchNotes.value = { id: ids[0]!, notes };
+  go(`#/sessions/${ids[0]}`);
+}
+
+interface FormProps {
+  draft: Kept<Draft>;
+  projects: Project[];
+  found: Omit<Farm, "profiles">;
+}
+
+function Form({ draft, projects, found }: FormProps) {
+  const typed = useTyped(draft, projects);
+  // A secret is never part of a draft.
+  const [token, setToken] = useState("");
   const project = projects.find(({ name }) => name === typed.project);
   const listed = useQuery("ListProfiles", { project: project?.name ?? "" }, { topics: ["profile"] });
   // Of several with one name, a launch gets the first.
@@ -112,11 +164,10 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   const resolution = useResolution(typed, project, projects);
   const obstacles = useObstacles(resolution.shown?.obstacles ?? []);
   const form = formOf(typed, project, farm, resolution);
-  const set = (changes: Typed) => {
-    prompt.change((text) => changes.prompt ?? text);
+  const set = (changes: Draft) => {
     // Half a command must not turn the form into that of another program.
     const pinned = changes.command !== undefined && form.agent ? { agent: form.agent } : {};
-    setChosen((chosen) => ({ ...chosen, ...pinned, ...changes }));
+    draft.change((now) => ({ project: typed.project, ...now, ...pinned, ...changes }));
   };
   const bind = (name: Text) => ({
     value: form[name],
@@ -124,7 +175,11 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
   });
   const part = { form, project, farm, set, bind };
 
-  const attached = keptImages.read();
+  const attached = typed.images ?? [];
+  const keptImages: Kept<string[]> = {
+    read: () => draft.read().images ?? [],
+    change: (how) => set({ images: how(keptImages.read()) }),
+  };
   const images = useImages(keptImages, form.mode !== "terminal");
   const action = useAction();
   const start = async () => {
@@ -145,23 +200,20 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
         ...(isAddress(source) ? { repository: { url: source } } : { path: source }),
       });
       set({ project: name });
+      if (token.trim() && isAddress(source))
+        await change("SetSecret", { project: name, name: "GIT_TOKEN", value: token.trim() });
     }
     const requestId = action.idFor(JSON.stringify(request));
     const started = await (form.isTask ? startTask(request, requestId) : launch(request, requestId));
-    launchNotes.value = started;
-    store("project", name);
-    if (!form.isShell) {
-      prompt.change(() => "");
-      keptImages.change(() => []);
-    }
-    go(`#/sessions/${started.id}`);
+    await afterStart(draft, { ...typed, project: name }, form, started);
   };
   const submit = () => resolution.isCurrent && action.run(start);
   return (
     <form class="card padded form start" onSubmit={(event) => (event.preventDefault(), submit())}>
       <What {...part} images={images} submit={submit} />
       <Pickers {...part} projects={projects} />
-      {!project && <NewProject {...part} />}
+      {!project && <NewProject {...part} token={token} setToken={setToken} />}
+      <Origin {...part} typed={typed} />
       <div class="chips">
         {!form.isShell && <AttachButton {...images} />}
         {form.isTask && <Tick label="Plan first" checked={form.plans} onChange={(plans) => set({ plans })} />}
@@ -172,11 +224,14 @@ function Form({ projects, found }: { projects: Project[]; found: Omit<Farm, "pro
       <Problem failure={resolution.failure ?? action.failure} />
       <Obstacles {...obstacles} />
       <details>
-        <summary>More options</summary>
+        <summary>{["More options", ...foldedChoices(form, typed)].join(" · ")}</summary>
         <div class="form">
           <Limits {...part} />
           <How {...part} />
           <Where {...part} />
+          <button type="button" onClick={() => (draft.change(() => ({})), go("#/new"))}>
+            Discard this draft
+          </button>
         </div>
       </details>
     </form>
@@ -237,7 +292,31 @@ function Pickers({ form, farm, project, projects, set, bind }: Part & { projects
   );
 }
 
-function NewProject({ bind }: Part) {
+/** The task that this one builds on, or replaces. */
+function Origin({ form, typed, set }: Part & { typed: Draft }) {
+  const earlier = replacedBy(typed);
+  return (
+    <>
+      {form.after && (
+        <p class="note">
+          It builds on <strong>{form.after}</strong>, and starts when that has succeeded.{" "}
+          <button type="button" class="link" onClick={() => set({ after: undefined })}>
+            Start by itself
+          </button>
+        </p>
+      )}
+      {earlier && (
+        <Tick
+          label={`Archive ${earlier.name}, which this replaces`}
+          checked={!typed.keepsEarlier}
+          onChange={(archives) => set({ keepsEarlier: !archives })}
+        />
+      )}
+    </>
+  );
+}
+
+function NewProject({ form, bind, token, setToken }: Part & { token: string; setToken(token: string): void }) {
   return (
     <div class="pair">
       <Field label="Name of the project">
@@ -246,6 +325,11 @@ function NewProject({ bind }: Part) {
       <Field label="Its repository or directory" hint="An address that git can clone, or a path on the hosts.">
         <input required placeholder="https://example.com/team/web.git" {...VERBATIM} {...bind("source")} />
       </Field>
+      {/^https?:/i.test(form.source.trim()) && (
+        <Field label="Git token" hint="Only for a private one. It is kept as the project's secret GIT_TOKEN.">
+          <input type="password" {...VERBATIM} value={token} onInput={(event) => setToken(event.currentTarget.value)} />
+        </Field>
+      )}
     </div>
   );
 }
@@ -265,7 +349,7 @@ function Limits({ form, bind }: Part) {
         <Field label="Attempts" hint="They run side by side, and the best one counts.">
           <select {...bind("attempts")}>
             <option value="">1</option>
-            <Options choices={{ 2: "2", 3: "3", 4: "4", 5: "5" }} />
+            <Options choices={Object.fromEntries(["2", "3", "4", "5", form.attempts || "2"].map((it) => [it, it]))} />
           </select>
         </Field>
       )}
@@ -276,6 +360,8 @@ function Limits({ form, bind }: Part) {
 function Where(part: Part) {
   const { form, farm, bind } = part;
   const isInPlace = !form.hasRepository && form.isolation === "PROCESS";
+  const name = form.name.trim();
+  const isNameUsed = name && [...rows.value.values()].some((row) => row.name === name || row.attempt_of === name);
   const workspaces = form.hasRepository ? REPOSITORY_WORKSPACES : isInPlace ? WORKSPACES : ISOLATED_WORKSPACES;
   return (
     <>
@@ -291,7 +377,10 @@ function Where(part: Part) {
             <Options choices={workspaces} />
           </select>
         </Field>
-        <Field label="Short name">
+        <Field
+          label="Short name"
+          hint={isNameUsed ? "Another task has this name. Commands will mean the new one." : undefined}
+        >
           <input placeholder="automatic" {...VERBATIM} {...bind("name")} />
         </Field>
         <Field label="Host">
@@ -349,7 +438,7 @@ function How({ form, set, bind }: Part) {
       </div>
       <Field
         label="Checks"
-        hint="One command a line. They run when a task ends, with those of .stratavore.yaml, and failures go back to the agent."
+        hint="One command a line. They run with those of .stratavore.yaml, and are proposed for your next task in this project."
       >
         <textarea class="code" rows={2} placeholder="npm test" {...VERBATIM} {...bind("checks")} />
       </Field>

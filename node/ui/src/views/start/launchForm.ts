@@ -1,6 +1,7 @@
 // The values of the form for a new session, and the request that they make. The node decides what the choices mean.
 
-import { Failure, type Sparse } from "../../api/http";
+import { costLimitOf, invalid, timeLimitOf } from "../../amounts";
+import type { Sparse } from "../../api/http";
 import type {
   CodingAgent,
   Host,
@@ -15,7 +16,7 @@ import type {
 } from "../../api/types";
 import { joinCommand, splitCommand } from "../../format";
 import type { Resolution } from "./resolution";
-import { isolationOf, isSandboxed, levelOf } from "./isolation";
+import { isolationOf, ISOLATIONS, isSandboxed, levelOf } from "./isolation";
 
 export const SHELL: CodingAgent = { agent: "command", label: "Shell", command: [], logins: [] };
 
@@ -38,6 +39,8 @@ const TEXTS = {
   minutes: "",
   attempts: "",
   name: "",
+  /** The name of the task that it builds on. */
+  after: "",
 };
 
 export type Text = keyof typeof TEXTS;
@@ -104,8 +107,8 @@ export function formOf(
     model: (agent !== SHELL.agent && typed.model) || "",
     hasRepository,
     workspace,
-    hasBranch,
-    branch: (hasBranch && typed.branch) || "",
+    hasBranch: hasBranch && !typed.after,
+    branch: (hasBranch && !typed.after && typed.branch) || "",
     mayPublish,
     plans: typed.plans ?? false,
     publishes,
@@ -114,28 +117,6 @@ export function formOf(
     isSandboxed: isSandboxed(isolation),
     unattended: unanswered.unattended ?? shown?.unattended ?? false,
   };
-}
-
-const invalid = (what: string, next: string): Failure => new Failure(what, next, "INVALID_ARGUMENT");
-
-/** A positive number as people type it, with a decimal point or comma. Absent if the field is empty. */
-function amountOf(text: string, what: string, example: string): number | undefined {
-  const digits = text.replace(/^\s*\$?|\s+$/g, "");
-  if (!digits) return undefined;
-  const amount = /^\d{1,7}([.,]\d{1,2})?$/.test(digits) ? Number(digits.replace(",", ".")) : 0;
-  if (amount === 0) throw invalid(`the ${what} is not a positive number`, `write it like ${example}`);
-  return amount;
-}
-
-/** In millionths of a dollar. */
-export function costLimitOf(text: string): number | undefined {
-  const amount = amountOf(text, "cost limit", "5 or 2.50");
-  return amount && Math.round(amount * 1e6);
-}
-
-function timeLimitOf(text: string): number | undefined {
-  const minutes = amountOf(text, "time limit", "90");
-  return minutes && Math.round(minutes * 60_000);
 }
 
 /** The fields that a task and any other launch have in common. Those that the person has left empty are absent. */
@@ -173,6 +154,7 @@ export function taskOf(form: LaunchForm, typed: Typed): Sparse<StartTaskRequest>
     attempts: form.attempts ? Array.from({ length: Number(form.attempts) }, () => ({})) : undefined,
     max_runtime_ms: timeLimitOf(form.minutes),
     host: form.host || undefined,
+    after: form.after ? [form.after] : undefined,
   };
 }
 
@@ -182,6 +164,7 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
   const max_runtime_ms = timeLimitOf(form.minutes);
   const spec: Sparse<RunnerSpec> = { tty: true, host: form.host, command, isolation, unattended, max_runtime_ms };
   const choices: Sparse<LaunchChoices> = { ...commonChoices(form), agent, pull_request: form.publishes || undefined };
+  if (form.after) throw invalid(`only a task can build on ${form.after}`, "let it run as a task");
   if (form.isShell) return { spec, choices };
   if ((choices.checks || form.preset?.checks) && !form.publishes)
     throw invalid(
@@ -189,4 +172,24 @@ export function launchOf(form: LaunchForm, resolved: ResolveLaunchResponse): Spa
       "let it run as a task, or remove the checks",
     );
   return { spec, choices: { ...choices, chat: form.mode === "chat", message: form.prompt.trim() } };
+}
+
+/** The choices that the folded part of the form hides, in a few words each. */
+export function foldedChoices(form: LaunchForm, typed: Typed): string[] {
+  const choices = [
+    !form.isShell && form.cost && `up to $${form.cost.replace("$", "").trim()}`,
+    form.minutes && `up to ${form.minutes} min`,
+    form.isTask && form.attempts && `${form.attempts} attempts`,
+    form.publishes && "pull request",
+    !form.isShell && form.mode !== "task" && form.mode,
+    typed.isolation && `isolation: ${ISOLATIONS[typed.isolation]?.toLowerCase()}`,
+    form.isSandboxed && typed.unattended === false && "asks for permissions",
+    form.checks.trim() && "checks",
+    form.profile && `profile ${form.profile}`,
+    typed.workspace && typed.workspace !== "UNSPECIFIED" && "own directory",
+    form.name && `named ${form.name}`,
+    form.host && `on ${form.host}`,
+    !form.isShell && typed.command !== undefined && "own command",
+  ];
+  return choices.filter((choice) => typeof choice === "string" && choice !== "") as string[];
 }

@@ -1,10 +1,10 @@
 // The field for the next message, below the messages that still wait for the agent.
 
-import { change } from "../../../api/http";
+import { call, change } from "../../../api/http";
 import type { Session, WaitingMessage } from "../../../api/types";
 import { count, person } from "../../../format";
 import { AttachButton, DraftImages, useImages } from "../../../images/Images";
-import { withImages } from "../../../images/marks";
+import { imagesIn, withImages, withoutImages } from "../../../images/marks";
 import { Badge, Problem } from "../../../parts/small";
 import { kept } from "../../../state/kept";
 import type { Item } from "../../../state/live";
@@ -24,7 +24,8 @@ export function Composer({ row, session, onSent }: { row: Item; session: Session
   const messages = waiting.data?.messages ?? [];
   const [action, withdrawal] = [useAction(), useAction()];
   const why = obstacle(row, session);
-  const images = useImages(kept<string[]>(`images/${row.id}`, []), !hasScreen(session));
+  const keptImages = kept<string[]>(`images/${row.id}`, []);
+  const images = useImages(keptImages, !hasScreen(session));
   const message = withImages(text.trim(), images.names);
   const submit = () => {
     if (why || !message || images.isBusy) return;
@@ -38,16 +39,21 @@ export function Composer({ row, session, onSent }: { row: Item; session: Session
     });
   };
   const withdraw = ({ id }: WaitingMessage) =>
-    withdrawal.run(() =>
-      change("WithdrawMessage", { session_id: row.id, message_id: id }).finally(() => void waiting.refresh()),
-    );
+    withdrawal.run(async () => {
+      // The list has only the beginning of a long message, and nothing has it after the withdrawal.
+      const { messages } = await call("ListMessages", { session: row.id, whole: id });
+      const whole = messages.find((message) => message.id === id)?.text ?? "";
+      await change("WithdrawMessage", { session_id: row.id, message_id: id }).finally(() => void waiting.refresh());
+      draft.change((now) => [withoutImages(whole), now].filter(Boolean).join("\n\n"));
+      keptImages.change((now) => [...new Set([...imagesIn(whole), ...now])]);
+    });
   // A telephone's keyboard has no Shift+Enter.
   const sends = (event: KeyboardEvent) =>
     isSubmit(event) || (event.key === "Enter" && !event.shiftKey && !event.isComposing && !touched.value);
   const isBusy = row.live && !["idle", "failed"].includes(stateOf(row));
   const hint =
     why ||
-    (!row.live ? "Write a message to resume it" : isBusy ? "Write a message for its next turn" : "Write a message");
+    (!row.live ? "Write a message to resume it" : isBusy ? "Write a message for its next step" : "Write a message");
   return (
     <div class="composing">
       {messages.length > 0 && (
@@ -96,7 +102,7 @@ function Waiting({ message, withdraw }: { message: WaitingMessage; withdraw(): v
         {bytes > 2048 && <p class="quiet">This is the beginning of {count(bytes, "byte")}.</p>}
       </details>
       {state !== "taken" && (
-        <button class="small" onClick={withdraw}>
+        <button class="small" title="Takes it back into the message field" onClick={withdraw}>
           Withdraw
         </button>
       )}

@@ -20,22 +20,26 @@ const AT_END_PX = 40;
 const SPEAKERS: Record<string, string> = { person: "Person", agent: "Agent" };
 const DOINGS: Record<string, string> = { pending: "Queued…", starting: "Starting…", working: "Working…" };
 
+const sizesOf = ({ scrollHeight, clientHeight }: HTMLElement): string => `${scrollHeight} ${clientHeight}`;
+
 /** Follows the end of the conversation for as long as the reader is there, and stays in place when earlier messages come. */
 function useScrolling(part?: Part) {
   const pane = useRef<HTMLDivElement>(null);
-  const last = useRef({ atEnd: true, top: 0, fromEnd: 0 });
+  const last = useRef({ atEnd: true, top: 0, fromEnd: 0, sizes: "" });
   const [isAway, setAway] = useState(false);
   const toEnd = () => {
-    last.current.atEnd = true;
     pane.current!.scrollTo(0, pane.current!.scrollHeight);
+    last.current = { ...last.current, atEnd: true, top: pane.current!.scrollTop, sizes: sizesOf(pane.current!) };
   };
   const onScroll = () => {
     // A scroll's event comes a frame later, when another tab may be open.
     if (!pane.current) return;
     const { scrollHeight, scrollTop: top, clientHeight } = pane.current;
-    // Content that grows between a scroll and its event is not the reader leaving.
-    const atEnd = scrollHeight - top - clientHeight < AT_END_PX || (last.current.atEnd && top >= last.current.top);
-    last.current = { ...last.current, atEnd, top };
+    // It is not the reader leaving if the content or the pane has changed its size, which can also scroll it.
+    const sizes = sizesOf(pane.current);
+    const hasStayed = top >= last.current.top || sizes !== last.current.sizes;
+    const atEnd = scrollHeight - top - clientHeight < AT_END_PX || (last.current.atEnd && hasStayed);
+    last.current = { ...last.current, atEnd, top, sizes };
     setAway(!atEnd);
   };
   // What the reader unfolds stays where it is.
