@@ -84,7 +84,7 @@ export function Prose({ text }: { text: string }) {
 
 /** Where a person can see or remove the cause of a refusal, by its reason. */
 const REMEDIES: Record<string, [label: string, href: string]> = {
-  quota_reached: ["See what is running", "#/sessions?stage=working"],
+  quota_reached: ["See the quotas", "#/budgets"],
   no_capacity: ["See the hosts", "#/hosts"],
   no_host: ["See the hosts", "#/hosts"],
   budget_exhausted: ["See the budgets", "#/budgets"],

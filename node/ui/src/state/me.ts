@@ -26,7 +26,9 @@ function hasRole(wanted: string[], project?: string): boolean {
 }
 
 export const isDeveloper = (project?: string): boolean => hasRole(["developer", "operator", "admin"], project);
-export const isOperator = (project: string): boolean => hasRole(["operator", "admin"], project);
+/** The empty name stands for the whole cluster. */
+export const isOperator = (project?: string): boolean => hasRole(["operator", "admin"], project);
+export const isAdmin = (project: string): boolean => hasRole(["admin"], project);
 
 export async function readMe(): Promise<void> {
   me.value = await request<Me>("whoami");

@@ -5,8 +5,11 @@ import { Badge, Choice, Empty, Heading, Loaded, Meter, Problem, Table } from "..
 import { UsageTable } from "../parts/UsageTable";
 import { budgetId, heldByBudget } from "../state/groups";
 import { now, rows } from "../state/live";
+import { isOperator } from "../state/me";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
+import { BudgetActions, NewBudget, scopeName } from "./farm/budget";
+import { Quotas } from "./farm/quotas";
 
 const Chart = lazy(() => import("../parts/Chart").then((module) => module.Chart));
 
@@ -25,14 +28,11 @@ export function Budgets() {
   const share = (budget: Budget) => budget.spent / Math.max(1, budget.amount);
   return (
     <div class="view">
-      <Heading title="Budgets" />
+      <Heading title="Budgets">{budgets.data && <NewBudget budgets={budgets.data.budgets} />}</Heading>
       <Loaded query={budgets}>
         {() =>
           shown.length === 0 ? (
-            <p class="note">
-              No budget limits the spending yet. For example, <code>stratavore budget set monthly 2000 --usd</code> sets
-              one for all sessions.
-            </p>
+            <p class="note">No budget limits the spending yet.{!isOperator() && " An operator can set one."}</p>
           ) : (
             <>
               <div class="grid">
@@ -40,7 +40,7 @@ export function Budgets() {
                   .toSorted((a, b) => heldCount(b) - heldCount(a) || share(b) - share(a))
                   .slice(0, BUDGETS_MAX)
                   .map((budget) => (
-                    <BudgetCard budget={budget} />
+                    <BudgetCard key={budgetId(budget)} budget={budget} />
                   ))}
               </div>
               {shown.length > BUDGETS_MAX && (
@@ -53,16 +53,10 @@ export function Budgets() {
         }
       </Loaded>
       <Spending budgets={budgets.data?.budgets ?? []} />
+      <Quotas />
       <Limits />
     </div>
   );
-}
-
-function scopeName(scope: string): string {
-  const [kind = "", name = ""] = scope.split(":");
-  return kind === "global"
-    ? "All sessions"
-    : `${capital(kind)} ${(kind === "session" && rows.value.get(name)?.name) || name}`;
 }
 
 function BudgetCard({ budget }: { budget: Budget }) {
@@ -101,6 +95,7 @@ function BudgetCard({ budget }: { budget: Budget }) {
         {budget.period !== "total" && `Renews in ${span(until - now.value)}. `}At the limit{" "}
         {ACTIONS[budget.action] ?? budget.action}.
       </p>
+      <BudgetActions budget={budget} holds={held > 0} />
     </section>
   );
 }
@@ -110,7 +105,11 @@ function Spending({ budgets }: { budgets: Budget[] }) {
   const [project, inTokens, by] = [parameter("project"), parameter("unit") === "tokens", parameter("by") || "project"];
   const first = Math.floor(now.value / DAY_MS) - days + 1;
   const daily = useQuery("GetBill", { by: ["day", "project"], since_unix_ms: first * DAY_MS }, WHEN);
-  const sums = useQuery("GetBill", { by: [by], since_unix_ms: first * DAY_MS }, WHEN);
+  const sums = useQuery(
+    "GetBill",
+    { by: project && by !== "project" ? [by, "project"] : [by], since_unix_ms: first * DAY_MS },
+    WHEN,
+  );
   const show = inTokens ? compact : dollars;
   const limit = budgets.find(
     ({ scope, period, unit }) =>
@@ -124,6 +123,10 @@ function Spending({ budgets }: { budgets: Budget[] }) {
     }
     return values;
   };
+  const ofProject = (lines: BillLine[]) =>
+    lines
+      .filter(({ group }) => !project || group.at(-1) === project)
+      .map((line) => ({ ...line, group: line.group.slice(0, 1) }));
   const projects = [...new Set(daily.data?.lines.map(({ group }) => group[1]!))].sort();
   return (
     <>
@@ -173,7 +176,9 @@ function Spending({ budgets }: { budgets: Budget[] }) {
       {Boolean(daily.data?.lines.length) && (
         <>
           <div class="heading">
-            <h2>Totals of {days} days</h2>
+            <h2>
+              Totals of {days} days{project && ` in ${project}`}
+            </h2>
             <Choice
               name="by"
               label="Totals by"
@@ -183,7 +188,7 @@ function Spending({ budgets }: { budgets: Budget[] }) {
               ]}
             />
           </div>
-          <Loaded query={sums}>{({ lines }) => <UsageTable column={capital(by)} lines={lines} />}</Loaded>
+          <Loaded query={sums}>{({ lines }) => <UsageTable column={capital(by)} lines={ofProject(lines)} />}</Loaded>
         </>
       )}
     </>

@@ -1,5 +1,5 @@
 import { useMemo, useState } from "preact/hooks";
-import type { Host } from "../api/types";
+import type { Host, ReadInfo } from "../api/types";
 import { count, moment, number, revealed, sentence } from "../format";
 import { Paged } from "../parts/Paged";
 import { Badge, Empty, Filter, Heading, Loaded, Meter, Prose, Section } from "../parts/small";
@@ -8,6 +8,7 @@ import { counted, kindOf } from "../state/groups";
 import type { Item } from "../state/live";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
+import { HostActions } from "./farm/host";
 import { Pools } from "./Pools";
 
 const STEP = 48;
@@ -56,7 +57,7 @@ export function Hosts() {
           ) : (
             <div class="grid">
               {hosts.slice(0, limit).map((host) => (
-                <HostCard key={host.id} host={host} runners={byHost.get(host.name) ?? []} />
+                <HostCard key={host.id} host={host} info={all.info} runners={byHost.get(host.name) ?? []} />
               ))}
             </div>
           )
@@ -93,7 +94,7 @@ function Interrupted() {
 
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
-function HostCard({ host, runners }: { host: Host; runners: Item[] }) {
+function HostCard({ host, info, runners }: { host: Host; info?: ReadInfo; runners: Item[] }) {
   const state = host.state.replace("HOST_STATE_", "").toLowerCase();
   const size = [
     host.cpu_milli && count(host.cpu_milli / 1000, "core"),
@@ -132,6 +133,7 @@ function HostCard({ host, runners }: { host: Host; runners: Item[] }) {
         )}
         {runners.length === 0 && <span class="quiet">Nothing runs here.</span>}
       </div>
+      <HostActions host={host} info={info} />
     </section>
   );
 }

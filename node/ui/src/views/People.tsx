@@ -4,6 +4,7 @@ import { Age, Badge, Empty, Filter, Heading, Loaded, Table } from "../parts/smal
 import { me } from "../state/me";
 import { useQuery } from "../state/query";
 import { parameter } from "../state/route";
+import { Invite, PersonActions } from "./farm/people";
 
 export function People() {
   const query = useQuery("ListUsers", {}, { topics: ["user"], every: 30_000 });
@@ -18,12 +19,13 @@ export function People() {
     <div class="view">
       <Heading title="People">
         <Filter label="Name, role or e-mail" />
+        <Invite />
       </Heading>
       <Loaded query={query}>
         {({ users }) => (
           <Table
             label="People"
-            columns={["Name", "Roles", "Signs in with", "Last confirmed", "Joined"]}
+            columns={["Name", "Roles", "Signs in with", "Last confirmed", "Joined", "Actions"]}
             rows={users.filter(matches).map((user) => [
               <strong class="unbroken">{user.name}</strong>,
               <Access {...user} />,
@@ -37,13 +39,13 @@ export function People() {
               ),
               user.account && <Age at={user.account.confirmed_at_unix_ms} ago />,
               <Age at={user.created_at_unix_ms} ago />,
+              <PersonActions key={user.name} user={user} />,
             ])}
           />
         )}
       </Loaded>
       <p class="quiet">
-        With single sign-on, roles follow the groups at the provider. <code>stratavore users set</code> gives further
-        ones.
+        With single sign-on, roles follow the groups at the provider, and you can give further ones here.
       </p>
     </div>
   );

@@ -4,9 +4,12 @@ import { Explanation } from "../parts/Explanation";
 import { Age, Empty, Filter, Heading, Loading } from "../parts/small";
 import { StatusBadge, summaryOf } from "../parts/Status";
 import { VirtualList } from "../parts/VirtualList";
-import { byGroup, heldByBudget, matcher, queue } from "../state/groups";
-import { loaded } from "../state/live";
+import { budgetId, byGroup, heldByBudget, kindOf, matcher, queue } from "../state/groups";
+import { loaded, type Item } from "../state/live";
+import { useQuery } from "../state/query";
 import { parameter, setParameter } from "../state/route";
+import { BudgetActions } from "./farm/budget";
+import { Quotas } from "./farm/quotas";
 
 const height = () => 58;
 
@@ -18,6 +21,23 @@ function Totals() {
     <p class="quiet">
       <a href="#/sessions?stage=queued">{number(queued.length)} queued</a>, and {number(held.length)} that a budget or
       cost limit holds. Those count as “Needs you”.
+    </p>
+  );
+}
+
+/** The means to end its wait. */
+function Remedy({ row }: { row: Item }) {
+  const id = row.held_by && budgetId(row.held_by);
+  const budgets = useQuery("ListBudgets", id ? {} : undefined, { topics: ["budget"] }).data?.budgets;
+  const budget = budgets?.find((budget) => budgetId(budget) === id);
+  if (budget) return <BudgetActions budget={budget} holds />;
+  if (kindOf(row) === "quota") return <Quotas project={row.project} />;
+  if (!["waiting_for_host", "drain", "memory"].includes(kindOf(row))) return null;
+  return (
+    <p>
+      <a class="button" href="#/hosts">
+        See the hosts
+      </a>
     </p>
   );
 }
@@ -75,6 +95,7 @@ export function Queue() {
               Why <a href={`#/sessions/${chosen.id}`}>{chosen.name}</a> waits
             </h2>
             <Explanation runner={chosen.runner} />
+            <Remedy key={chosen.id} row={chosen} />
           </section>
         </div>
       )}

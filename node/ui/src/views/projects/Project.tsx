@@ -7,10 +7,13 @@ import { Icon } from "../../parts/Icon";
 import { Figures, Loaded, NeedsDeveloper, NewSession, Section } from "../../parts/small";
 import { isDeveloper } from "../../state/me";
 import { useQuery } from "../../state/query";
+import { Quotas } from "../farm/quotas";
 import { Destinations } from "./Destinations";
 import { Environment } from "./Environment";
+import { Manage } from "./Manage";
 import { Pulls } from "./Pulls";
 import { Schedules } from "./Schedules";
+import { Setup } from "./Setup";
 
 export const sourceOf = ({ repository, path }: Project): string =>
   repository ? [repository.url, repository.branch].filter(Boolean).join(" · ") : path;
@@ -34,10 +37,13 @@ export function ProjectView({ name, children }: { name: string; children: Compon
               <p class="quiet">
                 <bdi>{[project.description, sourceOf(project)].filter(Boolean).join(" · ")}</bdi>
               </p>
+              <Manage project={project} onChange={query.refresh} />
               {children}
               <Pulls project={name} />
               <Outcomes project={name} />
               <Schedules project={name} />
+              <Setup project={name} />
+              <Quotas project={name} />
               <Environment project={project} />
               <Destinations project={project} onChange={query.refresh} />
             </>
