@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::Serialize;
+use stratavore_adapter::review::Reviews;
 use stratavore_checkpoint::Checkpoint;
 use stratavore_journal::conversation::{self, Records, covers_turn};
 use stratavore_journal::{CheckpointRecord, Point, Record, Terms};
@@ -38,6 +39,7 @@ pub(crate) struct Content {
     /// The files with which the session's predecessors began, if it has any.
     pub(crate) chain_root: Option<Box<Checkpoint>>,
     pub(crate) terms: Box<Terms>,
+    pub(crate) reviews: Reviews,
     /// What the model has stated for its uncommitted work.
     pub(crate) commit_message: Option<String>,
     /// See [`stratavore_journal::Strays::scratch`].
@@ -148,6 +150,7 @@ async fn collect_records(
             Record::Checkpoint(checkpoint) => content.checkpoints.push((records.position(), *checkpoint)),
             Record::Handover(handover) => content.chain_root = Some(Box::new(handover.root)),
             Record::Terms(terms) => content.terms = terms,
+            Record::Message(message) if message.is_request() => content.reviews.see(&message.text, turn - 1),
             Record::Report(report) => content.commit_message = report.statement.commit_message,
             Record::Verdict(verdict) => {
                 if let Some(strays) = verdict.strays {

@@ -73,6 +73,7 @@ async function start(page) {
   assert.equal(await page.getByLabel("Describe the task").inputValue(), REQUEST);
   await page.getByAltText("Image 1").waitFor();
   await page.getByLabel("Branch").fill("main");
+  await page.getByLabel("which this replaces").uncheck();
   const [launch] = await Promise.all([page.waitForRequest(/StartTask/), press(page, "Start")]);
   const { model, cost_limit, plan } = launch.postDataJSON();
   assert.deepEqual([model, cost_limit, plan], ["claude-sonnet-5", { micro_usd: 3_500_000 }, true]);
@@ -121,7 +122,7 @@ async function review(page) {
   await press(page, "Add to review");
   await page.getByRole("button", { name: /^Review/ }).click();
   await afterRun(page, () => press(page, "Send 1 comment"), "Ready for review");
-  await file.getByText("sent, and changed since").waitFor();
+  await file.getByText("sent, outdated").waitFor();
   await page.getByRole("heading", { name: "Show the opening hours" }).waitFor();
   await look(page, "review");
 }

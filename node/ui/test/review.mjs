@@ -50,7 +50,7 @@ async function start(page) {
 }
 
 async function comment(page) {
-  await page.getByLabel("Changes of").selectOption("");
+  await page.getByLabel("Changes of").selectOption("all");
   await line(page, "notes.txt", 1).focus();
   await page.keyboard.press("Enter");
   await page.keyboard.insertText(REMARK);
@@ -89,7 +89,7 @@ async function send(page) {
   // The first try has arrived, so the agent can be done before the repeated one is answered.
   await until("the comments to be sent", async () => (await page.locator(".comment:not(.sent)").count()) === 0);
 
-  await file(page, "greet.py").getByText("sent, and changed since").waitFor();
+  await file(page, "greet.py").getByText("sent, outdated").waitFor();
 
   await follow(page, "Read the answer");
   await page.locator(".agent-said", { hasText: "The typo is gone." }).waitFor();

@@ -34,6 +34,7 @@ pub mod providers;
 pub mod questions;
 mod reader;
 pub mod retry;
+pub mod review;
 mod run;
 pub mod shell;
 mod status;
@@ -161,6 +162,17 @@ impl Kind {
     /// Whether a driver exchanges messages with the program. Otherwise the program reads its input itself.
     pub fn has_driver(self, command: &[String], mode: Mode) -> bool {
         self != Kind::Command && mode != Mode::Terminal && self.adapter().has_driver(command, mode)
+    }
+
+    /// Whether its driver can give it a message during a turn. The Agent Client Protocol has no way, but OpenCode has its own.
+    pub fn takes_corrections(self, command: &[String]) -> bool {
+        match self {
+            Kind::Claude | Kind::Codex => true,
+            _ => {
+                self == Kind::Acp
+                    && command.first().is_some_and(|program| files::base_name(program) == "opencode")
+            }
+        }
     }
 
     /// The program's files that belong in a checkpoint, relative to `home_dir` and sorted. Transcripts and memory files are

@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
+use stratavore_adapter::review::Reviews;
 use stratavore_checkpoint::{Checkpoint, FileSummary, Patches, Span};
-use stratavore_journal::conversation::{self, Records, covers_turn};
+use stratavore_journal::conversation::{self, Records, covers_turn, is_closer_to_turn};
 use stratavore_journal::{CheckpointRecord, Record, progress};
 use stratavore_model::Millis;
 use stratavore_proto::SessionState;
@@ -40,6 +41,8 @@ struct Checkpoints {
     root: Checkpoint,
     from: CheckpointRecord,
     to: CheckpointRecord,
+    /// As far as the records up to `to` say.
+    reviewed_turn: Option<u32>,
 }
 
 /// Whether the host's last message in answer to a checkpoint request reports success.
@@ -75,11 +78,12 @@ impl Api {
         }
         // `problem` says why the session cannot be stored at the moment.
         response.notes.extend([summary.problem, summary.missing].into_iter().filter(|text| !text.is_empty()));
-        let found = Box::pin(self.find_checkpoints(&session.id, request.turn)).await?;
-        let Some(Checkpoints { root, from, mut to }) = found else {
+        let found = Box::pin(self.find_checkpoints(&session.id, request.turn, request.since_turn)).await?;
+        let Some(Checkpoints { root, from, mut to, reviewed_turn }) = found else {
             response.notes.push("No files are stored for this session or turn yet.".into());
             return Ok(response);
         };
+        response.reviewed_turn = reviewed_turn.filter(|_| request.turn == 0);
         if request.uncommitted_at_start {
             to.checkpoint = to.checkpoint.without_base();
         }
@@ -116,7 +120,7 @@ impl Api {
             return Ok(response);
         }
         let pair = [from.checkpoint, to.checkpoint];
-        let span = if request.turn > 0 { Span::Turns } else { Span::Change };
+        let span = if request.turn > 0 || request.since_turn.is_some() { Span::Turns } else { Span::Change };
         Box::pin(
             self.sessions.diff(&session, span, pair, move |patches| describe(patches, &request, response)),
         )
@@ -129,7 +133,8 @@ impl Api {
         &self,
         session: &v1::Session,
     ) -> Result<Option<Vec<String>>, ApiError> {
-        let Some(Checkpoints { root, to, .. }) = Box::pin(self.find_checkpoints(&session.id, 0)).await?
+        let Some(Checkpoints { root, to, .. }) =
+            Box::pin(self.find_checkpoints(&session.id, 0, None)).await?
         else {
             return Ok(None);
         };
@@ -172,8 +177,13 @@ impl Api {
     }
 
     /// Finds the checkpoints before and after a turn. Turn 0 means the whole session. For turn 0, and for a turn that has not
-    /// ended, the second checkpoint is the session's newest checkpoint.
-    async fn find_checkpoints(&self, session: &str, turn: u32) -> Result<Option<Checkpoints>, ApiError> {
+    /// ended, the second checkpoint is the session's newest checkpoint. With `since_turn`, the first is that turn's.
+    async fn find_checkpoints(
+        &self,
+        session: &str,
+        turn: u32,
+        since_turn: Option<u32>,
+    ) -> Result<Option<Checkpoints>, ApiError> {
         // Each time a session is started or resumed, it writes a new journal. Read the session's records up to the end of the
         // newest journal.
         let end = conversation::journal_ends(&self.sessions, session).await?.pop();
@@ -181,13 +191,21 @@ impl Api {
         // The first checkpoint for which `covers_turn` is true has the files as of the end of the given turn.
         let (mut from, mut to) = (None::<CheckpointRecord>, None);
         let mut root = None;
+        let (mut reviews, mut ended_turns) = (Reviews::default(), 0);
         while let Some(record) = records.next(&self.sessions).await? {
-            if let Record::Handover(handover) = &record {
-                root = Some(handover.root.clone());
+            match &record {
+                Record::Handover(handover) => root = Some(handover.root.clone()),
+                Record::Turn(turns) => ended_turns = *turns,
+                Record::Message(message) if message.is_request() => reviews.see(&message.text, ended_turns),
+                _ => {}
             }
             let Record::Checkpoint(checkpoint) = record else { continue };
             root.get_or_insert_with(|| checkpoint.checkpoint.clone());
-            if from.is_none() && covers_turn(&checkpoint, turn.saturating_sub(1)) {
+            let is_start = match since_turn {
+                Some(since) => is_closer_to_turn(&checkpoint, from.as_ref(), since),
+                None => from.is_none() && covers_turn(&checkpoint, turn.saturating_sub(1)),
+            };
+            if is_start {
                 from = Some((*checkpoint).clone());
             }
             let is_last = turn > 0 && covers_turn(&checkpoint, turn);
@@ -196,7 +214,8 @@ impl Api {
                 break;
             }
         }
-        Ok(root.zip(from).zip(to).map(|((root, from), to)| Checkpoints { root, from, to }))
+        let reviewed_turn = reviews.reviewed_turn();
+        Ok(root.zip(from).zip(to).map(|((root, from), to)| Checkpoints { root, from, to, reviewed_turn }))
     }
 }
 

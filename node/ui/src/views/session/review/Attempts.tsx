@@ -10,7 +10,7 @@ import { Badge, Loaded, Problem, Prose, Table } from "../../../parts/small";
 import { StatusBadge } from "../../../parts/Status";
 import { rows, type Item } from "../../../state/live";
 import { useAction, useQuery } from "../../../state/query";
-import { parameter, setParameter } from "../../../state/route";
+import { go, parameter, setParameter } from "../../../state/route";
 import { EvidenceMarks } from "../Assessment";
 import { Mark, OutcomeMark } from "../Work";
 import { FileDiff } from "./FileDiff";
@@ -20,7 +20,7 @@ import { DiffNotes, FilePages } from "./notes";
 import "../../../style/review.css";
 
 const RULES: Record<string, string> = {
-  best: "When all have ended, the smallest change that passes its checks without editing them is chosen, unless you choose first.",
+  best: "When all have ended, one that passes its checks is chosen: by its evidence, then the fewest files, new tests and the fewest tokens. You can choose first.",
   first: "The first one that passes its checks without editing them is chosen, unless you choose first.",
   manual: "None is published or handed on until you choose.",
 };
@@ -139,8 +139,9 @@ function cellsOf({
 }
 
 function AttemptDiff({ row }: { row: Item }) {
-  const query = useDiff(row.id, 0, true, `${row.turns} ${row.files_changed} ${row.live}`);
-  const files = useFiles(row.id, 0, query, []);
+  const range = { session: row.id, turn: 0 };
+  const query = useDiff(range, true, `${row.turns} ${row.files_changed} ${row.live}`);
+  const files = useFiles(range, query, []);
   return (
     <>
       <div class="toolbar">
@@ -155,7 +156,7 @@ function AttemptDiff({ row }: { row: Item }) {
             <FilePages diff={diff} />
             {diff.files_changed === 0 && !diff.is_pending && <p class="quiet">No files changed.</p>}
             {files.map((it) => (
-              <FileDiff key={it.file.path} {...it} session={row.id} sent={[]} turn={0} split={isSplit.value} />
+              <FileDiff key={it.file.path} {...it} range={range} sent={[]} split={isSplit.value} />
             ))}
             {files.length > 0 && <FilePages diff={diff} />}
           </>
@@ -167,7 +168,11 @@ function AttemptDiff({ row }: { row: Item }) {
 
 function Choose({ attempt, close }: { attempt: Attempt; close(): void }) {
   const action = useAction();
-  const choose = () => change("ChooseAttempt", { session: attempt.session }).then(close);
+  const choose = () =>
+    change("ChooseAttempt", { session: attempt.session }).then(() => {
+      close();
+      go(`#/sessions/${attempt.session}/attempts`);
+    });
   return (
     <Dialog title={`Choose ${attempt.name}?`} onClose={close}>
       <p>

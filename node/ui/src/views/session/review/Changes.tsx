@@ -1,19 +1,19 @@
 // The review of a session's changes.
 
-import { useState } from "preact/hooks";
+import { useEffect, useState } from "preact/hooks";
 import type { Session } from "../../../api/types";
 import { Sums } from "../../../diff/Lines";
 import { count } from "../../../format";
 import { Icon } from "../../../parts/Icon";
 import { lazy } from "../../../parts/lazy";
-import { Age, Choice, Empty, Loaded } from "../../../parts/small";
+import { Age, Empty, Loaded } from "../../../parts/small";
 import type { Item } from "../../../state/live";
 import { parameter, setParameter } from "../../../state/route";
 import { roomy } from "../../../state/screen";
 import { checksOf } from "../change";
 import { TurnActions } from "../TurnActions";
 import { Unkept } from "../Writing";
-import { CommentBox } from "./CommentBox";
+import { CommentBox, SentComment } from "./CommentBox";
 import { commentsOf, inOrder, sentCommentsOf } from "./comments";
 import { FileDiff } from "./FileDiff";
 import { FileList } from "./FileList";
@@ -21,6 +21,7 @@ import { useDiff, useFiles } from "./files";
 import { isSplit, Layouts } from "./Layouts";
 import { DiffNotes, FilePages } from "./notes";
 import { Checks, PullRequest } from "./Outcome";
+import { TurnChoice, useRange } from "./range";
 import { SendReview } from "./SendReview";
 import { Summary } from "./Summary";
 import "../../../style/review.css";
@@ -30,20 +31,25 @@ const Conversation = lazy(() => import("../conversation/Conversation").then((mod
 const BESIDE = "Show the conversation beside the diff";
 
 export function Changes({ row, session }: { row: Item; session?: Session }) {
-  const turn = Math.max(0, Number.parseInt(parameter("turn")) || 0);
+  const { range, choice, reviewed, learn } = useRange(row);
+  const { turn, since_turn } = range;
   const isPast = turn > 0 && turn < row.turns;
   const rewound = parameter("rewound");
-  const query = useDiff(row.id, turn, !isPast, isPast || `${row.turns} ${row.files_changed} ${row.live} ${rewound}`);
+  const query = useDiff(range, !isPast, isPast || `${row.turns} ${row.files_changed} ${row.live} ${rewound}`);
+  useEffect(() => learn(query.data?.reviewed_turn), [query.data]);
   const comments = commentsOf(row.id);
   const all = comments.read();
   const unsent = all.filter(({ text }) => text.trim()).length;
-  const files = useFiles(row.id, turn, query, all);
+  const files = useFiles(range, query, all);
   const unplaced = all.filter((comment) => !files.some(({ placed }) => placed.some(([it]) => it === comment)));
   const talks = session && session.spec?.session?.agent !== "command";
   // The line numbers are those of the files that were checked.
   const untested = turn === 0 && !row.live ? checksOf(session)?.coverage?.untested : undefined;
   const [hasAside, setAside] = useState(true);
-  const sentComments = sentCommentsOf(row.id).read();
+  const sentComments = sentCommentsOf(row.id)
+    .read()
+    .filter((comment) => since_turn === undefined || comment.reviewed === since_turn);
+  const untouched = sentComments.filter(({ path }) => !files.some(({ file }) => file.path === path));
   const showsConversation = hasAside && talks && roomy.value;
   const [sending, setSending] = useState(false);
   // The number of turns that had ended when a review was sent.
@@ -57,7 +63,7 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
   return (
     <>
       <div class="toolbar">
-        <TurnChoice row={row} />
+        <TurnChoice row={row} choice={choice} reviewed={reviewed} />
         {files.length > 0 && (
           <span class="totals">
             <span>{count(query.data!.files_changed, "file")}</span>{" "}
@@ -107,7 +113,15 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
             <Conversation row={row} session={session} />
           </div>
         )}
-        <div class="stack changes" key={turn} tabIndex={0} role="group" aria-label="The change">
+        <div class="stack changes" key={choice} tabIndex={0} role="group" aria-label="The change">
+          {since_turn !== undefined && (
+            <p class="note">
+              This is only what has changed since the review after turn {since_turn}.{" "}
+              <button class="link" onClick={() => setParameter("turn", "all")}>
+                Show all changes
+              </button>
+            </p>
+          )}
           {turn === 0 && <Summary row={row} session={session} />}
           <div class="facts-of-change">
             <Checks row={row} session={session} />
@@ -139,7 +153,10 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                   </section>
                 )}
                 {diff.files_changed === 0 && !diff.is_pending && (
-                  <Empty icon="check" title={turn ? "No files changed in this turn" : "No files changed"}>
+                  <Empty
+                    icon="check"
+                    title={`No files changed${turn ? " in this turn" : since_turn === undefined ? "" : " since the review"}`}
+                  >
                     <p>What the task adds, edits or deletes appears here, turn by turn.</p>
                   </Empty>
                 )}
@@ -147,14 +164,24 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
                   <FileDiff
                     key={it.file.path}
                     {...it}
-                    session={row.id}
+                    range={range}
                     sent={sentComments.filter(({ path }) => path === it.file.path)}
-                    turn={turn}
                     split={isSplit.value}
                     comments={talks ? comments : undefined}
                     untested={untested?.filter(({ path }) => path === it.file.path)}
                   />
                 ))}
+                {since_turn !== undefined &&
+                  untouched.length > 0 &&
+                  diff.files.length === diff.files_changed &&
+                  !diff.is_pending && (
+                    <section class="comments">
+                      <h2>Your comments on files that have not changed since</h2>
+                      {inOrder(untouched).map((comment) => (
+                        <SentComment key={comment.id} comment={comment} isOutdated={false} />
+                      ))}
+                    </section>
+                  )}
                 {files.length > 0 && <FilePages diff={diff} />}
               </>
             )}
@@ -162,18 +189,15 @@ export function Changes({ row, session }: { row: Item; session?: Session }) {
         </div>
       </div>
       {sending && session && (
-        <SendReview row={row} session={session} comments={comments} onClose={() => setSending(false)} onSent={sent} />
+        <SendReview
+          row={row}
+          session={session}
+          comments={comments}
+          reviewed={isPast ? turn : row.turns}
+          onClose={() => setSending(false)}
+          onSent={sent}
+        />
       )}
     </>
   );
-}
-
-function TurnChoice({ row }: { row: Item }) {
-  const turns = Array.from({ length: Math.min(row.turns, 2000) }, (_, at) => row.turns - at).map(
-    (turn) => [String(turn), `Turn ${turn}`] as const,
-  );
-  const running = ["working", "waiting", "throttled"].includes(row.state)
-    ? [[String(row.turns + 1), `Turn ${row.turns + 1}, so far`] as const]
-    : [];
-  return <Choice name="turn" label="Changes of" options={[["", "All turns"], ...running, ...turns]} />;
 }

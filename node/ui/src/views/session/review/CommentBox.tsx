@@ -4,7 +4,7 @@ import { capital, fileName } from "../../../format";
 import { Badge } from "../../../parts/small";
 import { CodeBlock } from "../../../text/Code";
 import { GrowingField, isSubmit } from "../Writing";
-import { quoteOf, rangeOf, remove, update, type Comment, type Comments } from "./comments";
+import { quoteOf, rangeOf, remove, update, type Comment, type Comments, type SentPlace } from "./comments";
 
 /** The comment that was opened last in this tab. One that was open before a reload does not take the focus. */
 export const newest = signal("");
@@ -71,15 +71,17 @@ export function CommentBox({ comments, id, withQuote }: { comments: Comments; id
   );
 }
 
-/** `isOutdated` says that its lines have changed since, so it quotes them as they were. */
-export function SentComment({ comment, isOutdated }: { comment: Comment; isOutdated: boolean }) {
+/** `isOutdated` says that its lines have changed since. Where they are not above it, it quotes them as they were. */
+export function SentComment({ comment, isOutdated, at }: SentPlace & { comment: Comment }) {
   return (
     <div class="comment sent">
       <header>
-        <span class="place">{capital(rangeOf(comment))}</span>
-        <Badge tone="resting">{isOutdated ? "sent, and changed since" : "sent"}</Badge>
+        <span class="place">
+          {at === undefined ? `${fileName(comment.path)}, ${rangeOf(comment)}` : capital(rangeOf(comment))}
+        </span>
+        <Badge tone="resting">{isOutdated ? "sent, outdated" : "sent"}</Badge>
       </header>
-      {isOutdated && <CodeBlock text={quoteOf(comment)} language="diff" />}
+      {(isOutdated || at === undefined) && <CodeBlock text={quoteOf(comment)} language="diff" />}
       <p class="words">{comment.text}</p>
     </div>
   );

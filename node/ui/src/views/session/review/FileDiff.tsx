@@ -8,7 +8,8 @@ import { count, fileName } from "../../../format";
 import { Icon } from "../../../parts/Icon";
 import { Problem } from "../../../parts/small";
 import { CommentBox, newest, SentComment } from "./CommentBox";
-import { placeOf, placeOfSent, update, type Comment, type Comments } from "./comments";
+import { neighbours, placeOf, placeOfSent, update, type Comment, type Comments } from "./comments";
+import type { Range } from "./files";
 import { ImageDiff, isImage } from "./ImageDiff";
 import { useWhole } from "./whole";
 
@@ -39,8 +40,7 @@ export interface Reviewed {
 }
 
 interface Props extends Reviewed {
-  session: string;
-  turn: number;
+  range: Range;
   /** The comments that this browser has sent. */
   sent: Comment[];
   split: boolean;
@@ -49,24 +49,31 @@ interface Props extends Reviewed {
   untested?: UntestedLines[];
 }
 
-function begin({ file, turn }: Props, comments: Comments, at: number, extend: boolean): void {
+function begin({ file, range: { turn } }: Props, comments: Comments, at: number, extend: boolean): void {
   const open = comments.read().find(({ id, isOpen }) => isOpen && id === newest.value);
   const end = open && placeOf(open, file);
   if (extend && open && end !== undefined) {
     const first = Math.max(0, end - open.lines.length + 1);
-    return update(comments, open.id, { lines: file.lines.slice(Math.min(at, first), Math.max(at, end) + 1), turn });
+    const [from, to] = [Math.min(at, first), Math.max(at, end)];
+    return update(comments, open.id, {
+      lines: file.lines.slice(from, to + 1),
+      around: neighbours(file, from, to),
+      turn,
+    });
   }
-  const comment = { id: uuid(), path: file.path, turn, lines: [file.lines[at]!], text: "", isOpen: true };
+  const around = neighbours(file, at, at);
+  const comment = { id: uuid(), path: file.path, turn, lines: [file.lines[at]!], around, text: "", isOpen: true };
   newest.value = comment.id;
   comments.change((all) => [...all.filter(({ text }) => text.trim()), comment]);
 }
 
 export function FileDiff(props: Props) {
-  const { file, anchor, isOpen, isViewed, placed, turn, split, comments, load, context, isBusy } = props;
+  const { file, anchor, isOpen, isViewed, placed, range, split, comments, load, context, isBusy } = props;
   useEffect(() => void (isOpen && !isBusy && load?.()), [isOpen, props.mark, !load]);
   const whole = useWhole(props);
   const [steps, setSteps] = useState(1);
-  const sent = props.sent.map((comment): [Comment, number | undefined] => [comment, placeOfSent(comment, file)]);
+  const sentPlace = (comment: Comment) => placeOfSent(comment, file, range.since_turn);
+  const sent = props.sent.map((comment): [Comment, number | undefined] => [comment, sentPlace(comment).at]);
   const limit = Math.max(steps * LINES_STEP, ...[...placed, ...sent].map(([, at = 0]) => at + 1));
   const lines = useMemo(() => file.lines.slice(0, limit), [file, limit]);
   // Typing in a comment does not draw the lines again.
@@ -81,10 +88,7 @@ export function FileDiff(props: Props) {
       below.set(
         at,
         <div class="comments">
-          {sent.map(
-            ([it, other]) =>
-              other === at && <SentComment key={it.id} comment={it} isOutdated={placeOf(it, file) !== at} />,
-          )}
+          {sent.map(([it, other]) => other === at && <SentComment key={it.id} comment={it} {...sentPlace(it)} />)}
           {here.map(([{ id }]) => (
             <CommentBox key={id} comments={comments} id={id} />
           ))}
@@ -92,7 +96,7 @@ export function FileDiff(props: Props) {
       );
     }
     return { selected, below, begin: (at, extend) => begin(props, comments, at, extend) };
-  }, [file, turn, places, Boolean(comments)]);
+  }, [file, range.turn, places, Boolean(comments)]);
   return (
     <section class="card file" id={anchor}>
       <header>
@@ -110,9 +114,7 @@ export function FileDiff(props: Props) {
           <span>Viewed</span>
         </label>
       </header>
-      {isOpen && isImage(file.path) && (
-        <ImageDiff key={props.mark} session={props.session} turn={turn} path={file.path} notes={file.notes} />
-      )}
+      {isOpen && isImage(file.path) && <ImageDiff key={props.mark} {...range} path={file.path} notes={file.notes} />}
       {/* A new or deleted file has only one side. */}
       {isOpen && lines.length > 0 && (
         <Lines
@@ -134,7 +136,7 @@ export function FileDiff(props: Props) {
           <Problem failure={props.failure} />
           {sent.some(([, at]) => at === undefined) && !load && (
             <div class="comments apart">
-              {sent.map(([it, at]) => at === undefined && <SentComment key={it.id} comment={it} isOutdated />)}
+              {sent.map(([it, at]) => at === undefined && <SentComment key={it.id} comment={it} {...sentPlace(it)} />)}
             </div>
           )}
           {props.isCut && (

@@ -5,6 +5,7 @@ import { Failure } from "../../../api/http";
 import { bytes } from "../../../format";
 import { Problem } from "../../../parts/small";
 import { readBytes } from "../download";
+import type { Range } from "./files";
 
 const BYTES_MAX = 10e6;
 const TYPES: Record<string, string> = {
@@ -25,9 +26,7 @@ const typeOf = (path: string): string | undefined => {
 
 export const isImage = (path: string): boolean => Boolean(typeOf(path));
 
-interface Props {
-  session: string;
-  turn: number;
+interface Props extends Range {
   path: string;
 }
 
@@ -47,14 +46,14 @@ export function ImageDiff({ notes, ...file }: Props & { notes: string[] }) {
   );
 }
 
-function Side({ session, turn, path, label }: Props & { label: "Before" | "After" }) {
+function Side({ label, ...file }: Props & { label: "Before" | "After" }) {
   const [shown, show] = useState<{ source?: string; note?: string; failure?: Failure }>({ note: "Loading…" });
   useEffect(() => {
     const read = async () => {
       const download = label === "Before" ? "DIFF_DOWNLOAD_BEFORE" : "DIFF_DOWNLOAD_AFTER";
-      const pieces = await readBytes({ session, turn, path, download }, BYTES_MAX);
+      const pieces = await readBytes({ ...file, download }, BYTES_MAX);
       if (!pieces) return { note: `It is larger than ${bytes(BYTES_MAX)}.` };
-      return { source: await addressOf(new Blob(pieces, { type: `image/${typeOf(path)}` })) };
+      return { source: await addressOf(new Blob(pieces, { type: `image/${typeOf(file.path)}` })) };
     };
     read().then(show, (error) => show({ failure: Failure.of(error) }));
   }, []);

@@ -16,15 +16,17 @@ interface Props {
   row: Item;
   session: Session;
   comments: Comments;
+  /** The last turn that has ended and is in the diff. */
+  reviewed: number;
   onClose(): void;
   onSent(): void;
 }
 
-export function SendReview({ row, session, comments, onClose, onSent }: Props) {
+export function SendReview({ row, session, comments, reviewed, onClose, onSent }: Props) {
   const summary = kept(`summary/${row.id}`, "");
   const all = comments.read();
   const written = all.filter(({ text }) => text.trim());
-  const message = messageOf(summary.read(), written);
+  const message = messageOf(summary.read(), written, reviewed);
   const action = useAction();
   const why = obstacle(row, session);
   const submit = () => {
@@ -32,7 +34,7 @@ export function SendReview({ row, session, comments, onClose, onSent }: Props) {
     const sentSummary = summary.read();
     action.run(async () => {
       await send(row, session, message, action.idFor(message));
-      rememberSent(row.id, written);
+      rememberSent(row.id, written, reviewed);
       // What was changed while the message was on its way, perhaps in another tab, stays.
       comments.change((now) => now.filter(({ id, text }) => !all.some((sent) => sent.id === id && sent.text === text)));
       summary.change((now) => (now === sentSummary ? "" : now));

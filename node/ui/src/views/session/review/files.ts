@@ -17,6 +17,13 @@ const CONTEXTS = [3, 25, 1_000_000];
 /** About as many lines as can get colours. */
 const COLOURED_CONTEXT = 10_000;
 
+/** Which of a session's changes a diff has: those of one turn, those since a turn, or else all. */
+export interface Range {
+  session: string;
+  turn: number;
+  since_turn?: number;
+}
+
 /** A file that was asked for by itself. */
 interface Fetched {
   /** An index in `CONTEXTS`. */
@@ -33,8 +40,8 @@ const markOf = ({ path, contents }: ChangedFile): string => `${contents} ${path}
 /** How many files come before the part of a long list that is shown. */
 export const skippedFiles = (): number => Math.max(0, Number.parseInt(parameter("skip")) || 0);
 
-export function useDiff(session: string, turn: number, fresh: boolean, after: unknown): Query<GetDiffResponse> {
-  const query = useQuery("GetDiff", { session, turn, fresh, by_file: true, skip_files: skippedFiles() }, { after });
+export function useDiff(range: Range, fresh: boolean, after: unknown): Query<GetDiffResponse> {
+  const query = useQuery("GetDiff", { ...range, fresh, by_file: true, skip_files: skippedFiles() }, { after });
   useEffect(() => {
     const timer = query.data?.is_pending ? setTimeout(query.refresh, PENDING_MS) : undefined;
     return () => clearTimeout(timer);
@@ -61,12 +68,7 @@ function withoutLines({ path, kind, renamed_from, lines_added, lines_removed }: 
   return { path, notes, added: lines_added ?? 0, removed: lines_removed ?? 0, lines: [] };
 }
 
-export function useFiles(
-  session: string,
-  turn: number,
-  query: Query<GetDiffResponse>,
-  comments: Comment[],
-): Reviewed[] {
+export function useFiles(range: Range, query: Query<GetDiffResponse>, comments: Comment[]): Reviewed[] {
   const first = useMemo(() => filesOf(query.data?.patch ?? ""), [query.data?.patch]);
   const [chosen, choose] = useState<ReadonlyMap<string, boolean>>(new Map());
   const [fetched, setFetched] = useState<ReadonlyMap<string, Fetched>>(new Map());
@@ -76,7 +78,7 @@ export function useFiles(
       setFetched((all) => new Map(all).set(mark, { width: 0, ...all.get(mark), ...news }));
     set({ isBusy: true, failure: undefined });
     try {
-      const answer = await call("GetDiff", { session, turn, path: listed.path, context_lines: CONTEXTS[width] });
+      const answer = await call("GetDiff", { ...range, path: listed.path, context_lines: CONTEXTS[width] });
       if (answer.files[0]?.contents === listed.contents) {
         const { added, removed } = withoutLines(listed);
         set({ width, file: { ...filesOf(answer.patch).get(listed.path)!, added, removed }, isCut: answer.truncated });
@@ -89,7 +91,7 @@ export function useFiles(
     }
     set({ isBusy: false });
   };
-  const viewed = kept<string[]>(`viewed/${session}`, []);
+  const viewed = kept<string[]>(`viewed/${range.session}`, []);
   const marks = new Set(viewed.read());
   let shown = 0;
   return (query.data?.files ?? []).map((listed, at) => {
@@ -120,7 +122,7 @@ export function useFiles(
       load: loaded ? undefined : () => load(listed, 0),
       async readWhole(signal) {
         const { path, contents } = listed;
-        const answer = await call("GetDiff", { session, turn, path, context_lines: COLOURED_CONTEXT }, { signal });
+        const answer = await call("GetDiff", { ...range, path, context_lines: COLOURED_CONTEXT }, { signal });
         return answer.files[0]?.contents === contents ? filesOf(answer.patch).get(path)?.lines : undefined;
       },
       context: hasContext
