@@ -37,3 +37,19 @@ pub fn in_a_browser() -> Vec<Figure> {
         Figure::new("page_10000_first_load_size", of("full_kb"), "kB", ""),
     ]
 }
+
+/// Measures how soon a list of 2,000 tasks is there, and answers a key in its search.
+#[must_use]
+pub fn many_tasks() -> Vec<Figure> {
+    let farm = SessionFarm::start(Plan::default(), 1);
+    farm.cli(&["new", "bench", "--path", "/", "--max-runners", launch::MAX_RUNNERS]).ok();
+    let printed = stratavore_chaos::page::drive(&farm, &farm.endpoints(), "list", &[]);
+    let figures: Value =
+        printed.lines().find_map(|line| serde_json::from_str(line).ok()).expect("a line of figures");
+    let of = |name: &str| figures[name].as_f64().expect("a figure");
+    vec![
+        Figure::new("page_2000_tasks_load_p50", of("load"), "ms", "< 1000 ms"),
+        Figure::new("page_2000_tasks_key_p50", of("key"), "ms", "< 100 ms"),
+        Figure::new("page_2000_tasks_key_max", of("slowest_key"), "ms", "< 100 ms"),
+    ]
+}

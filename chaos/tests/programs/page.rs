@@ -1,6 +1,7 @@
 //! Tests the web page in a real browser. The steps and most assertions are in `node/ui/test`.
 
 mod day;
+mod team;
 
 use serde_json::{Value, json};
 use stratavore_chaos::eventually::{SOON, eventually};

@@ -50,8 +50,9 @@ export async function until(what, check) {
 }
 
 /** Starts the command line without a context. */
-export function start(words) {
+export function start(words, input) {
   const running = promisify(execFile)(program, words);
+  if (input) running.child.stdin.end(input);
   children.push(running.child);
   let said = "";
   running.child.stderr.on("data", (text) => (said += text));

@@ -4,6 +4,9 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 /** Beyond both edges, so that Tab and the arrow keys always find a next row. */
 const SPARE_PX = 300;
 
+/** Where each list was scrolled to, for coming back to it. */
+const places = new Map<string, { resetOn?: string; top: number }>();
+
 interface Props<T> {
   label: string;
   items: T[];
@@ -19,12 +22,20 @@ export function VirtualList<T>({ label, items, height, id, children, resetOn }: 
   const box = useRef<HTMLDivElement>(null);
   const [view, setView] = useState({ top: 0, height: innerHeight });
   const measure = () => box.current && setView({ top: box.current.scrollTop, height: box.current.clientHeight });
+  const onScroll = () => {
+    if (box.current) places.set(label, { resetOn, top: box.current.scrollTop });
+    measure();
+  };
   useLayoutEffect(() => {
     const observer = new ResizeObserver(measure);
     observer.observe(box.current!);
     return () => observer.disconnect();
   }, []);
-  useLayoutEffect(() => box.current!.scrollTo(0, 0), [resetOn]);
+  useLayoutEffect(() => {
+    const place = places.get(label);
+    box.current!.scrollTo(0, place && place.resetOn === resetOn ? place.top : 0);
+    measure();
+  }, [resetOn]);
   const tops = useMemo(() => {
     const tops = new Float64Array(items.length + 1);
     items.forEach((item, at) => (tops[at + 1] = tops[at]! + height(item)));
@@ -35,7 +46,7 @@ export function VirtualList<T>({ label, items, height, id, children, resetOn }: 
   const first = indexAt(tops, top - SPARE_PX);
   const shown = items.slice(first, indexAt(tops, Math.max(0, top) + view.height + SPARE_PX) + 1);
   return (
-    <div class="card list" ref={box} onScroll={measure}>
+    <div class="card list" ref={box} onScroll={onScroll}>
       <ul aria-label={label} style={{ height: `${total}px`, paddingTop: `${tops[first]}px` }}>
         {shown.map((item, at) => (
           <li

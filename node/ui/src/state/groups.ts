@@ -3,6 +3,7 @@
 import { computed } from "@preact/signals";
 import type { BudgetKey, OverviewRow } from "../api/types";
 import { loaded, rows, type Item } from "./live";
+import { inMergeOrder } from "./merging";
 
 export type Tone = "waiting" | "working" | "queued" | "resting" | "failed" | "good";
 
@@ -50,7 +51,9 @@ export const sorted = computed(() => {
   const groups = byGroup(rows.value.values());
   // By time, those at work would change places all the time.
   return GROUP_NAMES.flatMap((name) =>
-    groups[name].sort(name === "working" || name === "queued" ? byName : newestFirst),
+    name === "review" || name === "pull_request"
+      ? inMergeOrder(groups[name])
+      : groups[name].sort(name === "working" || name === "queued" ? byName : newestFirst),
   );
 });
 

@@ -64,7 +64,7 @@ export function topic(name: string): Signal<number> {
 
 function itemOf(row: OverviewRow): Item {
   const { pull, overlaps } = row;
-  const work = `${pull ? `${reference(pull)} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps" : ""}`;
+  const work = `${pull ? `${reference(pull)} #${pull.issue} ${pull.state}` : ""} ${overlaps.length ? "overlaps clashes conflicts" : ""}`;
   const words = `${row.name} ${row.project} ${row.host} ${row.state} ${row.title} ${row.task_title ?? ""} ${pull?.title ?? ""} ${row.detail} ${row.status_reason?.text ?? ""} ${row.created_by} ${row.id} ${work} ${row.attempt_of ?? ""} ${row.after ?? ""}`;
   const title = row.session ? plain(row.title) : row.title;
   return {

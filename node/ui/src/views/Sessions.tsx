@@ -1,6 +1,6 @@
 // All tasks, chats and plain commands, by how far their work has got.
 
-import { useCallback, useMemo } from "preact/hooks";
+import { useCallback, useMemo, useState } from "preact/hooks";
 import { compact, count, dollars, number, person } from "../format";
 import { lazy } from "../parts/lazy";
 import { Age, Empty, Filter, Heading, Loading, NewSession, Problem } from "../parts/small";
@@ -9,6 +9,7 @@ import { VirtualList } from "../parts/VirtualList";
 import { byGroup, counted, GROUP_NAMES, GROUPS, isNewFarm, matcher, sorted, type Group } from "../state/groups";
 import { loaded, rows, type Item } from "../state/live";
 import { isDeveloper } from "../state/me";
+import { depthOf, useTips } from "../state/merging";
 import { usePreviews } from "../state/previews";
 import { parameter, setParameter } from "../state/route";
 import { narrow } from "../state/screen";
@@ -16,6 +17,7 @@ import { useSearch, type Search } from "../state/search";
 import { WorkMarks } from "./session/Work";
 
 const FirstSteps = lazy(() => import("./FirstSteps").then((module) => module.FirstSteps));
+const Selection = lazy(() => import("./Selection").then((module) => module.Selection));
 
 type Line = Item | Group;
 
@@ -48,6 +50,16 @@ export function Sessions() {
     return ([] as Line[]).concat(...shown.flatMap((name) => [[name], found[name]]));
   }, [found, only]);
   const height = useCallback((line: Line) => (typeof line === "string" ? 34 : narrow.value ? 64 : 58), [narrow.value]);
+  useTips(
+    useMemo(() => counted.value.filter(({ stage }) => stage === "review" || stage === "pull_request"), [counted.value]),
+  );
+  /** Absent unless the person is selecting. */
+  const [selected, setSelected] = useState<ReadonlySet<string>>();
+  const toggle = (id: string) => {
+    const next = new Set(selected);
+    if (!next.delete(id)) next.add(id);
+    setSelected(next);
+  };
   const isNew = isDeveloper() && isNewFarm.value;
   return (
     <div class={`view ${isNew ? "" : "fills"}`}>
@@ -55,6 +67,11 @@ export function Sessions() {
         {rows.value.size > 0 && (
           <>
             <Filter label="Search tasks" />
+            {isDeveloper() && (
+              <button onClick={() => setSelected(selected ? undefined : new Set())}>
+                {selected ? "Stop selecting" : "Select"}
+              </button>
+            )}
             <NewSession />
           </>
         )}
@@ -85,6 +102,13 @@ export function Sessions() {
           </div>
           <Aside search={search} />
           <Problem failure={search.failure} />
+          {selected && (
+            <Selection
+              listed={lines.filter((line) => typeof line !== "string").filter((row) => isDeveloper(row.project))}
+              selected={selected}
+              select={(ids) => setSelected(new Set(ids))}
+            />
+          )}
           {lines.length === 0 ? (
             <Empty icon="search" title={search.isBusy ? "Searching the conversations…" : "Nothing matches"}>
               <a class="button" href="#/sessions">
@@ -105,7 +129,19 @@ export function Sessions() {
                     {GROUPS[line].label} <span>{number(found[line].length)}</span>
                   </h2>
                 ) : (
-                  <SessionRow row={line} excerpt={search.excerpts.get(line.id)} />
+                  <div class="selectable">
+                    {selected && isDeveloper(line.project) && (
+                      <label>
+                        <input
+                          type="checkbox"
+                          aria-label={`Select ${line.name}`}
+                          checked={selected.has(line.id)}
+                          onChange={() => toggle(line.id)}
+                        />
+                      </label>
+                    )}
+                    <SessionRow row={line} excerpt={search.excerpts.get(line.id)} />
+                  </div>
                 )
               }
             </VirtualList>
@@ -148,15 +184,15 @@ function SessionRow({ row, excerpt }: { row: Item; excerpt?: string }) {
   const hasState = row.live || !row.session || row.stage === "needs_you" || row.state === "storing";
   return (
     <a class="row session" href={`#/sessions/${row.id}`}>
-      <span class="what">
+      <span class="what" style={{ paddingLeft: `${depthOf(row) * (narrow.value ? 8 : 18)}px` }}>
         <span class="line">
           <strong>
             <bdi>{title || row.name}</bdi>
           </strong>
         </span>
         <span class="line quiet">
+          {title && <span class="name">{row.name}</span>}
           <WorkMarks row={row} />
-          {title && `${row.name}${detail && " · "}`}
           <bdi>{detail}</bdi>
         </span>
       </span>

@@ -1,10 +1,10 @@
 // What has become of a session's work: its issue, pull request, checks and overlaps.
 
-import type { OverviewRow } from "../../api/types";
 import { count, reference, revealed } from "../../format";
 import { Badge } from "../../parts/small";
 import { kindOf, type Tone } from "../../state/groups";
 import type { Item } from "../../state/live";
+import { isBehind, parentOf } from "../../state/merging";
 
 const TONES: Record<string, Tone> = {
   working: "working",
@@ -65,12 +65,16 @@ export function Link({ url, text }: { url: string; text: string }) {
 }
 
 /** For a row of the list, where a pull's state already says that all is well. */
-export function WorkMarks({ row }: { row: OverviewRow }) {
+export function WorkMarks({ row }: { row: Item }) {
   const { pull, checks, overlaps, after = [], attempt_of, chosen, edited_tests, warnings = 0 } = row;
   // The badge of its status and the checks say the others.
   const isEvident = pull || row.stage === "needs_you" || row.outcome === "checks_failed";
   const outcome = isEvident ? "" : row.outcome;
-  if (!outcome && !pull && !checks && !attempt_of && overlaps.length + after.length + warnings === 0) return null;
+  const [parent, lags] = [parentOf(row), isBehind(row)];
+  if (!outcome && !pull && !checks && !attempt_of && !lags && overlaps.length + after.length + warnings === 0)
+    return null;
+  const rivals = overlaps.flatMap(({ session }) => session || []);
+  const conflicts = rivals.length < overlaps.length;
   const open = pull && !["merged", "closed"].includes(pull.state) ? pull : undefined;
   return (
     <span class="marks">
@@ -79,6 +83,16 @@ export function WorkMarks({ row }: { row: OverviewRow }) {
           after {after.slice(0, 3).join(", ") + (after.length > 3 ? ` and ${after.length - 3} more` : "")}
         </Badge>
       )}
+      {parent && after.length === 0 && (
+        <Badge tone="queued">on {parent.pull?.number ? reference(parent.pull) : parent.name}</Badge>
+      )}
+      {conflicts && <Badge tone="failed">conflicts with {row.target ?? "its target"}</Badge>}
+      {rivals.length > 0 && (
+        <Badge tone="waiting">
+          clashes with {rivals.length > 2 ? count(rivals.length, "task") : rivals.join(", ")}
+        </Badge>
+      )}
+      {lags && !conflicts && <Badge tone="resting">behind {row.target}</Badge>}
       <OutcomeMark outcome={outcome} proof={outcome || row.proof === "needs_review" ? row.proof : ""} />
       {warnings > 0 && <Badge tone="waiting">{count(warnings, "warning")}</Badge>}
       {edited_tests && <Badge tone="waiting">edited tests</Badge>}
@@ -86,7 +100,6 @@ export function WorkMarks({ row }: { row: OverviewRow }) {
       {pull && (
         <Mark of={pull.number ? reference(pull) : pull.issue ? `issue #${pull.issue}` : "PR"} state={pull.state} />
       )}
-      {overlaps.length > 0 && <Badge tone="waiting">overlaps</Badge>}
       {!(pull && checks === "passed") && kindOf(row) !== "checks_failed" && <Mark of="checks" state={checks} />}
       {open?.ci !== "passed" && <Mark of="CI" state={open?.ci} />}
       <Mark of="" state={open?.review} />

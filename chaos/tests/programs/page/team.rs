@@ -1,0 +1,56 @@
+//! A team that works in the browser alone. The steps are in `node/ui/test/team.mjs` and `operating.mjs`.
+
+use stratavore_chaos::eventually::eventually_true;
+use stratavore_chaos::farm::Plan;
+use stratavore_chaos::forge::ForgeFarm;
+use stratavore_chaos::page::drive;
+use stratavore_chaos::sessions::{SessionFarm, TIMEOUT};
+use stratavore_test_forge::TestForge;
+
+#[test]
+fn a_private_repository_gets_a_reviewed_stack_and_a_follow_up_after_its_squash() {
+    stratavore_needs::require_programs(&["bwrap"]);
+    let (farm, forge) = (SessionFarm::start(Plan::default(), 1), TestForge::gitea());
+    let repo = forge.create_repo("web", &[("README", "first\n")]);
+    let farm = ForgeFarm { farm, forge, repo };
+    for (name, value) in farm.login() {
+        farm.secret(&name, &value);
+    }
+    let signals = farm.path("signals");
+    std::fs::create_dir(&signals).unwrap();
+    let arguments = [farm.repo.git_url(), farm.forge.token(), signals.to_string_lossy().into_owned()];
+    std::thread::scope(|scope| {
+        let browser = scope
+            .spawn(|| drive(&farm, &farm.endpoints(), "team", &arguments.each_ref().map(String::as_str)));
+        let on_request = |what: &str, act: &dyn Fn()| {
+            eventually_true(what, TIMEOUT * 2, || browser.is_finished() || signals.join(what).exists());
+            if !browser.is_finished() {
+                act();
+                std::fs::write(signals.join(format!("{what}.done")), "").unwrap();
+            }
+        };
+        on_request("commit", &|| {
+            drop(farm.repo.commit("writer", "main", "Add a menu", &[("menu", "Assam\n")]))
+        });
+        on_request("squash", &|| {
+            farm.repo.squash("writer", 1);
+            eventually_true("the second to be ready for main", TIMEOUT, || {
+                let is_ready = |pull: &serde_json::Value| {
+                    pull["number"] == 2 && pull["state"] == "ready" && pull["base"] == "main"
+                };
+                farm.pulls().iter().any(is_ready)
+            });
+            farm.repo.squash("writer", 2);
+        });
+    });
+    assert_eq!(farm.repo.file("main", "list").unwrap(), "zero\none\n2\nthree\nfour\nfive\nsix\n");
+}
+
+#[test]
+fn an_admin_ends_each_wait_where_it_is_shown_and_a_viewer_reads_no_prompt() {
+    let farm = SessionFarm::start(Plan::default(), 2);
+    farm.project("web");
+    let viewer = crate::roles::person(&farm, "guest", "--as viewer");
+    let pid = farm.agent_pid(1).to_string();
+    drive(&farm, &farm.endpoints(), "operating", &[&viewer.to_string_lossy(), "host-1", &pid]);
+}

@@ -1,0 +1,236 @@
+// An admin ends each wait on the page that shows it. Arguments: a viewer's context, and the agent of a host that may be frozen, as its name and pid.
+
+import assert from "node:assert/strict";
+import {
+  act,
+  cli,
+  confirm,
+  follow,
+  go,
+  inspect,
+  items,
+  press,
+  run,
+  scenario,
+  sees,
+  serve,
+  start,
+  texts,
+  until,
+  visit,
+} from "./browser.mjs";
+
+const [viewer, doomed, pid] = process.argv.slice(2);
+const SECRET = "confidential";
+
+const field = (page, label) => page.getByRole("dialog").getByLabel(new RegExp(`^${label}`));
+const card = (page, name) => page.locator("section.card", { has: page.getByRole("heading", { name }) });
+const task = (name, prompt, flags = "") =>
+  cli(
+    `launch web --detach --name ${name} --isolation process --workspace scratch ${flags}`.trim(),
+    "--task",
+    prompt,
+    "--",
+    "claude",
+    "--allowedTools=Bash",
+  );
+
+async function budget(page) {
+  await task("first", `say: This is ${SECRET}.`);
+  await cli("wait first");
+  await go(page, "#/budgets");
+  await press(page, "Set a budget");
+  await field(page, "Applies to").selectOption("project:web");
+  await field(page, "Amount").fill("0.000001");
+  await inspect(page, "operating-new-budget");
+  await confirm(page, "Set");
+  await card(page, "Project web").waitFor();
+  await task("held", "say: At last.");
+  await go(page, "#/inbox");
+  await follow(page, "See budgets");
+  await sees(page, "It holds 1 task");
+  await inspect(page, "operating-budgets");
+  await follow(page, "1 task");
+  await page.getByRole("button", { name: /^Raise/ }).waitFor();
+  await inspect(page, "operating-queue");
+  await page.getByRole("button", { name: /^Raise/ }).click();
+  await field(page, "Amount in dollars").fill("50");
+  await confirm(page, "Save");
+  await cli("wait held");
+}
+
+async function limits(page) {
+  await task("costly", "run: true ;; say: Paid.", "--max-cost 0.0002");
+  await go(page, "#/sessions/costly/conversation");
+  for (const [amount, shown] of [
+    ["0.0001", "does not let the task go on"],
+    ["5", "Paid."],
+  ]) {
+    await page.getByLabel("New limit in dollars").fill(amount);
+    await page.locator(".question button[aria-disabled=false]", { hasText: "Send" }).click();
+    await page.locator(".note.failed, .agent-said", { hasText: shown }).waitFor();
+  }
+  await sees(page, "of $5.00");
+
+  await task("slow", "run: sleep 600", "--max-runtime 5s");
+  await go(page, "#/sessions/slow");
+  await sees(page, "It was stopped at its time limit.");
+  await act(page, "Continue");
+  await field(page, "Time limit in minutes").fill("20");
+  await field(page, "Your message").fill("limit: 600 ;; say: Never.");
+  await page.reload();
+  await act(page, "Continue");
+  await inspect(page, "operating-time-limit");
+  await confirm(page, "Continue");
+  await sees(page, "up to 20 min");
+  await sees(page, /model provider/);
+  await inspect(page, "operating-rate-limit");
+}
+
+async function withdraw(page) {
+  await follow(page, "Conversation");
+  const long = `${"A long thought. ".repeat(400)}The end.`;
+  await page.getByLabel("Message", { exact: true }).fill(long);
+  await press(page, "Send");
+  await press(page, "Withdraw");
+  await until(
+    "the whole text to be back",
+    async () => (await page.getByLabel("Message", { exact: true }).inputValue()) === long,
+  );
+  await act(page, "Stop");
+  await confirm(page, "Stop");
+  await sees(page, "It was stopped on request.");
+}
+
+async function quotaAndHosts(page) {
+  await go(page, "#/projects/web");
+  await press(page, "Change the quotas of web");
+  await field(page, "Runners").fill("7");
+  await field(page, "Cores").fill("64");
+  await confirm(page, "Save");
+  await page.getByRole("table", { name: "Quotas" }).getByText("of 64").waitFor();
+  assert.equal((await items("projects"))[0].max_runners, 7);
+
+  const other = (await items("hosts")).find(({ name }) => name !== doomed).name;
+  await go(page, "#/hosts");
+  await press(page, `Cordon ${doomed}`);
+  await card(page, doomed).getByText("cordoned").waitFor();
+  await task("moved", "wait: 600");
+  await card(page, other)
+    .getByRole("link", { name: /^moved ?, (working|delayed)/ })
+    .waitFor();
+  await press(page, `Drain ${other}`);
+  await confirm(page, "Drain");
+  await sees(page, "so it waits for another host");
+  await inspect(page, "operating-drain");
+  await press(page, `Uncordon ${doomed}`);
+  await card(page, doomed)
+    .getByRole("link", { name: /^moved/ })
+    .waitFor();
+
+  await cli(`launch web --detach --name shell --on-disconnect keep --host ${doomed} -- sleep 600`);
+  await card(page, doomed)
+    .getByRole("link", { name: /^shell ?, running/ })
+    .waitFor();
+  process.kill(Number(pid), "SIGSTOP");
+  await go(page, "#/sessions/shell/details");
+  await sees(page, "does not answer");
+  await act(page, "Stop");
+  await sees(page, "The stop is pending until");
+  await confirm(page, "Stop");
+  await sees(page, "The stop is pending, because");
+  await go(page, "#/hosts");
+  await press(page, `Declare dead ${doomed}`);
+  await page.getByLabel("nothing runs there").check();
+  await inspect(page, "operating-dead");
+  await confirm(page, "Declare dead");
+  await card(page, doomed).getByText("Nothing runs here.").waitFor();
+}
+
+async function prompts() {
+  const context = ["--context", viewer];
+  const words = [
+    "runners --all -o json",
+    "describe first -o json",
+    "audit list -o json",
+    "history -o json",
+    "schedules -o json",
+  ];
+  await cli("launch web --isolation process --workspace scratch --cron", "0 3 * * *", "--task", SECRET, "--", "claude");
+  for (const line of words) assert.ok(!(await run(line.split(" "), context)).stdout.includes(SECRET), line);
+  assert.ok((await cli("audit list -o json")).includes(SECRET));
+  const page = await visit(await serve(context).link());
+  for (const [place, shown] of [
+    ["sessions", "first"],
+    ["sessions/first", "runner.started"],
+    ["audit", "command=claude"],
+    ["projects/web", "0 3 * * *"],
+    ["hosts", doomed],
+    ["budgets", "Quotas"],
+    ["new", "Only developers"],
+    ["previews", "for developers"],
+  ]) {
+    await go(page, `#/${place}`);
+    await sees(page, shown);
+    assert.ok(!(await page.innerText("main")).includes(SECRET), place);
+    assert.doesNotMatch(String(await texts(page, "main button")), /Change|Remove|ordon|Select|Set a|Edit/, place);
+  }
+  return page;
+}
+
+async function people(page, ofViewer) {
+  await go(page, "#/people");
+  await press(page, "Invite");
+  await field(page, "Project").selectOption("web");
+  await confirm(page, "Make the invitation");
+  const [, token, servers] = /^echo '(.+)' \| stratavore login --server (\S+)/.exec(
+    await page.getByLabel("Their command").inputValue(),
+  );
+  await inspect(page, "operating-invitation");
+  await confirm(page, "Close");
+  const login = start(
+    ["login", "--server", servers, "--token-file", "-", "--user", "newcomer", "--config", `${viewer}-newcomer`],
+    token,
+  );
+  assert.equal(await login.exitCode, 0, login.said());
+  await sees(page, "developer in web");
+  await press(page, "Roles of newcomer");
+  await field(page, "Role").selectOption("viewer");
+  await confirm(page, "Save");
+  await sees(page, "viewer, developer in web");
+  await inspect(page, "operating-people");
+  await press(page, "Remove guest");
+  await confirm(page, "Remove");
+  await sees(ofViewer, "This browser is not signed in");
+  await ofViewer.reload();
+  await sees(ofViewer, "Stratavore cannot be shown");
+}
+
+async function tidy(page) {
+  await go(page, "#/sessions?stage=done");
+  await press(page, "Select");
+  for (const name of ["first", "held"]) await page.getByLabel(`Select ${name}`).check();
+  await inspect(page, "operating-selection");
+  await press(page, "Delete 2");
+  await cli("sessions delete held --yes");
+  await confirm(page, "Delete");
+  await sees(page, "1 of 2 tasks is deleted.");
+  await confirm(page, "Close");
+
+  await cli("new spare --path /");
+  await go(page, "#/projects/spare");
+  await press(page, "Remove the project");
+  await confirm(page, "Remove");
+  await page.waitForURL(/projects$/);
+  assert.deepEqual(
+    (await items("projects")).map(({ name }) => name),
+    ["web"],
+  );
+}
+
+await scenario(async () => {
+  const page = await visit(await serve().link());
+  for (const step of [budget, limits, withdraw]) await step(page);
+  await people(page, await prompts());
+  for (const step of [tidy, quotaAndHosts]) await step(page);
+});
